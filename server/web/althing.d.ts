@@ -241,6 +241,8 @@ export interface Conversation {
   enter(): Promise<void>;
   /** It loads the profiles of the first 200 members. `chat.person` loads any other. */
   members(): Promise<Member[]>;
+  /** The slash commands that the server's plug-ins offer in a group. To run one, `send` `/name text`. */
+  commands(): Promise<Command[]>;
   /** Sets `notify` for a group. Needs full access. */
   setNotify(value: Notify): Promise<void>;
   /** Changes a group's title. Needs full access, and an owner. */
@@ -292,6 +294,8 @@ export interface Message {
   /** The author's `Person.name`. */
   readonly name: string;
   readonly isOwn: boolean;
+  /** A slash command, or a reply to it that only the user sees. It is not archived, so a reload loses it. */
+  readonly isPrivate: boolean;
   /** Someone else's message refers or replies to the user, or, in a group, has the user's nickname as a word. */
   readonly mentionsMe: boolean;
   readonly time: Date;
@@ -319,6 +323,12 @@ export interface Message {
   readonly isRetracted: boolean;
   /** Content that needs another client. */
   readonly unsupported: "encrypted" | "call" | null;
+}
+
+export interface Command {
+  /** Without the slash. */
+  readonly name: string;
+  readonly description: string;
 }
 
 export interface Attachment {

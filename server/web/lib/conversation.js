@@ -374,6 +374,10 @@ export class Conversation {
     return members.map(({ id, role }) => ({ id, name: people.peek(id).name, role }));
   }
 
+  async commands() {
+    return (await this.#group?.readCommands()) ?? [];
+  }
+
   /** @param {Notify} value */
   async setNotify(value) {
     this.#requireGroup();
@@ -510,7 +514,9 @@ export class Conversation {
     // An application can post for an absent member. Only the archive then has the author's address and name.
     const isUnknown = address ? entry.content && !this.#context.people.isKnown(address)
       : this.#group?.visit?.isAnonymous === false && entry.sender !== this.id;
-    if (entry.id && isUnknown) this.#feed.notice(entry.id);
+    // The outbox cannot find a command in the archive, so its reflection must not wait for the feed.
+    if (entry.isPrivate && this.timeline.isOwn(entry)) this.add(entry);
+    else if (entry.id && isUnknown) this.#feed.notice(entry.id);
     else if (entry.id || entry.content || entry.retracts || entry.reactsTo || entry.marks) this.#feed.receive(entry);
   }
 

@@ -100,6 +100,8 @@ export function readEntry(message, user, time, archiveId) {
     isGroup,
     /** A private message between occupants, or a room's notice. */
     isAside: !isGroup && Boolean(room) && !child(room, "invite"),
+    /** A command, or a reply to it that only the user gets. The archive has neither. */
+    isPrivate: isGroup && !id && Boolean(child(message, "private", NS.commands)),
     /** The user on whose behalf a room sends this invitation (XEP-0045 §7.8.2). */
     inviter: !isGroup && sender === bare ? bareOf(attr(child(room, "invite"), "from")) : "",
     sender,

@@ -254,6 +254,13 @@ export class Group {
     this.exit();
   }
 
+  /** A server without slash commands does not know the node. */
+  async readCommands() {
+    const list = await this.#request("get", xml`<query xmlns="${NS.items}" node="${NS.commands}"/>`)
+      .catch(tolerate("item-not-found"));
+    return children(list, "item").map((item) => ({ name: attr(item, "node"), description: attr(item, "name") }));
+  }
+
   /** The members' addresses, roles and reserved nicknames. */
   async readMembers() {
     const wanted = ROLES.map((role) => xml`<item affiliation="${role}"/>`);

@@ -368,6 +368,7 @@ export class Timeline {
       from: this.personOf(entry),
       name: nameOf(entry),
       isOwn,
+      isPrivate: entry.isPrivate,
       mentionsMe: !isOwn && !!content && isMention(content, this.#user, entry.conversation, this.#reader.nickname()),
       time: new Date(entry.time),
       body: content?.body ?? "",
@@ -380,7 +381,7 @@ export class Timeline {
         const voters = votes.filter((vote) => vote.emojis.includes(emoji));
         return { emoji, names: voters.map(nameOf), isOwn: voters.some((vote) => this.isOwn(vote)) };
       }),
-      status: error ? "failed" : isOwn && position <= this.#readByOthers ? "read" : "sent",
+      status: error ? "failed" : isOwn && !entry.isPrivate && position <= this.#readByOthers ? "read" : "sent",
       error,
       isEdited: isEdited && Boolean(content),
       isRetracted: !content,

@@ -11,6 +11,7 @@ export const NS = {
   caps: "http://jabber.org/protocol/caps",
   carbons: "urn:xmpp:carbons:2",
   client: "jabber:client",
+  commands: "urn:althing:commands:0",
   correction: "urn:xmpp:message-correct:0",
   delay: "urn:xmpp:delay",
   details: "urn:althing:inbox",

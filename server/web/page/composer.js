@@ -1,6 +1,7 @@
 // The input of a conversation. It outlives the view, so a draft or upload survives switching conversations.
 
 import { cleanPhoto } from "../lib/picture.js";
+import { suggestCommands } from "./commands.js";
 import { form, show } from "./dialogs.js";
 import { h, iconButton, update } from "./dom.js";
 import { listOf, t } from "./language.js";
@@ -19,6 +20,8 @@ export const hasTouchKeyboard = () => matchMedia("(pointer: coarse)").matches;
 export class Composer {
   #app;
   #conversation;
+  /** The suggestions for mentions and for commands. */
+  #lists;
   /** @type {{ message: Message, isEdit: boolean, draft: string } | null} The message being replied to or edited. */
   #target = null;
   /** @type {string | undefined} The id of the message that the saved draft replies to, until it is loaded. */
@@ -37,6 +40,7 @@ export class Composer {
     this.#app = app;
     this.#conversation = conversation;
     this.mentions = new Mentions(app.chat, conversation, this.#input);
+    this.#lists = [this.mentions.list, suggestCommands(conversation, this.#input, () => !this.#target)];
     const draft = app.drafts.get(conversation.id);
     this.#input.value = draft?.text ?? "";
     this.#savedReply = draft?.replyTo;
@@ -56,7 +60,7 @@ export class Composer {
       conversation.setTyping(this.#input.value !== "");
     });
     this.element = h("div", { class: "composer" },
-      this.mentions.element,
+      ...this.#lists.map(({ element }) => element),
       this.#uploads,
       this.#quote,
       h("div", { class: "entry" },
@@ -198,7 +202,7 @@ export class Composer {
   /** @param {string} text */
   #setText(text) {
     this.#input.value = text;
-    this.mentions.close();
+    for (const list of this.#lists) list.close();
     this.#resize();
   }
 
@@ -211,7 +215,7 @@ export class Composer {
   /** @param {KeyboardEvent} event */
   #onKey(event) {
     if (event.isComposing || event.keyCode === IME_KEY_CODE) return;
-    if (this.mentions.handleKey(event)) return event.preventDefault();
+    if (this.#lists.some((list) => list.handleKey(event))) return event.preventDefault();
     const last = event.key === "ArrowUp" && !this.#input.value && this.#conversation.messages.filter(isEditable).at(-1);
     if (last) this.edit(last);
     else if (event.key === "Enter" && !event.shiftKey && !hasTouchKeyboard()) this.#submit();

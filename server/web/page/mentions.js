@@ -1,8 +1,9 @@
 // Mentions in a group: finds the names in a text, and completes the one that is being typed.
 
-import { avatar, fill, h } from "./dom.js";
+import { avatar, h } from "./dom.js";
 import { t } from "./language.js";
 import { parseStyling } from "./styling.js";
+import { Suggestions } from "./suggestions.js";
 import { escapePattern } from "./text.js";
 
 /** @import { Chat, Conversation, Person } from "../althing.js" */
@@ -78,15 +79,11 @@ export function suggest(typed, people) {
 }
 
 export class Mentions {
-  element = h("ul", { id: "mentions", class: "mentions", role: "listbox", "aria-label": t("People to mention") });
   #chat;
   #conversation;
   #input;
   /** @type {string[]} */
   #members = [];
-  /** @type {ReturnType<typeof suggest>} */
-  #suggestion = { start: 0, matches: [] };
-  #selected = 0;
   /** Tells apart people with the same name. @type {Map<string, string>} */
   #chosen = new Map();
   /** @type {{ key: string, pattern?: RegExp }} */
@@ -97,7 +94,7 @@ export class Mentions {
     this.#chat = chat;
     this.#conversation = conversation;
     this.#input = input;
-    this.element.hidden = true;
+    this.list = new Suggestions(input, "mentions", t("People to mention"));
     if (!conversation.isGroup) return;
     input.setAttribute("aria-autocomplete", "list");
     input.setAttribute("aria-controls", "mentions");
@@ -105,10 +102,6 @@ export class Mentions {
       this.#suggest();
       if (event instanceof InputEvent && event.data === "@") void this.load();
     });
-    input.addEventListener("blur", () => this.close());
-    input.addEventListener("click", () => this.close());
-    // A click on the list must not take the focus from the input.
-    this.element.addEventListener("mousedown", (event) => event.preventDefault());
   }
 
   /** Reads the members. A group can hide them, which leaves the authors of the loaded messages. */
@@ -140,52 +133,20 @@ export class Mentions {
     return findMentioned(body, this.#people).filter(isMeant).map(({ id }) => id);
   }
 
-  /** Returns whether the list has used the key. @param {KeyboardEvent} event */
-  handleKey({ key, shiftKey }) {
-    const { matches } = this.#suggestion;
-    const person = matches[this.#selected];
-    if (!person || shiftKey) return false;
-    if (["ArrowLeft", "ArrowRight", "Home", "End"].includes(key)) this.close();
-    if (key === "Enter" || key === "Tab") this.#complete(person);
-    else if (key === "ArrowDown") this.#select((this.#selected + 1) % matches.length);
-    else if (key === "ArrowUp") this.#select((this.#selected || matches.length) - 1);
-    else if (key === "Escape") this.close();
-    else return false;
-    return true;
-  }
-
-  close() {
-    this.#suggestion = { start: 0, matches: [] };
-    this.#select(0);
-  }
-
   #suggest() {
     const { value, selectionStart } = this.#input;
-    this.#suggestion = suggest(value.slice(0, selectionStart), this.#people.filter(({ id }) => id !== this.#chat.user));
-    this.#select(0);
-  }
-
-  /** @param {number} selected */
-  #select(selected) {
-    const { matches } = this.#suggestion;
-    this.#selected = selected;
-    this.element.hidden = matches.length === 0;
-    this.#input.setAttribute("aria-activedescendant", matches.length > 0 ? `mention-${selected}` : "");
-    fill(this.element, ...matches.map((person, index) => {
-      const state = { id: `mention-${index}`, role: "option", "aria-selected": String(index === selected) };
-      return h("li", { ...state, class: "title", title: person.id, click: () => this.#complete(person) },
+    const others = this.#people.filter(({ id }) => id !== this.#chat.user);
+    const { start, matches } = suggest(value.slice(0, selectionStart), others);
+    this.list.show(matches.map((person) => ({
+      start,
+      text: `@${person.name}`,
+      title: person.id,
+      content: [
         avatar(person),
         h("bdi", { class: "line" }, person.name),
         matches.some((it) => it !== person && it.name === person.name) && h("small", { class: "line" }, person.id),
-      );
-    }));
-  }
-
-  /** @param {Person} person */
-  #complete({ id, name }) {
-    this.#chosen.set(name, id);
-    this.#input.setRangeText(`@${name} `, this.#suggestion.start, this.#input.selectionStart, "end");
-    this.#input.dispatchEvent(new Event("input"));
-    this.close();
+      ],
+      onChoose: () => this.#chosen.set(person.name, person.id),
+    })));
   }
 }

@@ -26,10 +26,12 @@ export function renderMessage(context, message, mentions) {
   const { app, conversation } = context;
   const showsAuthor = conversation.isGroup && !isOwn;
   const isMention = showsAuthor && message.mentionsMe;
+  const hasActions = (status === "sent" || status === "read") && !message.isRetracted && !message.isPrivate;
   const author = showsAuthor
     ? tinted(h("bdi", { class: "author", title: message.from }, message.name), message.from)
     : spoken(`${authorOf(conversation, message)}:`);
   const meta = h("bdi", { class: "meta" },
+    message.isPrivate && `${t("only visible to you")} · `,
     message.isEdited && !message.isRetracted && `${t("edited")} `,
     h("time", { datetime: time.toISOString(), title: time.toLocaleString(locale) }, clock(time)),
     isOwn && status !== "failed" && statusIcon(status),
@@ -41,7 +43,7 @@ export function renderMessage(context, message, mentions) {
       isMention && spoken(t("mentions you:")),
       replyTo && quotation(conversation, replyTo),
       h("div", { class: "body", dir: "auto" }, ...content(app, message, mentions), meta),
-      (status === "sent" || status === "read") && !message.isRetracted && actions(context, message),
+      hasActions && actions(context, message),
     ),
     message.reactions.length > 0 && reactions(context, message),
     status === "failed" && failure(context, message),
@@ -68,8 +70,9 @@ function quotation(conversation, { id, name, body }) {
 }
 
 /** @param {Message} message */
-export const isEditable = ({ isOwn, status, body, file, invitation, unsupported }) =>
-  isOwn && (status === "sent" || status === "read") && body !== "" && !file && !invitation && !unsupported;
+export const isEditable = ({ isOwn, isPrivate, status, body, file, invitation, unsupported }) =>
+  isOwn && !isPrivate && (status === "sent" || status === "read")
+    && body !== "" && !file && !invitation && !unsupported;
 
 /**
  * @param {App} app

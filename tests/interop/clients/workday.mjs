@@ -107,6 +107,34 @@ async function mentions() {
   for (const page of [ann, ben]) assert.doesNotMatch(await textOf(page), /acct-/);
 }
 
+async function commands() {
+  const source = `export const manifest = { api: 1 };
+    export default function (plugin) {
+      plugin.command("roll", { description: "Roll a die" }, (command) => command.reply(command.nick + " rolls a 4"));
+      plugin.command("rollback", { description: ${JSON.stringify(MARKUP)} }, () => {});
+      plugin.command("vote", { description: "Vote in the open poll" }, (command) => command.reply("Counted " + command.text, { private: true }));
+    }`;
+  await team.api("PUT", "plugins/games", { source });
+  await input(ben).pressSequentially("/");
+  await ben.getByRole("listbox", { name: "Commands" }).getByRole("option", { name: "/roll Roll a die", selected: true }).waitFor();
+  await inspect(ben, "commands");
+  await input(ben).press("ArrowUp");
+  const active = await input(ben).getAttribute("aria-activedescendant");
+  assert.equal(await ben.locator(`#${active}`).textContent(), "/vote Vote in the open poll");
+  await input(ben).press("Enter");
+  await input(ben).pressSequentially("for tea");
+  await input(ben).press("Enter");
+  await message(ben, "Counted for tea").getByText("only visible to you").waitFor();
+  // A complete name needs no second Enter, even if it begins another one.
+  await input(ben).pressSequentially("/Roll");
+  await ben.getByRole("option", { name: "/rollback" }).waitFor();
+  await input(ben).press("Enter");
+  for (const page of [ann, ben]) await message(page, "rolls a 4").waitFor();
+  await inspect(ben, "command-replies");
+  assert.equal(await ben.locator(".messages li").filter({ hasText: "/vote for tea" }).count(), 1);
+  assert.doesNotMatch(await textOf(ann), /for tea/);
+}
+
 /** A newcomer finds an open group and a colleague. */
 async function directory() {
   const room = GROUP.replace("release", "lobby");
@@ -257,6 +285,6 @@ async function changingAttribute() {
 }
 
 await team.run("workday", [
-  profile, group, styling, mentions, directory, moderation, search, unreadWithoutFocus, drafts, deletedText, widePicture, passwordAndLogout,
-  changingAttribute,
+  profile, group, styling, mentions, commands, directory, moderation, search, unreadWithoutFocus, drafts, deletedText, widePicture,
+  passwordAndLogout, changingAttribute,
 ]);

@@ -4,43 +4,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
-use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::time::timeout;
 use tracing::debug;
 
-use althing_base::runtime::shares::Shares;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::filters::Entrance;
-use althing_engine::routing::rooms::requests::{AddedRequest, ask_added};
 use althing_modules::rooms::commands::{Command, CommandCall, Commands};
-use althing_proto::jid::{BareJid, Jid};
-use althing_proto::ns;
-use althing_proto::stanza::{MessageType, Stanza, StanzaCondition};
-use althing_proto::xml::Element;
-use althing_storage::with_cause;
+use althing_proto::jid::BareJid;
 
-use crate::api::{KEY_PREFIX, RequestError};
 use crate::handler::Handler;
+use crate::host::command_reply::{self, Reply};
 use crate::plugin::{Invocation, Plugin};
 use crate::registry;
 use crate::runtime::Failure;
 use crate::stanzas::is_local_user;
 
-/// Maximum number of concurrent commands of a plug-in on a node. Its hooks have their own permits.
-const MAX_COMMANDS: usize = 128;
 /// How long a command waits for a permit. With the rates of rooms, this bounds the queue.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The permits of a plug-in's commands.
-pub(crate) struct CommandPermits(Shares);
-
-impl Default for CommandPermits {
-    fn default() -> Self {
-        CommandPermits(Shares::new(MAX_COMMANDS))
-    }
-}
 
 /// The commands of a room, sorted by name. Installation refuses a second one with the same name.
 pub(crate) fn of_room<'a>(node: &'a Arc<NodeContext>, room: &'a BareJid) -> BoxFuture<'a, Commands> {
@@ -69,7 +51,7 @@ async fn run(node: Arc<NodeContext>, plugin: Arc<Plugin>, position: usize, name:
     let CommandCall { room, sender, nick, role, text } = call;
     let account = is_local_user(&node.config(), &sender).then(|| sender.to_bare());
     let entrance = if account.is_some() { Entrance::Client } else { Entrance::Peer };
-    let permit = plugin.limits.commands.0.take(entrance.holder(&sender, &node.seen_keys));
+    let permit = plugin.limits.commands.take(entrance.holder(&sender, &node.seen_keys));
     let text = match timeout(PERMIT_TIMEOUT, permit).await {
         Ok(_permit) => {
             let input = json!({
@@ -87,43 +69,8 @@ async fn run(node: Arc<NodeContext>, plugin: Arc<Plugin>, position: usize, name:
             format!("/{name} did not run, because too many commands are running. Try again later.")
         }
     };
-    if let Err(error) = reply(&node, &plugin, Reply { room, only_to: Some(sender), text }).await {
+    if let Err(error) = command_reply::send(&node, &plugin, Reply { room, only_to: Some(sender), text }).await
+    {
         debug!(plugin = plugin.head.name, error = error.message, "cannot tell a user that a command failed");
-    }
-}
-
-/// The argument of `command.reply()`.
-#[derive(Deserialize)]
-pub(crate) struct Reply {
-    room: BareJid,
-    only_to: Option<Jid>,
-    text: String,
-}
-
-/// Has the room send a reply. Returns when it is committed.
-pub(crate) async fn reply(
-    node: &Arc<NodeContext>,
-    plugin: &Plugin,
-    Reply { room, only_to, mut text }: Reply,
-) -> Result<String, RequestError> {
-    // XML cannot carry these, and the output of other programs often has them.
-    text.retain(
-        |c| !matches!(c, '\0'..='\u{8}' | '\u{b}' | '\u{c}' | '\u{e}'..='\u{1f}' | '\u{fffe}' | '\u{ffff}'),
-    );
-    let body = Element::builder("body", ns::CLIENT).append(text).build();
-    let message = Stanza::message(MessageType::Groupchat, room.clone(), None, [body]);
-    let request = AddedRequest::Reply { message: message.into(), only_to };
-    let cause = format!("{KEY_PREFIX}{}", plugin.head.name);
-    match with_cause(Some(cause), ask_added(node, &room, &request)).await {
-        Ok(None) => Ok("null".to_owned()),
-        Ok(Some(error)) => {
-            let kind = match error.condition {
-                StanzaCondition::ItemNotFound | StanzaCondition::Gone => "not-found",
-                StanzaCondition::ResourceConstraint => "unavailable",
-                _ => "invalid",
-            };
-            Err(RequestError::new(kind, format!("reply: {}", error.text.unwrap_or_default())))
-        }
-        Err(reason) => Err(RequestError::new("outcome-unknown", format!("reply: {reason}"))),
     }
 }

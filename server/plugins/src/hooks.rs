@@ -213,7 +213,7 @@ impl PluginSet {
                     }
                 };
                 let invocation =
-                    Invocation { holder: Some(holder), ..stanzas::describe(&config, current, from) };
+                    Invocation { holder: Some(holder), ..Invocation::of_stanza(&config, current, from) };
                 let result = plugin.call(node, position, invocation, interpret).await;
                 match result.unwrap_or_else(|failure| {
                     plugin.error_after(&failure).map_or(FilterVerdict::Pass, FilterVerdict::Refuse)

@@ -15,6 +15,7 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::core::priority::WorkPriority;
 use althing_engine::session::account_rates::AccountRates;
 use althing_proto::jid::{BareJid, Jid};
+use althing_proto::stanza::Stanza;
 use althing_services::conditions::{Condition, Severity, Topic};
 use althing_storage::{PluginHead, PluginSecrets, PluginVersion};
 
@@ -25,6 +26,7 @@ use crate::handler::Handler;
 use crate::host::{CallHost, EventCall, Limits};
 use crate::manifest::Description;
 use crate::runtime::{CPU_LIMIT, Call, Failure, Finished, Program, Runtime};
+use crate::stanzas;
 
 /// Maximum number of concurrent calls of a plug-in on a node, apart from its events and timers.
 const MAX_CALLS: usize = 128;
@@ -78,6 +80,18 @@ pub(crate) struct Invocation {
     pub(crate) event: Option<Arc<EventCall>>,
     /// The conversation of a bot's handler. Dropping such a call aborts it.
     pub(crate) chat: Option<Arc<Chat>>,
+}
+
+impl Invocation {
+    /// The argument of a handler for a stanza of `from`.
+    pub(crate) fn of_stanza(config: &Config, stanza: &Stanza, from: &Jid) -> Self {
+        Invocation {
+            input: stanzas::describe(config, stanza, from).to_string(),
+            tree: stanzas::tree_of(stanza.element()).to_string(),
+            account: stanzas::is_local_user(config, from).then(|| from.to_bare()),
+            ..Invocation::default()
+        }
+    }
 }
 
 /// The time that a handler may take, and its CPU time over all its waits.

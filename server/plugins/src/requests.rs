@@ -9,19 +9,19 @@ use althing_base::config::Config;
 use althing_engine::core::background::Capacity;
 use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
-use althing_engine::core::module::{Feature, Module, Spec, Stage};
+use althing_engine::core::module::{Feature, LifeCycleHook, Module, Spec, Stage};
 use althing_engine::core::pipeline::{At, Effects, Outcome, Packet, Pass, View};
 use althing_engine::routing::filters::Entrance;
 use althing_modules::rooms::commands::CommandSource;
 use althing_proto::jid::Jid;
 use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition, StanzaError};
 
-use crate::commands;
 use crate::handler::Handler;
 use crate::plugin::{Invocation, Plugin};
 use crate::registry::{self, Plugins};
 use crate::runtime::Failure;
 use crate::stanzas::{self, Returned, Verdict};
+use crate::{bots, commands};
 
 /// The module that passes requests to plug-ins.
 #[doc(hidden)]
@@ -43,6 +43,10 @@ impl Module for Requests {
         state.add(Plugins::default());
         state.add(CommandSource(commands::of_room));
         Ok(())
+    }
+
+    fn life_cycle_hooks(&self) -> &'static [Option<LifeCycleHook>] {
+        &[Some(bots::on_life_cycle)]
     }
 
     fn stages(&self) -> &'static [Stage] {
@@ -106,7 +110,7 @@ async fn respond(
     let config = Arc::clone(&node.config());
     let entrance = if config.serves(from.domain().as_str()) { Entrance::Client } else { Entrance::Peer };
     let holder = Some(entrance.holder(&from, &node.seen_keys));
-    let invocation = Invocation { holder, ..stanzas::describe(&config, &request, &from) };
+    let invocation = Invocation { holder, ..Invocation::of_stanza(&config, &request, &from) };
     let interpret = |returned: Returned| match returned.verdict {
         Verdict::Pass => {
             let payload = returned.xml.map(|xml| stanzas::parse(&config, &xml)).transpose()?;

@@ -15,7 +15,6 @@ use althing_storage::max_rewritten_bytes;
 
 use crate::api::unknown;
 use crate::handler::type_of;
-use crate::plugin::Invocation;
 
 /// XEP-0071.
 const XHTML_IM: &str = "http://jabber.org/protocol/xhtml-im";
@@ -64,8 +63,8 @@ fn body_of(stanza: &Element) -> Option<String> {
     stanza.get_child("body", ns::CLIENT).map(Element::text)
 }
 
-/// The argument of a handler for a stanza of `from`.
-pub(crate) fn describe(config: &Config, stanza: &Stanza, from: &Jid) -> Invocation {
+/// The fields of a stanza of `from`, apart from its tree.
+pub(crate) fn describe(config: &Config, stanza: &Stanza, from: &Jid) -> Value {
     let element = stanza.element();
     // RFC 6120 §10.3: without `to`, the stanza is for the sender's account.
     let recipient = stanza.to().unwrap_or(from).to_bare();
@@ -73,7 +72,7 @@ pub(crate) fn describe(config: &Config, stanza: &Stanza, from: &Jid) -> Invocati
     if all.is_empty() {
         all.push(recipient.clone());
     }
-    let input = json!({
+    json!({
         "name": element.name(),
         "type": type_of(element),
         "id": stanza.id(),
@@ -85,18 +84,11 @@ pub(crate) fn describe(config: &Config, stanza: &Stanza, from: &Jid) -> Invocati
         "local": is_local_user(config, from),
         "body": body_of(element),
         "text": all_text(stanza),
-    });
-    let account = is_local_user(config, from).then(|| from.to_bare());
-    Invocation {
-        input: input.to_string(),
-        tree: tree_of(element).to_string(),
-        account,
-        ..Invocation::default()
-    }
+    })
 }
 
 /// `[name, attributes, ...children]`. The parser limits the depth of this recursion.
-fn tree_of(element: &Element) -> Value {
+pub(crate) fn tree_of(element: &Element) -> Value {
     let mut attributes = Map::from_iter([("xmlns".to_owned(), element.ns().into())]);
     for ((namespace, name), value) in element.attrs() {
         let key = match namespace.as_str() {

@@ -1,5 +1,6 @@
 //! Performs what the JavaScript of a call asks of the node, within the plug-in's scopes, domains and origins.
 
+pub(crate) mod command_reply;
 mod fetch;
 mod locate;
 pub(crate) mod store;
@@ -14,12 +15,11 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
 
-use althing_base::runtime::shares::Share;
+use althing_base::runtime::shares::{Share, Shares};
 use althing_engine::core::context::NodeContext;
 
 use crate::api::{Api, ApiCall, KEY_PREFIX, RequestError};
 use crate::bots::Chat;
-use crate::commands;
 use crate::plugin::Plugin;
 use crate::registry;
 use crate::runtime::Host;
@@ -28,6 +28,8 @@ use crate::runtime::Host;
 const CONCURRENT_REQUESTS: usize = 16;
 /// The same for the API operations of all calls of a plug-in.
 const CONCURRENT_OPERATIONS: usize = 32;
+/// Maximum number of concurrent commands of a plug-in on a node. Its hooks have their own permits.
+const MAX_COMMANDS: usize = 128;
 
 type Response = BoxFuture<'static, Result<String, RequestError>>;
 
@@ -35,7 +37,7 @@ type Response = BoxFuture<'static, Result<String, RequestError>>;
 pub(crate) struct Limits {
     operations: Arc<Semaphore>,
     updates: store::UpdateLocks,
-    pub(crate) commands: commands::CommandPermits,
+    pub(crate) commands: Shares,
 }
 
 impl Default for Limits {
@@ -43,7 +45,7 @@ impl Default for Limits {
         Limits {
             operations: Arc::new(Semaphore::new(CONCURRENT_OPERATIONS)),
             updates: Default::default(),
-            commands: Default::default(),
+            commands: Shares::new(MAX_COMMANDS),
         }
     }
 }
@@ -123,7 +125,7 @@ impl CallHost {
             "open" => fetch::open(host, parse(input)?).boxed(),
             "commandReply" => {
                 let reply = parse(input)?;
-                async move { commands::reply(&host.node, &host.plugin, reply).await }.boxed()
+                async move { command_reply::send(&host.node, &host.plugin, reply).await }.boxed()
             }
             "api" => host.prepare_operation(parse(input)?)?,
             "fetch" => fetch::run(host, parse(input)?).boxed(),

@@ -254,7 +254,9 @@ def test_only_a_private_room_gets_drafts_and_its_users_do_not_wait_for_each_othe
     ann.send(groupchat(room, f"Helper, wait {key}"))
     server.until_logged(f"waiting for {key}")
     ben.send(groupchat(room, "Helper: who"))
-    assert json.loads(ben.reply()) | {"id": ""} == {"id": "", "sender": ben.account.jid, "body": "who", "room": room}
+    message = json.loads(ben.reply())
+    assert message.pop("id") and message.pop("nick")
+    assert message == {"sender": ben.account.jid, "body": "who", "room": room}
     server.open(key)
     assert ben.reply() == f"passed {key}"
 
@@ -280,13 +282,18 @@ def test_history_has_corrections_applied_and_nothing_retracted_or_encrypted(serv
     assert len(ann.shown) == 2
 
 
-def test_the_next_owner_of_a_name_has_no_history(server):
+def test_the_next_owner_of_a_name_gets_no_history_and_no_replies(server, key):
     ann = User(server.node)
-    ann.say("echo private")
+    ann.say("echo private", f"wait {key}", "echo queued")
     assert ann.reply() == "private"
+    server.until_logged(f"waiting for {key}")
+    server.node.until_metric('althing_bot_backlog_messages{plugin="bot"}', lambda count: count == 2)
     server.api.delete(f"/v1/users/{ann.account.jid}")
     server.api.put(f"/v1/users/{ann.account.jid}", {"password": ann.account.password})
-    assert User(server.node, ann.account).history() == [(ann.account.jid, "history 20")]
+    successor = User(server.node, ann.account)
+    server.open(key)
+    assert successor.history() == [(ann.account.jid, "history 20")]
+    assert len(successor.shown) == 1
 
 
 def test_a_long_reply_continues_in_more_messages(server):

@@ -20,7 +20,7 @@ use althing_proto::stanza::{ErrorType, Kind, MessageType, Stanza, StanzaConditio
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
-use althing_storage::{GetSend, SendKey, with_cause};
+use althing_storage::{GetInboxMessage, GetSend, SendKey, with_cause};
 
 use super::history;
 use super::question::Question;
@@ -290,6 +290,11 @@ impl Chat {
         content: Vec<Element>,
         key: Option<SendKey>,
     ) -> Result<(), SendError> {
+        // The question is withdrawn if its sender was deleted. The name may have a new owner by now.
+        let question = GetInboxMessage { user: self.bot.clone(), id: self.question.inbox_id };
+        if self.node.storage.ask(question).await?.is_none() {
+            return Err(SendError::NoAccount(self.question.conversation.sender.clone()));
+        }
         let id = random_id(&self.node)
             .ok_or(SendError::Unavailable("the system's random number generator failed"))?;
         let Question { conversation, reply_to, .. } = &self.question;

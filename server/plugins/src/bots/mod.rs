@@ -8,6 +8,7 @@
 //! | `rooms.rs` | invitations, and the rooms that the bot is in |
 //! | `conversations.rs` | passes the messages of the inbox to the handler |
 //! | `question.rs` | PURE: which of them get a reply |
+//! | `life_cycle.rs` | withdraws the questions of a deleted account |
 //! | `chat.rs`, `history.rs` | one run of the handler: `chat.reply` and `chat.history` |
 
 mod account;
@@ -15,6 +16,7 @@ mod chat;
 mod conversations;
 mod history;
 mod host;
+mod life_cycle;
 mod question;
 mod rooms;
 mod session;
@@ -40,6 +42,7 @@ pub use {
 pub(crate) use {
     chat::Chat,
     conversations::{MAX_CONVERSATIONS, MESSAGE_TIME_LIMIT},
+    life_cycle::on_life_cycle,
 };
 
 /// The resource of every bot's session. A new host therefore replaces the session of the previous one.

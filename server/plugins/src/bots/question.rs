@@ -19,34 +19,40 @@ pub(super) struct Conversation {
 pub(super) struct Question {
     /// Its id in the archive of the sender or the room.
     pub(super) id: StanzaId,
+    /// Its id in the bot's inbox.
+    pub(super) inbox_id: StanzaId,
     pub(super) conversation: Conversation,
     /// The room, or the client that has asked (RFC 6121 §5.1).
     pub(super) reply_to: Jid,
+    /// The sender's nickname in the room.
+    pub(super) nick: Option<String>,
     /// `None` if it is encrypted.
     pub(super) body: Option<String>,
 }
 
 impl Question {
-    /// The question in the inbox message `id`, whose real sender is `from`. `nick` is the bot's nickname in rooms.
-    pub(super) fn parse(id: StanzaId, from: &Jid, stanza: &Stanza, nick: &str) -> Option<Self> {
+    /// The question in the inbox message `inbox_id`, whose real sender is `from`. `nick` is the bot's nickname in rooms.
+    pub(super) fn parse(inbox_id: StanzaId, from: &Jid, stanza: &Stanza, nick: &str) -> Option<Self> {
         let (message, sender) = (stanza.element(), from.to_bare());
         let body = readable_body(message).filter(|_| alerts::is_alert(message));
-        let question = |id, room, reply_to, body| {
-            Some(Question { id, conversation: Conversation { sender, room }, reply_to, body })
+        let question = |id, room: Option<BareJid>, reply_to, body| {
+            let nick = room.as_ref().and(stanza.from()).and_then(|from| from.resource());
+            let nick = nick.map(|nick| nick.as_str().to_owned());
+            Some(Question { id, inbox_id, conversation: Conversation { sender, room }, reply_to, nick, body })
         };
         match stanza.kind() {
             // A notice of a server.
             _ if from.node().is_none() => None,
             Kind::Message(MessageType::Groupchat) => {
                 let room = stanza.from()?.to_bare();
-                let id = althing_engine::core::message_entry::id_of(stanza, &room).unwrap_or(id);
+                let id = althing_engine::core::message_entry::id_of(stanza, &room).unwrap_or(inbox_id);
                 question(id, Some(room.clone()), room.into(), Some(without_nick(&body?, nick).to_owned()))
             }
             // XEP-0045 §7.5: all occupants share the bare address of their room, so they would share one history.
             _ if message.has_child("x", ns::MUC_USER) => None,
             Kind::Message(MessageType::Chat | MessageType::Normal) => {
                 let is_unreadable = alerts::is_encrypted(message) && alerts::is_alert(message);
-                (body.is_some() || is_unreadable).then(|| question(id, None, from.clone(), body))?
+                (body.is_some() || is_unreadable).then(|| question(inbox_id, None, from.clone(), body))?
             }
             _ => None,
         }

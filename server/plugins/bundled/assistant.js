@@ -20,10 +20,16 @@ const SILENCE_MS = 120_000;
 const MAX_RETRY_DELAY_S = 60;
 // About 2,000 tokens, which leaves room for the reply in a small context.
 const HISTORY_CHARACTERS = 8000;
+// What the bot says without the model, which would imitate it.
+const NOTICE = /^(Sorry, I could not answer that\.|Sorry, I only answer users of|You have reached the limit of \d+ questions)/;
+
+/** An error that a retry would repeat, such as a wrong key. */
+class Refusal extends Error {}
 
 /** Many chat templates require roles that alternate, beginning with the user. */
 function toTurns(history, bot) {
   const turns = [];
+  history = history.filter(({ sender, body }) => sender !== bot || !NOTICE.test(body));
   const length = () => history.reduce((sum, { body }) => sum + body.length, 0);
   while (history.length > 1 && (length() > HISTORY_CHARACTERS || history[0].sender === bot)) history.shift();
   for (const { sender, body } of history) {
@@ -42,11 +48,12 @@ async function* fetchLines(url, options) {
   try {
     const response = await fetch(url, { ...options, signal: AbortSignal.any([options.signal, silence.signal]) });
     if (!response.ok) {
-      const detail = (await response.text()).slice(0, 200);
+      const problem = `the model server responded with ${response.status}: ${(await response.text()).slice(0, 200)}`;
+      if (response.status < 500 && ![408, 409, 425, 429].includes(response.status)) throw new Refusal(problem);
       // The bot retries after an exception.
       const seconds = Math.min(Number(response.headers.get("retry-after")) || 0, MAX_RETRY_DELAY_S);
       await new Promise((resolve) => setTimeout(resolve, seconds * 1000));
-      throw new Error(`the model server responded with ${response.status}: ${detail}`);
+      throw new Error(problem);
     }
     for await (const bytes of response.body) {
       clearTimeout(timer);
@@ -65,7 +72,10 @@ async function* fetchLines(url, options) {
 async function* complete({ url, model, key }, messages, signal) {
   const headers = { "content-type": "application/json", ...(key && { authorization: `Bearer ${key}` }) };
   const body = JSON.stringify({ model, messages, stream: true });
+  // Some servers ignore `stream`, and send one JSON object.
+  let whole = "";
   for await (const line of fetchLines(url.replace(/\/*(\?|$)/, "/chat/completions$1"), { method: "POST", headers, body, signal })) {
+    if (whole || line.startsWith("{")) whole += line;
     // Other lines keep the connection alive. Errors can follow the status 200, and older versions of llama.cpp have a field for them.
     const [, field, data] = /^(data|error): ?(.+)/s.exec(line) ?? [];
     if (!data) continue;
@@ -78,7 +88,10 @@ async function* complete({ url, model, key }, messages, signal) {
     // Some servers never send [DONE].
     if (reason) return;
   }
-  throw new Error("the model server's stream ended before the answer was complete");
+  if (!whole) throw new Error("the model server's stream ended before the answer was complete");
+  const { message, finish_reason: reason } = JSON.parse(whole).choices?.[0] ?? {};
+  if (!message?.content) throw new Error(`the model server failed: ${whole.slice(0, 200)}`);
+  yield reason === "length" ? `${message.content} […]` : message.content;
 }
 
 export default function (plugin) {
@@ -100,7 +113,13 @@ export default function (plugin) {
     if (!isLocal && !allowed.includes(message.sender.split("@")[1])) return chat.reply("Sorry, I only answer users of this server.");
     if (!(await admit(message))) return chat.reply(`You have reached the limit of ${perHour} questions an hour. Please try again later.`);
     const turns = toTurns(await chat.history(20), user);
-    await chat.reply(complete(plugin.settings, prompt ? [{ role: "system", content: prompt }, ...turns] : turns, chat.signal));
+    try {
+      await chat.reply(complete(plugin.settings, prompt ? [{ role: "system", content: prompt }, ...turns] : turns, chat.signal));
+    } catch (error) {
+      if (!(error instanceof Refusal)) throw error;
+      console.error(error.message);
+      await chat.reply("Sorry, I could not answer that. The model server refused the request: please tell an administrator.");
+    }
   });
 
   plugin.every("1h", async () => {

@@ -5,7 +5,12 @@
   // Enough for a bot's retries.
   const ANSWER_WAIT_MS = 15000;
   const MUC = "http://jabber.org/protocol/muc";
+  // The ids of a bot's replies (bots/question.rs), and the notices of bots/conversations.rs and commands.rs.
+  const REPLY_ID = /\.\d+\.[\da-f]{8}$/;
+  const FAILURE_NOTICE = /^(?:Sorry, I could not answer that\. Please try again later|(\/\S+) (?:failed|did not finish in time))\.$/;
   const now = Date.now;
+  /** The addresses of the test's own clients in rooms. */
+  const occupants = new Set();
   let offset = 0;
   shiftDate(() => offset);
   const escape = (text) => String(text).replace(/[&<>"]/g, (character) => `&#${character.charCodeAt(0)};`);
@@ -17,6 +22,20 @@
     const { value, error } = JSON.parse(host(JSON.stringify({ [kind]: input })));
     if (error !== undefined) throw new Error(error);
     return value;
+  }
+
+  const api = (method, input) => request("api", { method, input });
+  const isDraft = ({ active, id, xml }) => !active && (REPLY_ID.test(id) || (xml.includes("<replace ") && xml.includes("<no-store ")));
+
+  /** Throws the handler's error if an answer is the server's notice of it. */
+  function checkAnswer({ body, type, from }) {
+    const [notice, command] = FAILURE_NOTICE.exec(body) ?? [];
+    if (!notice) return;
+    const lines = api("listPlugins", {}).items.flatMap(({ name }) => api("getPluginLog", { name }).lines);
+    // A room hides which bot has answered.
+    const handler = command ? `command ${command} ` : `bot ${type === "groupchat" ? "" : `${from.split("/")[0]} `}`;
+    const failure = lines.findLast(({ text }) => text.startsWith(handler) && text.includes(" failed: "));
+    if (failure) throw new Error(`the answer is "${notice}", because ${failure.text}`);
   }
 
   function user(name) {
@@ -62,9 +81,22 @@
       return stanza;
     }
 
-    function join(room) {
+    function enter(room) {
       send(`<presence to="${escape(`${room}/${name}`)}"><x xmlns="${MUC}"><history maxstanzas="0"/></x></presence>`);
-      const own = expect("presence", room, (stanza) => stanza.name === "presence" && stanza.from === `${room}/${name}` && !stanza.type);
+      return expect("presence", room, (stanza) => stanza.name === "presence" && stanza.from === `${room}/${name}` && !stanza.type);
+    }
+
+    function join(room) {
+      let own;
+      try {
+        own = enter(room);
+      } catch (error) {
+        // Only the operator can create a room that a setting names. A plug-in's veto has another text, and stands.
+        if (!error.message.includes("the room does not exist, and you cannot create it")) throw error;
+        api("putRoom", { room, only_create: true, options: { members_only: false }, members: [{ user: jid.split("/")[0], affiliation: "owner" }] });
+        own = enter(room);
+      }
+      occupants.add(own.from);
       // XEP-0045 §10.1.2: a new room is locked until its owner accepts the defaults.
       if (/code=.201./.test(own.xml)) iq("set", `<query xmlns="${MUC}#owner"><x xmlns="jabber:x:data" type="submit"/></query>`, room);
       rooms.add(room);
@@ -80,8 +112,10 @@
     }
 
     function answer(from, skip) {
-      const isAnswer = (stanza) => stanza.body !== null && (stanza.active || (rooms.has(from) && stanza.from === from));
-      return Promise.resolve(expect("answer", from, isAnswer, { skip, wait: ANSWER_WAIT_MS }));
+      const isAnswer = (stanza) => stanza.body !== null && !isDraft(stanza) && !occupants.has(stanza.from);
+      const stanza = expect("answer", from, isAnswer, { skip, wait: ANSWER_WAIT_MS });
+      checkAnswer(stanza);
+      return Promise.resolve(stanza);
     }
 
     function ask(to, body) {
@@ -104,10 +138,13 @@
 
   function stub(prefix, first = {}, ...later) {
     const number = request("stub", { prefix, responses: [first, ...later].map(stubResponse) });
+    let position = 0;
     function next() {
       for (const deadline = now() + WAIT_MS; now() < deadline; request("sleep", { milliseconds: 10 })) {
-        const received = request("stubbed", { stub: number });
-        if (received) return Promise.resolve(Object.defineProperty(received, "json", { get: () => JSON.parse(received.body) }));
+        const received = request("stubbed", { stub: number, position });
+        if (!received) continue;
+        position++;
+        return Promise.resolve(Object.defineProperty(received, "json", { get: () => JSON.parse(received.body) }));
       }
       throw new Error(`the plug-in did not request ${prefix} within ${WAIT_MS / 1000} s`);
     }
@@ -134,7 +171,7 @@
     return Promise.resolve({ status, ok: status >= 200 && status < 300, headers: { get }, text: async () => text, json: async () => JSON.parse(text) });
   }
 
-  const operation = (_, method) => (typeof method === "string" && !["then", "toJSON"].includes(method) ? async (input = {}) => request("api", { method, input }) : undefined);
+  const operation = (_, method) => (typeof method === "string" && !["then", "toJSON"].includes(method) ? async (input = {}) => api(method, input) : undefined);
 
   const t = Object.freeze({
     user,
@@ -168,6 +205,7 @@
     },
     run(index) {
       offset = 0;
+      occupants.clear();
       return tests[index].run(t);
     },
   };

@@ -148,6 +148,7 @@ def test_it_reads_the_streams_of_different_servers(node, model):
         "no end after the finish reason": [delta(text, "stop"), STALL],
         "no finish reason and no last line break": [delta(text), DONE.strip()],
         "CRLF and no space": [b"".join(answer(text)).replace(b"\n", b"\r\n").replace(b"data: ", b"data:")],
+        "not streamed": [json.dumps({"choices": [{"message": {"content": text}}]}, indent=1).encode()],
         "single bytes": [bytes([byte]) for byte in b"".join(answer(text))],
     }
     for name, stream in streams.items():
@@ -186,7 +187,18 @@ def test_a_server_that_keeps_failing_gets_three_attempts(node, model):
     model.expect(500, 500, 500, answer("Back"))
     assert ask(ann, "Hello").startswith("Sorry")
     assert ask(ann, "Again") == "Back"
+    assert model.requests[-1]["messages"][1:] == [{"role": "user", "content": "Hello\n\nAgain"}]
     until(lambda: "Not now" in node.run("plugin", "logs", "assistant"), "the log has the server's error")
+
+
+def test_a_wrong_key_is_reported_without_a_retry(node, model):
+    install(node, model)
+    ann = online(node, "ann")
+    model.expect(401, answer("Back"))
+    assert "refused the request" in ask(ann, "Hello")
+    assert "responded with 401" in node.run("plugin", "logs", "assistant")
+    assert ask(ann, "Again") == "Back"
+    assert [len(request["messages"]) for request in model.requests] == [2, 2]
 
 
 def test_only_local_users_and_allowed_domains_reach_the_model(node, model):

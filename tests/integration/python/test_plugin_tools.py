@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from harness.node import ROOT, binary
+from harness.node import ROOT, Node, binary
 from harness.wait import TIMEOUT_S
 
 TSC = ROOT / "server/web/node_modules/.bin/tsc"
@@ -92,6 +92,82 @@ def test_the_manuals_bot_and_command_pass_their_test(tmp_path):
     for block in re.findall(r"```js\n(.*?)```", (ROOT / "docs/developers/bots.md").read_text(), re.DOTALL):
         (tmp_path / block.splitlines()[0].removeprefix("// ")).write_text(block)
     assert "1 passed, 0 failed" in plugin(tmp_path, "test", "helper.js")
+    (tmp_path / "standup.test.js").write_text("""export default (test) => test("a day", async (t) => {
+        const [ann, bot] = [await t.user("ann"), "standup@localhost"];
+        await t.advance(new Date().setUTCHours(33, 0, 1) - Date.now());
+        t.equal((await ann.answer(bot)).body, "Yesterday?");
+        await t.advance(60_000);
+        t.equal((await ann.ask(bot, "Tests")).body, "Today?");
+        t.equal((await ann.ask(bot, "Docs")).body, "Thanks");
+    });""")
+    assert "1 passed, 0 failed" in plugin(tmp_path, "test", "standup.js")
+
+
+def test_a_test_joins_the_room_of_a_setting_and_waits_for_complete_messages(tmp_path):
+    (tmp_path / "bot.js").write_text("""
+      export const manifest = { api: 1, settings: { room: { default: "team@conference.localhost" } } };
+      export default function (plugin) {
+        plugin.before("room.create", ({ room }) => (room.startsWith("no@") ? plugin.refuse("Vetoed") : undefined));
+        plugin.bot({ user: "bot@localhost" }, (message, chat) => chat.reply((async function* () {
+          for (const piece of ["Hello", ", ", String(message.nick)]) {
+            yield piece;
+            if (!message.room) await new Promise((resolve) => setTimeout(resolve, 1100));
+          }
+        })()));
+      }""")
+    (tmp_path / "bot.test.js").write_text("""export default (test) => test("room", async (t) => {
+        const [ann, ben, bot] = [await t.user("ann"), await t.user("ben"), "bot@localhost"];
+        const room = await ann.join("team@conference.localhost");
+        await ben.join(room);
+        await ann.invite(room, bot);
+        t.equal((await ben.ask(room, "Hello, BOT!")).body, "Hello, ben");
+        t.equal((await ann.answer(room)).body, "Hello, ben");
+        t.equal((await ann.ask(bot, "Hello")).body, "Hello, undefined");
+        const other = await ann.join("other@conference.localhost");
+        await t.api.putRoomMember({ room: other, user: bot, invite: true });
+        await ann.next(`${other}/bot`);
+        await (async () => ann.join("no@conference.localhost"))().catch((error) => console.log(error));
+    });""")
+    assert "Vetoed" in plugin(tmp_path, "test", "bot.js")
+
+
+def test_mistakes_in_handlers_are_named(tmp_path):
+    (tmp_path / "bot.js").write_text("""export const manifest = { api: 1 };
+      export default function (plugin) {
+        plugin.bot({ user: "a@localhost" }, (message, chat) => chat.reply(`You said ${message.text}`));
+        plugin.bot({ user: "b@localhost" }, (message, chat) => chat.reply("Secret", { private: true }));
+        plugin.command("echo", (command) => command.reply(`You said ${command.body}`));
+        plugin.command("keep", async (command) => {
+          await plugin.store.set("a", { set: new Set([1]), promise: plugin.store.get("a") }, { ttl: 1 });
+          await plugin.store.update("b", () => [new Map()]);
+          await command.reply(JSON.stringify(await plugin.store.get("a")));
+        });
+      }""")
+    (tmp_path / "bot.test.js").write_text("""export default (test) => test("mistakes", async (t) => {
+        const ann = await t.user("ann"), room = await ann.join("lobby@conference.localhost");
+        async function fails(work, text) {
+          const result = await Promise.try(work).then(() => "no error", String);
+          t.ok(result.includes(text), result);
+        }
+        await ann.message("b@localhost", "Hello");
+        await fails(() => ann.ask("a@localhost", "Hello"), "use message.body");
+        await fails(() => ann.answer("b@localhost"), "chat.reply() has no options");
+        await fails(() => ann.ask(room, "/ECHO a"), "use command.text");
+        await ann.message(room, "/echo a");
+        await ann.next("/echo failed.");
+        t.equal((await ann.ask(room, "/keep")).body, '{"set":{},"promise":{}}');
+    });""")
+    output = plugin(tmp_path, "test", "bot.js")
+    warnings = ["store.set() has no options", *(f"a {name} was stored as {{}}" for name in ("Set", "Map", "Promise"))]
+    assert [text for text in warnings if text not in output] == [], output
+    assert "bundle it first, and then test bot.js" in plugin(tmp_path, "test", "bot.ts", code=1)
+
+
+def test_installing_shows_where_the_routes_are(tmp_path):
+    (tmp_path / "notes.js").write_text("""export const manifest = { api: 1 };
+        export default (plugin) => plugin.route("POST", "/hook/:id", () => {});""")
+    with Node(tmp_path) as node:
+        assert "serves POST /plugins/notes/hook/:id" in node.run("plugin", "add", tmp_path / "notes.js")
 
 
 @pytest.mark.skipif(not shutil.which("npm"), reason="needs npm")
@@ -102,11 +178,15 @@ def test_the_manuals_recipe_checks_and_bundles_typescript(tmp_path):
     )
     recipe = re.findall(r"^    (.+)", section, re.MULTILINE)
     (tmp_path / "package.json").write_text("{}")
+    (tmp_path / "tsconfig.json").write_text("{}")
     (tmp_path / "bot.ts").write_text("""import * as z from "zod";
         import type { Plugin } from "./althing.js";
         export const manifest = { api: 1 };
         export default (plugin: Plugin) => plugin.bot({ user: "bot@localhost" }, async (message, chat) => {
           await new Promise((resolve) => setTimeout(resolve, 1));
+          const untyped: number = await plugin.store.get("a");
+          (await plugin.store.get<string>("a"))?.trim();
+          for await (const [, value] of plugin.store.entries<number>()) value.toFixed(untyped);
           await chat.reply(new URL(z.url().parse(message.body)).host);
         });""")
     (tmp_path / "bot.test.js").write_text("""export default (test) => test("host", async (t) =>

@@ -304,6 +304,7 @@ impl Server<'_> {
         let message = json!({
             "id": question.id.to_string(),
             "sender": sender.as_str(),
+            "nick": question.nick,
             "body": question.body,
             "room": room.as_ref().map(|room| room.as_str()),
         });

@@ -84,7 +84,8 @@
         if (!Number.isInteger(count) || count < 1 || count > MAX_HISTORY) throw new RangeError(`chat.history() needs a number from 1 to ${MAX_HISTORY}`);
         return request({ history: count });
       },
-      async reply(source) {
+      async reply(source, options) {
+        if (options !== undefined) throw new TypeError("chat.reply() has no options, and is public in a room: to write privately, use plugin.api.sendMessage()");
         if (typeof source !== "string" && !source?.[Symbol.asyncIterator]) throw new TypeError("chat.reply() needs a string, or an async iterable of strings");
         if (isOver) throw new Error("chat.reply() was called after the handler had ended: await the work that leads to it");
         const sent = replies.then(() => send(source));
@@ -101,8 +102,15 @@
     return { chat, close };
   }
 
+  function misnamed() {
+    throw new TypeError("a bot's message has no text: use message.body");
+  }
+
   const adapter = {
-    argument: (input) => Object.freeze({ ...input, room: input.room ?? undefined }),
+    argument(input) {
+      const message = { ...input, room: input.room ?? undefined, nick: input.nick ?? undefined };
+      return Object.freeze(Object.defineProperty(message, "text", { get: misnamed }));
+    },
     second: (_, call) => openChat(call),
     result(result) {
       if (typeof result === "string") throw new TypeError("a bot's handler must pass its text to chat.reply(), not return it");

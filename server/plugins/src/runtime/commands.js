@@ -3,6 +3,10 @@
   /** For each command, a promise that resolves after its last reply. */
   const lastReplies = new WeakMap();
 
+  function misnamed() {
+    throw new TypeError("a command has no body: use command.text");
+  }
+
   const adapter = {
     argument({ client, ...fields }, _, call) {
       function reply(text, options = {}) {
@@ -14,7 +18,7 @@
         lastReplies.set(command, sent.catch(() => {}));
         return sent.then();
       }
-      const command = Object.freeze({ ...fields, reply });
+      const command = Object.freeze(Object.defineProperty({ ...fields, reply }, "body", { get: misnamed }));
       lastReplies.set(command, Promise.resolve());
       return command;
     },

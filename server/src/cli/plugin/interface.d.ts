@@ -80,6 +80,8 @@ export interface BotMessage {
   /** In a room, without the bot's name at its start. */
   readonly body: string;
   readonly room: string | undefined;
+  /** The author's nickname in the room. */
+  readonly nick: string | undefined;
 }
 
 export interface Chat {
@@ -198,13 +200,14 @@ export interface Store {
   /** The values of one user, which are deleted with the account. */
   user(address: string): Store;
   get(key: string): Promise<any>;
+  get<Value>(key: string): Promise<Value | undefined>;
   set(key: string, value: unknown): Promise<void>;
   delete(key: string): Promise<void>;
   /** Sets the value only if it equals `expected`, and returns whether it did. */
   compareAndSet(key: string, expected: unknown, value: unknown): Promise<boolean>;
   /** Changes a value atomically. `change` may run several times, and must not be async. */
   update<Value>(key: string, change: (value: any) => Value): Promise<Value>;
-  entries(prefix?: string): AsyncIterable<[string, any]>;
+  entries<Value = any>(prefix?: string): AsyncIterable<[string, Value]>;
 }
 
 export interface Event<Type extends keyof Events> {
@@ -308,11 +311,11 @@ export interface TestClient {
   send(xml: string): Promise<void>;
   /** Sends a message to a user, or to a joined room. */
   message(to: string, body: string): Promise<void>;
-  /** Joins or creates a room with the user's name as nickname, and returns its address. */
+  /** Joins or creates a room, even one that a setting names, with the user's name as nickname, and returns its address. */
   join(room: string): Promise<string>;
   /** Invites a bot to a joined room, and waits until it has joined. */
   invite(room: string, bot: string): Promise<void>;
-  /** Takes the oldest final reply of a bot, or message of the room itself, such as a command's reply. Fails after 15 seconds without one. */
+  /** Takes the oldest complete message from an address, except those of the test's own occupants. Fails after 15 seconds without one, or if it is the apology for a failed handler, which `next` can take. */
   answer(from: string): Promise<ReceivedStanza>;
   /** Sends a message or a command, and returns the first `answer` after it. */
   ask(to: string, body: string): Promise<ReceivedStanza>;

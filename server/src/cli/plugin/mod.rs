@@ -235,7 +235,12 @@ fn manage(command: ManageCommand) -> anyhow::Result<()> {
         ManageCommand::Add { origin, name, changes, node_options } => {
             let mut input = Origin::parse(&origin).complete(changes.input()?)?;
             input.name = name.unwrap_or(input.name);
-            summarize(&node_options.open()?.run(&input)?)?
+            let status = node_options.open()?.run(&input)?;
+            let routes = status.handlers.iter().filter_map(|it| it.strip_prefix("route ")?.split_once(' '));
+            let routes = routes.map(|(method, path)| {
+                printable(&format!("  serves {method} /plugins/{}{path} on the web ports", status.name))
+            });
+            Vec::from_iter([summarize(&status)?].into_iter().chain(routes)).join("\n")
         }
         ManageCommand::Set { plugin, changes } => {
             let mut input = changes.input()?;

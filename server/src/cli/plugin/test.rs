@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::process::ExitCode;
 use std::rc::Rc;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 
 use althing_plugins::testing::Suite;
 
@@ -15,10 +15,17 @@ use crate::cli::console::print_line;
 /// The tests and the server take turns on this thread: the server's main task runs while a test waits for it.
 pub(super) fn run(origin: &Origin, settings: &Settings) -> anyhow::Result<ExitCode> {
     let name = &origin.name;
+    let test_file = format!("{name}.test.js");
+    let has_tests = origin.file.as_ref().is_some_and(|file| file.with_file_name(&test_file).exists());
+    if let Some(stem) = name.strip_suffix(".ts").filter(|_| !has_tests) {
+        bail!(
+            "{name} is TypeScript: bundle it first, and then test {stem}.js\n  \
+             npx esbuild {name} --bundle --format=esm --platform=browser --conditions=worker --outfile={stem}.js"
+        );
+    }
     let file = origin.file.as_ref().with_context(|| format!("expected a file, such as {name}.js"))?;
     ensure!(!name.ends_with(".test"), "expected the file of the plug-in, not that of its tests");
     let input = origin.complete(settings.input()?)?;
-    let test_file = format!("{name}.test.js");
     let source = read_source(&file.with_file_name(&test_file))?;
 
     let system = Rc::new(actix_rt::System::new());

@@ -1,6 +1,6 @@
 //! What a test of `althing plugin test` changes for its plug-in: the time, and the responses to `fetch`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,8 +33,8 @@ use crate::routes::header_fields;
 const SETTLE_TIME: Duration = Duration::from_millis(200);
 /// How long a jump waits for the jobs that it has made due. One may be waiting for a later jump.
 const JOB_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of requests that a test has not read.
-const MAX_UNREAD_REQUESTS: usize = 1_000;
+/// Maximum number of requests to one stub.
+const MAX_REQUESTS: usize = 1_000;
 
 /// Evaluates to a function that shifts `Date` by the milliseconds that its argument returns.
 pub(crate) const SHIFT_DATE: &str = "(offset) => {
@@ -61,9 +61,9 @@ pub struct Fixture {
 pub struct Stub {
     prefix: String,
     /// They are used in turn, and the last one stays.
-    responses: VecDeque<StubResponse>,
+    responses: Vec<StubResponse>,
     #[serde(skip)]
-    unread: VecDeque<Value>,
+    requests: Vec<Value>,
 }
 
 #[derive(Clone, Deserialize)]
@@ -103,10 +103,10 @@ impl Fixture {
         stubs.len() - 1
     }
 
-    /// Takes the oldest unread request of a stub.
+    /// A request to a stub, by its position.
     #[doc(hidden)]
-    pub fn take_request(&self, stub: usize) -> Option<Value> {
-        self.stubs.lock().get_mut(stub)?.unread.pop_front()
+    pub fn request(&self, stub: usize, position: usize) -> Option<Value> {
+        self.stubs.lock().get(stub)?.requests.get(position).cloned()
     }
 
     /// Moves the plug-in's time forward, and runs each job that is then due once.
@@ -186,10 +186,10 @@ impl Fixture {
         let mut stubs = self.stubs.lock();
         let stub = stubs.iter_mut().rfind(|stub| url.starts_with(&stub.prefix));
         let stub = stub.with_context(|| format!("the test has no stub for {url}"))?;
-        anyhow::ensure!(stub.unread.len() < MAX_UNREAD_REQUESTS, "the stub has too many unread requests");
-        stub.unread.push_back(request);
-        let next = if stub.responses.len() > 1 { stub.responses.pop_front() } else { None };
-        next.or_else(|| stub.responses.front().cloned()).context("the stub has no response")
+        anyhow::ensure!(stub.requests.len() < MAX_REQUESTS, "a stub takes at most {MAX_REQUESTS} requests");
+        let response = stub.responses.get(stub.requests.len()).or(stub.responses.last()).cloned();
+        stub.requests.push(request);
+        response.context("the stub has no response")
     }
 }
 

@@ -4,6 +4,8 @@ import contextlib
 import hmac
 import http.client
 import json
+import shutil
+import subprocess
 import urllib.parse
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +15,7 @@ import pytest
 from harness.api import API, Api
 from harness.client import Client
 from harness.endpoint import DOMAIN
-from harness.node import WEB_PORT, Node
+from harness.node import ROOT, WEB_PORT, Node, binary
 
 ROOM = f"lobby@conference.{DOMAIN}"
 SECRET = "sésame"
@@ -97,3 +99,21 @@ def test_events_are_described_and_titles_stay_text(node, occupant):
         assert posted(occupant) == f"[acme/site] {text}"
     assert deliver(node, "ping", {"repository": None, "organization": {"login": "acme"}}) == 200
     assert posted(occupant) == "[acme] ann connected this room"
+
+
+def test_a_delivery_is_remembered_for_as_long_as_github_can_redeliver_it(tmp_path):
+    shutil.copy(ROOT / "server/plugins/bundled/github.js", tmp_path)
+    (tmp_path / "github.test.js").write_text("""export default (test) => test("days", async (t) => {
+        await (await t.user("ann")).join("lobby@conference.localhost");
+        const bytes = (text) => new TextEncoder().encode(text);
+        const key = await crypto.subtle.importKey("raw", bytes("s"), { name: "HMAC", hash: "SHA-256" }, true, ["sign"]);
+        const signature = "sha256=" + new Uint8Array(await crypto.subtle.sign("HMAC", key, bytes("{}"))).toHex();
+        const headers = { "X-GitHub-Event": "ping", "X-GitHub-Delivery": "1", "X-Hub-Signature-256": signature };
+        for (const [days, result] of [[0, "posted"], [3, "already posted"], [2, "posted"]]) {
+          await t.advance(days * 86_400_000);
+          t.equal(await (await t.fetch("/", { json: {}, headers })).text(), result);
+        }
+    });""")
+    command = [binary(), "plugin", "test", "github.js", f"--set=room={ROOM}", "--secret=secret=s"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=150)
+    assert done.returncode == 0, done

@@ -44,7 +44,7 @@ enum TestRequest {
     Sleep { milliseconds: u64 },
     Advance { milliseconds: u64 },
     Stub(Stub),
-    Stubbed { stub: usize },
+    Stubbed { stub: usize, position: usize },
     Send { client: usize, xml: String },
     Receive { client: usize, milliseconds: u64 },
     Api { method: String, input: Value },
@@ -150,7 +150,7 @@ impl TestServer {
                 Ok(Value::Null)
             }
             TestRequest::Stub(stub) => Ok(self.fixture.add_stub(stub).into()),
-            TestRequest::Stubbed { stub } => Ok(self.fixture.take_request(stub).into()),
+            TestRequest::Stubbed { stub, position } => Ok(self.fixture.request(stub, position).into()),
             TestRequest::Send { client, xml } => self.client(client)?.send(&xml).await.map(|()| Value::Null),
             TestRequest::Receive { client, milliseconds } => {
                 let event = timeout(Duration::from_millis(milliseconds), self.client(client)?.event()).await;

@@ -481,7 +481,8 @@ mod tests {
 
     #[test]
     fn a_timer_keeps_its_slot_across_updates() {
-        let cases: [(&str, &[u64], &[u64], &[u64]); 6] = [
+        type Intervals = &'static [u64];
+        let cases: [(&str, Intervals, Intervals, Intervals); 6] = [
             ("installed", &[], &[60, 5], &[60, 5]),
             ("reordered", &[60, 5], &[5, 60], &[60, 5]),
             ("inserted", &[60], &[5, 60], &[60, 5]),

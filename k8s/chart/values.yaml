@@ -39,7 +39,8 @@ extraEnv: []
 # Additional volumes and mounts for the servers and jobs.
 extraVolumes: []
 extraVolumeMounts: []
-# Additional containers for the server pods.
+# Additional containers for the server pods. Sidecars start before the server and stop after it. One with a startupProbe or
+# postStart hook does so only with `restartPolicy: Always`, because its start must then not wait for the server.
 sidecars: []
 initContainers: []
 # Labels for all objects and pods, except the data volumes.
@@ -158,8 +159,11 @@ service:
   # `ClientIP` returns a phone to the pod that has its session, if the load balancer supports it.
   sessionAffinity: ""
   loadBalancerSourceRanges: []
-  # Fixed node ports for xmpp-client, xmpps-client, xmpp-web, xmpp-server, xmpps-server and acme. Example: { xmpp-client: 30222 }
+  # Fixed node ports for xmpp-client, xmpps-client, xmpp-web, xmpp-server, xmpps-server, acme and proxy65. Example: { xmpp-client: 30222 }
   nodePorts: {}
+  # For NodePort: whether clients are told the node ports. `false` if your load balancer forwards the standard ports to them.
+  # `null`: true, but `helm upgrade` keeps what the release has been doing.
+  advertiseNodePorts: null
 
 proxyProtocol:
   # The load balancer's source networks. Every connection from them must start with a PROXY header.
@@ -259,8 +263,9 @@ restore:
   # For an encrypted backup: a Secret with the private key as backup.key.
   identitySecret: ""
 
-# Plug-ins by name, which jobs install after each `helm install` and `helm upgrade`: k8s/README.md. Each has either `source` (the
-# JavaScript) or `bundled` (a name), and optionally `settings`, `secrets` (the `name` and `key` of a Secret for each) and `domains`.
+# Plug-ins by name, which jobs install after each `helm install` and `helm upgrade`: k8s/README.md. Each has `source` (the JavaScript),
+# `sourceConfigMap` (the `name` and `key` of a ConfigMap with it) or `bundled` (a name). Optional: `settings`, `secrets` (the `name`
+# and `key` of a Secret for each), `domains`, and `adopt` (existing accounts to hand to its bots).
 plugins: {}
 
 networkPolicy:

@@ -3,6 +3,7 @@
 {{- $name := include "althing.fullname" . -}}
 {{- $any := ternary "[::]" "0.0.0.0" .Values.ipv6Only -}}
 {{- $hasProxy := include "althing.hasProxy" . -}}
+{{- $authority := include "althing.webAuthority" . -}}
 {{- $api := include "althing.api" . | fromJson -}}
 {{- $hasPlainApi := or (eq (get $api "scheme") "http") (include "althing.consoleHost" .) -}}
 node:
@@ -48,9 +49,9 @@ federation:
 api:
   allow_plaintext: true
 {{- end }}
-{{- if $hasProxy }}
+{{- if $authority }}
 invitations:
-  url: https://{{ include "althing.webHost" . }}
+  url: https://{{ $authority }}
 {{- end }}
 {{- if include "althing.awaitsRestore" . }}
 restore:
@@ -70,6 +71,9 @@ components:
 proxy65:
   enabled: true
   host: {{ quote . }}
+  {{- with include "althing.advertisedNodePort" (list $ "proxy65") }}
+  port: {{ . }}
+  {{- end }}
 {{- end }}
 log:
   format: json
@@ -85,21 +89,23 @@ storage:
   cache_mib: 512
 {{- end }}
 {{- end }}
-{{- if or $hasProxy .Values.webChat }}
+{{- if or $authority .Values.webChat }}
 web:
   {{- if .Values.webChat }}
   chat: true
   {{- end }}
+  {{- if $authority }}
+  websocket_url: wss://{{ $authority }}/xmpp-websocket
+  bosh_url: https://{{ $authority }}/http-bind
+  {{- end }}
   {{- if $hasProxy }}
-  websocket_url: wss://{{ include "althing.webHost" . }}/xmpp-websocket
-  bosh_url: https://{{ include "althing.webHost" . }}/http-bind
   trusted_proxies: {{ toJson .Values.ingress.trustedProxies }}
   {{- end }}
 {{- end }}
-{{- if or $hasProxy .Values.upload.bucket.url }}
+{{- if or $authority .Values.upload.bucket.url }}
 upload:
-  {{- if $hasProxy }}
-  url: https://{{ include "althing.webHost" . }}
+  {{- if $authority }}
+  url: https://{{ $authority }}
   {{- end }}
   {{- if .Values.upload.bucket.url }}
   bucket_url: {{ .Values.upload.bucket.url | quote }}

@@ -131,6 +131,51 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- .Values.service.type | default (ternary "ClusterIP" "LoadBalancer" .Values.singleNode) -}}
 {{- end }}
 
+{{/*
+Not empty if clients connect to the node ports. Otherwise something forwards the standard ports to them, which is also assumed
+for a release that has been advertising those.
+*/}}
+{{- define "althing.advertisesNodePorts" -}}
+{{- if eq (include "althing.serviceType" .) "NodePort" -}}
+{{- $choice := .Values.service.advertiseNodePorts -}}
+{{- if kindIs "invalid" $choice -}}
+{{- $running := lookup "v1" "Service" .Release.Namespace (include "althing.fullname" .) -}}
+{{- $choice = or (ne (dig "spec" "type" "" $running) "NodePort") (dig "metadata" "annotations" "althing/advertises-node-ports" "" $running) -}}
+{{- end -}}
+{{- if $choice }}true{{ end -}}
+{{- end -}}
+{{- end }}
+
+{{/*
+The fixed node ports by name, as JSON. Those that the servers advertise must be known before Kubernetes assigns any, so they
+keep their present number, or get one that follows from the release's name.
+*/}}
+{{- define "althing.nodePorts" -}}
+{{- $ports := deepCopy (.Values.service.nodePorts | default dict) -}}
+{{- if include "althing.advertisesNodePorts" . -}}
+{{- $name := include "althing.fullname" . -}}
+{{- $first := mod (printf "%s/%s" .Release.Namespace $name | sha256sum | adler32sum) 1000 | mul 2 | add 30100 -}}
+{{- $services := dict -}}
+{{- if not (include "althing.hasProxy" .) }}{{ $_ := set $services "xmpp-web" (list $name $first) }}{{ end -}}
+{{- if (.Values.proxy65).host }}{{ $_ := set $services "proxy65" (list (print $name "-proxy65") (add1 $first)) }}{{ end -}}
+{{- range $port, $service := $services -}}
+{{- $number := last $service -}}
+{{- range lookup "v1" "Service" $.Release.Namespace (first $service) | dig "spec" "ports" list -}}
+{{- if eq .name $port }}{{ $number = .nodePort | default $number }}{{ end -}}
+{{- end -}}
+{{- $_ := set $ports $port (get $ports $port | default $number) -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $ports -}}
+{{- end }}
+
+{{/* The node port with this name if clients connect to it, otherwise nothing. Takes the root and the name. */}}
+{{- define "althing.advertisedNodePort" -}}
+{{- if include "althing.advertisesNodePorts" (first .) -}}
+{{- get (include "althing.nodePorts" (first .) | fromJson) (last .) -}}
+{{- end -}}
+{{- end }}
+
 {{/* The port of the HTTP API and its scheme, as JSON. Empty if it is off. */}}
 {{- define "althing.api" -}}
 {{- if not (.Values.api).enabled -}}

@@ -31,6 +31,23 @@ securityContext:
     drop: [ALL]
 {{- end }}
 
+{{/*
+The `sidecars`, as JSON. Kubernetes stops the `native` ones after the server, and `ordinary` ones when its drain begins.
+The server starts only after a native one has started, so a sidecar whose start may wait for the server must ask for that.
+*/}}
+{{- define "althing.sidecars" -}}
+{{- $native := list -}}
+{{- $ordinary := list -}}
+{{- range .Values.sidecars -}}
+{{- if and (or .startupProbe (.lifecycle).postStart) (ne (toString .restartPolicy) "Always") -}}
+{{- $ordinary = append $ordinary . -}}
+{{- else -}}
+{{- $native = append $native (set (deepCopy .) "restartPolicy" "Always") -}}
+{{- end -}}
+{{- end -}}
+{{- dict "native" $native "ordinary" $ordinary | toJson -}}
+{{- end }}
+
 {{/* The configuration: these variables, and the files of the next two templates. */}}
 {{- define "althing.env" -}}
 - name: ALTHING_CONFIG
@@ -125,6 +142,7 @@ securityContext:
 The pod of a job that runs one command against the servers.
 Takes `root`, `component`, `args`, and `backups` if the command needs the volume or bucket with the backups.
 `identity` names a Secret with the key for an encrypted backup. `pluginFiles` lists the sources of a projected volume at /plugin.
+`env` lists additional variables.
 */}}
 {{- define "althing.jobPod" -}}
 {{- $root := .root -}}
@@ -141,6 +159,9 @@ containers:
       {{- include "althing.env" $root | nindent 6 }}
       - name: ALTHING_SERVER
         value: {{ include "althing.fullname" $root }}-headless:5276
+      {{- range .env }}
+      - {{ toJson . }}
+      {{- end }}
       {{- if and .backups $bucket.url }}
       - name: AWS_REGION
         value: {{ $bucket.region | quote }}

@@ -11,6 +11,15 @@
 {{- $host -}}
 {{- end }}
 
+{{/* The host and port in public URLs. Empty if the servers' default is right: each domain with port 5281. */}}
+{{- define "althing.webAuthority" -}}
+{{- if include "althing.hasProxy" . -}}
+{{- include "althing.webHost" . -}}
+{{- else -}}
+{{- with include "althing.advertisedNodePort" (list . "xmpp-web") }}{{ $.Values.domain }}:{{ . }}{{ end -}}
+{{- end -}}
+{{- end }}
+
 {{/* The host of the console, if it is published. */}}
 {{- define "althing.consoleHost" -}}
 {{- with (.Values.console).host -}}

@@ -17,7 +17,14 @@
 {{- else }}
 {{- $args = append $args "--all-domains" }}
 {{- end }}
+{{- range $plugin.adopt }}
+{{- $args = concat $args (list "--adopt" .) }}
+{{- end }}
+{{- with $plugin.sourceConfigMap }}
+{{- $files = append $files (dict "configMap" (dict "name" .name "items" (list (dict "key" .key "path" "source.js")))) }}
+{{- end }}
 {{- if $plugin.source }}
+{{- if gt (len $plugin.source) 1048576 }}{{ fail (printf "plugins.%s.source has more than 1 MiB: minify it" $name) }}{{ end }}
 {{- $files = append $files (dict "configMap" (dict "name" $object)) }}
 ---
 apiVersion: v1
@@ -41,8 +48,17 @@ metadata:
   # Helm first waits for the restore, whose weight is 0.
   {{- include "althing.hookAnnotations" (list $ (dict "althing/plugin" $name "helm.sh/hook" "post-install,post-upgrade" "helm.sh/hook-weight" "1")) | nindent 2 }}
 spec:
-  # The first attempts can come before the nodes have formed their cluster.
   backoffLimit: 5
+  {{- /* Older images do not wait, so their first attempts can fail before the nodes have formed their cluster. */}}
+  {{- if not (regexMatch `^v?0\.[1-6]\.` (toString $.Values.image.tag)) }}
+  # The command itself waits for the cluster, so its failure is final. A pod that was evicted is replaced.
+  podFailurePolicy:
+    rules:
+      - { action: Count, onPodConditions: [{ type: DisruptionTarget, status: "True" }] }
+      - { action: FailJob, onExitCodes: { containerName: plugin, operator: In, values: [1, 2] } }
+  {{- end }}
   template:
-    {{- include "althing.jobTemplate" (dict "root" $ "component" "plugin" "args" $args "pluginFiles" $files) | nindent 4 }}
+    {{- /* As an option, it would make an older image fail. */}}
+    {{- $env := list (dict "name" "ALTHING_PLUGIN_WAIT" "value" "900") }}
+    {{- include "althing.jobTemplate" (dict "root" $ "component" "plugin" "args" $args "pluginFiles" $files "env" $env) | nindent 4 }}
 {{- end }}

@@ -1,4 +1,9 @@
 {{- $type := include "althing.serviceType" . -}}
+{{- $advertisesNodePorts := include "althing.advertisesNodePorts" . -}}
+{{- $nodePorts := include "althing.nodePorts" . | fromJson -}}
+{{- $proxyPort := get $nodePorts "proxy65" -}}
+{{- if and $nodePorts (eq $type "ClusterIP") }}{{ fail "service.nodePorts needs service.type=NodePort or LoadBalancer" }}{{ end -}}
+{{- if (.Values.proxy65).host }}{{ $nodePorts = omit $nodePorts "proxy65" }}{{ end -}}
 # A DNS name for each pod. The nodes must find each other before they can become ready.
 apiVersion: v1
 kind: Service
@@ -25,7 +30,9 @@ metadata:
   labels:
     {{- $labels := merge (include "althing.ownLabels" . | fromYaml) (.Values.service.labels | default dict) (.Values.commonLabels | default dict) }}
     {{- include "althing.textLabels" $labels | trim | nindent 4 }}
-  {{- with .Values.service.annotations }}
+  {{- $annotations := deepCopy (.Values.service.annotations | default dict) }}
+  {{- if $advertisesNodePorts }}{{ $_ := set $annotations "althing/advertises-node-ports" "true" }}{{ end }}
+  {{- with $annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}
@@ -47,8 +54,6 @@ spec:
   selector:
     {{- include "althing.selectorLabels" . | nindent 4 }}
   ports:
-    {{- $nodePorts := .Values.service.nodePorts | default dict }}
-    {{- if and $nodePorts (eq $type "ClusterIP") }}{{ fail "service.nodePorts needs service.type=NodePort or LoadBalancer" }}{{ end }}
     {{- range $port := include "althing.publicPorts" . | fromYamlArray }}
     {{- with get $nodePorts $port.name }}{{ $_ := set $port "nodePort" . }}{{ end }}
     {{- $nodePorts = omit $nodePorts $port.name }}
@@ -121,7 +126,10 @@ metadata:
   {{- end }}
 spec:
   type: {{ $type }}
-  {{- if ne $type "ClusterIP" }}
+  {{- if $advertisesNodePorts }}
+  # With Local, only the node that happens to run the first pod would respond.
+  externalTrafficPolicy: Cluster
+  {{- else if ne $type "ClusterIP" }}
   externalTrafficPolicy: {{ .Values.service.externalTrafficPolicy }}
   {{- end }}
   {{- range $key := list "loadBalancerClass" "loadBalancerSourceRanges" }}
@@ -133,5 +141,5 @@ spec:
     {{- include "althing.selectorLabels" . | nindent 4 }}
     statefulset.kubernetes.io/pod-name: {{ include "althing.fullname" . }}-0
   ports:
-    - { name: proxy65, port: 7777, targetPort: proxy65 }
+    - { name: proxy65, port: 7777, targetPort: proxy65{{ with $proxyPort }}, nodePort: {{ . }}{{ end }} }
 {{- end }}

@@ -4,6 +4,7 @@
 {{- $awaitsRestore := include "althing.awaitsRestore" . -}}
 {{- $delay := .Values.drainDelaySeconds -}}
 {{- $endsWhenQuiet := and (kindIs "invalid" $delay) (not .Values.singleNode) -}}
+{{- $sidecars := include "althing.sidecars" . | fromJson -}}
 {{- if kindIs "invalid" $delay }}{{ $delay = ternary 2 30 .Values.singleNode }}{{ end -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -91,7 +92,7 @@ spec:
             matchLabels:
               {{- include "althing.selectorLabels" . | nindent 14 }}
         {{- end }}
-      {{- with .Values.initContainers }}
+      {{- with concat (.Values.initContainers | default list) $sidecars.native }}
       initContainers:
         {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -196,7 +197,7 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/althing }
             {{- include "althing.serverMounts" . | nindent 12 }}
-        {{- with .Values.sidecars }}
+        {{- with $sidecars.ordinary }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
       volumes:

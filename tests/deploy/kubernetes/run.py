@@ -45,6 +45,8 @@ FAILURE_PAUSE_S = 45
 # Longer than a pod needs to stop if nothing holds it back.
 ROLLOUT_WAIT_S = 45
 UNINSTALL_S = 60
+# An upgrade with a rejected plug-in ends within this time. Kubernetes would retry its job for five minutes.
+REJECTION_S = 60
 # Six new pods have this long to take so many sessions.
 BALANCE_S = 90
 LEAST_MOVED = PHONES // 3
@@ -159,6 +161,14 @@ class Trial:
         )
         require(self.release.get("statefulset", NAME)["spec"] == before, "the upgrade has changed the pods")
         require("conections" in self.release.kubectl("logs", f"job/{NAME}-check"), "the check does not name the key")
+
+    def upgrade_with_wrong_plugin(self) -> None:
+        began = time.monotonic()
+        failure_of(self.upgrade_chart, "--set=plugins.hello.source=oops(")
+        require(time.monotonic() - began < REJECTION_S, "the plug-in was retried")
+        log = self.release.kubectl("logs", "--selector=app.kubernetes.io/component=plugin")
+        require("hello.js" in log, f"the job does not name the mistake: {log}")
+        self.check_plugin()
 
     def scale_up(self) -> None:
         self.release.kubectl("scale", f"statefulset/{NAME}", "--replicas=6")
@@ -463,6 +473,7 @@ STEPS = [
     Step("install", Trial.install),
     Step("helm-test", Trial.helm_test, only_checks=True),
     Step("wrong-key", Trial.upgrade_with_wrong_key),
+    Step("wrong-plugin", Trial.upgrade_with_wrong_plugin),
     Step("scale", Trial.scale),
     Step("rollout", Trial.rollout),
     Step("backup", Trial.backup),

@@ -317,11 +317,50 @@ def test_labels_annotations_containers_and_node_ports(to_volume):
     for pod in job_pods(objects).values():
         assert pod["metadata"]["annotations"]["sidecar.istio.io/inject"] == "false"
         assert len(pod["spec"]["containers"]) == 1, "a sidecar would keep the Job from finishing"
-    assert after["template"]["spec"]["containers"][1:] == values["sidecars"]
     with_init = render_in(to_volume.values(), {"initContainers": values["sidecars"]}, "--is-upgrade")
     assert with_init["StatefulSet", NAME]["spec"]["template"]["spec"]["initContainers"] == values["sidecars"]
     assert ("Job", f"{NAME}-check") not in with_init
     assert [port.get("nodePort") for port in objects["Service", NAME]["spec"]["ports"]][:2] == [30222, None]
+
+
+def test_sidecars_outlive_the_drain_unless_their_start_could_wait_for_the_server():
+    always, probe = {"restartPolicy": "Always"}, {"startupProbe": {"tcpSocket": {"port": 5222}}}
+    setup, logs, bot, proxy = ({"name": name, "image": name} for name in ("setup", "logs", "bot", "proxy"))
+    objects = render({"initContainers": [setup], "sidecars": [logs, bot | probe, proxy | probe | always]})
+    pod = objects["StatefulSet", NAME]["spec"]["template"]["spec"]
+    assert pod["initContainers"] == [setup, logs | always, proxy | probe | always]
+    assert pod["containers"][1:] == [bot | probe]
+
+
+def advertised_urls(objects):
+    """The URLs that the configuration sets for clients. Without them, the servers use the domain and port 5281."""
+    found = configuration(objects)
+    keys = [("web", "websocket_url"), ("web", "bosh_url"), ("upload", "url"), ("invitations", "url")]
+    return [found.get(section, {}).get(key, "https://example.org:5281") for section, key in keys]
+
+
+@pytest.mark.parametrize("has_ingress", [False, True])
+@pytest.mark.parametrize("kind", ["ClusterIP", "NodePort", "LoadBalancer"])
+def test_clients_are_told_the_published_ports(kind, has_ingress):
+    ingress = {"enabled": has_ingress, "host": "chat.example.org"}
+    objects = render({"service": {"type": kind}, "ingress": ingress, "proxy65": {"host": "files.example.org"}})
+    field = "nodePort" if kind == "NodePort" else "port"
+    (proxy,) = objects["Service", f"{NAME}-proxy65"]["spec"]["ports"]
+    assert configuration(objects)["proxy65"].get("port", 7777) == proxy[field]
+    (web,) = [port for port in objects["Service", NAME]["spec"]["ports"] if port["name"] == "xmpp-web"]
+    authority = "chat.example.org" if has_ingress else f"example.org:{web[field]}"
+    assert {url.split("/")[2] for url in advertised_urls(objects)} == {authority}
+
+
+def test_an_upgrade_keeps_the_advertised_ports():
+    def upgrade(objects, **service):
+        return render_in(objects.values(), {"service": {"type": "NodePort"} | service}, "--is-upgrade")
+
+    service = {"type": "NodePort", "nodePorts": {"xmpp-web": 30281}}
+    direct, forwarded = (render({"service": service | {"advertiseNodePorts": choice}}) for choice in (None, False))
+    assert "https://example.org:30281" in advertised_urls(upgrade(direct))
+    assert set(advertised_urls(upgrade(forwarded))) == {"https://example.org:5281"}
+    assert configuration(upgrade(forwarded, advertiseNodePorts=True)) == configuration(direct)
 
 
 def test_an_ingress_and_a_gateway_publish_the_same():
@@ -500,6 +539,23 @@ def test_plugins_are_installed_after_the_restore():
         assert annotations["helm.sh/hook"] == "post-install,post-upgrade"
         assert int(annotations["helm.sh/hook-weight"]) > restore_weight
         assert pods[name]["metadata"]["labels"][components["key"]] in components["values"]
+
+
+def test_a_plugin_job_fails_at_the_first_rejection_unless_its_image_cannot_wait():
+    import kubernetes_validate
+
+    plugins = {"bot": {"sourceConfigMap": {"name": "code", "key": "bot.js"}, "adopt": ["bot@example.org"]}}
+    releases = [render({"plugins": plugins, "image": {"tag": tag}}) for tag in ("0.7.0", "0.6.0")]
+    job, older = (one for objects in releases for (kind, _), one in objects.items() if kind == "Job")
+    kubernetes_validate.validate(job, KUBERNETES[0], strict=True)
+    pod, rule = job["spec"]["template"]["spec"], job["spec"]["podFailurePolicy"]["rules"][-1]
+    (container,) = pod["containers"]
+    assert rule["action"] == "FailJob" and 1 in rule["onExitCodes"]["values"]
+    assert "ALTHING_PLUGIN_WAIT" in [one["name"] for one in container["env"]]
+    assert "podFailurePolicy" not in older["spec"]
+    assert container["args"][-2:] == ["--adopt", "bot@example.org"]
+    [files] = [one["projected"]["sources"] for one in pod["volumes"] if one["name"] == "plugin"]
+    assert files == [{"configMap": {"name": "code", "items": [{"key": "bot.js", "path": "source.js"}]}}]
 
 
 @pytest.mark.parametrize(

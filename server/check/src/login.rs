@@ -108,6 +108,8 @@ pub(super) async fn check(checklist: &Checklist, domain: &DomainSetup) -> Findin
 pub(super) async fn exchange(mut sender: Client, mut receiver: Client, to: &str) -> anyhow::Result<Duration> {
     let (body, began) = (random_text()?, Instant::now());
     let exchange = async {
+        // Until then, a new message would wait behind the stored ones, such as a plug-in's greeting (XEP-0160 §2).
+        receiver.send("<presence/>").await?;
         sender.send_message(to, &body).await?;
         tokio::select! {
             arrived = receiver.receive_message(&body) => arrived,

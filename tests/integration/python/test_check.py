@@ -1,6 +1,7 @@
 """`althing check` on one node at a loopback address. tests/interop/check has the tests with DNS, nginx and coturn."""
 
 import json
+import re
 import signal
 import socket
 import subprocess
@@ -41,6 +42,15 @@ def test_a_new_server_passes_and_keeps_no_account(server):
     assert "althing-check" not in server.run("user", "list")
     assert "but not trusted" in run(server, "check", "certificates")
     assert "off: services.external" in run(server, "check", "calls", code=1)
+
+
+def test_a_stored_greeting_does_not_delay_the_message(server):
+    server.start()
+    server.run("plugin", "add", "welcome", "--set", "text=Hello")
+    # The greeting races with the login.
+    for _ in range(2):
+        report = run(server, "check", "--ca", server.authority)
+        assert int(re.search(r"exchanged a message in (\d+) ms", report)[1]) < 4900
 
 
 def test_a_certificate_that_expires_soon_or_has_another_name_is_named(server):

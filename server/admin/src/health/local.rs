@@ -8,7 +8,7 @@ use althing_engine::core::jobs;
 use althing_services::conditions::{self, Condition, Severity, Topic};
 
 use super::report::NodeHealth;
-use super::{exchange, incidents, machines};
+use super::{chart, exchange, incidents, machines};
 use crate::control::status::{ClusterStatus, MemberState, Role, Standing};
 use crate::operations::Operations;
 
@@ -56,6 +56,7 @@ pub(super) fn evaluate(operations: &Operations) -> NodeHealth {
         // Its services no longer run, so it would report a shared problem long after the others have seen it fixed.
         found.retain(|condition| condition.node.is_some());
     }
+    chart::extend_advice(&mut found);
     publish(node, &found);
     NodeHealth {
         name: name.clone(),

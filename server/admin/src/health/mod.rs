@@ -6,6 +6,7 @@
 //! |------------|-----------------------------------------------------|
 //! | `local`    | the conditions of one node                          |
 //! | `incidents` | those for failures of background work              |
+//! | `chart`    | adds the Helm chart's values to their advice        |
 //! | `report`   | combines those of all nodes                         |
 //! | `exchange` | the task between nodes, and the notifier's election |
 //! | `debounce` | decides when a change is worth a notification       |
@@ -15,6 +16,7 @@
 //! | `format`   | the request that each chat service expects          |
 //! | `endpoint` | one request to a URL, and its errors                |
 
+mod chart;
 mod debounce;
 mod delivery;
 mod endpoint;

@@ -10,7 +10,7 @@ from harness.console import Console
 from harness.health import until_condition, until_level
 from harness.node import Cluster, Node
 from harness.postgres import store_config
-from harness.wait import until
+from harness.wait import TIMEOUT_S, until
 
 pytestmark = pytest.mark.gate
 
@@ -82,6 +82,25 @@ def test_replicas_on_one_machine_are_reported(tmp_path):
         third.environment["ALTHING_MACHINE"] = "rack-c"
         cluster.start()
         until_condition(first, "replicas", None)
+
+
+def test_advice_names_chart_values_in_a_pod(tmp_path):
+    node = Node(tmp_path)
+    node.environment = {"KUBERNETES_SERVICE_HOST": "10.96.0.1"}
+    with node:
+        assert "backup.enabled=true" in until_condition(node, "backup", "notice")["fix"]
+        assert "config.health.notify_url" in until_condition(node, "notification", "notice")["fix"]
+
+
+def test_the_plugin_job_waits_for_the_server_but_not_after_a_rejection(tmp_path):
+    node, broken = Node(tmp_path), tmp_path / "broken.js"
+    broken.write_text("export default function (")
+    command = node.command("plugin", "add", "welcome", "--set", "text=Hello", "--wait", 2 * TIMEOUT_S)
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as job:
+        assert "retrying" in job.stderr.readline()
+        with node:
+            assert job.wait(TIMEOUT_S) == 0
+            assert "broken.js" in node.execute("plugin", "add", broken, "--wait", 3600, code=1).stderr
 
 
 def test_the_console_knows_its_address_and_the_backup_job(tmp_path):

@@ -1,5 +1,6 @@
 //! `althing plugin`: installs and manages plug-ins, and helps to write them.
 
+mod install;
 mod test;
 mod test_server;
 pub(super) mod types;
@@ -7,6 +8,7 @@ pub(super) mod types;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
@@ -20,8 +22,8 @@ use althing_base::config::{Hidden, read_text};
 use althing_plugins::bundled;
 
 use super::connection::input;
-use super::console::{Format, print_json_lines, print_line, print_next};
-use super::{CommonOptions, NodeOptions};
+use super::console::{Format, print_json_lines, print_next};
+use super::{CommonOptions, domain};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum PluginCommand {
@@ -31,6 +33,8 @@ pub(super) enum PluginCommand {
     New {
         /// The name of the plug-in
         name: String,
+        #[command(flatten)]
+        format: Format,
     },
     /// Run the tests in NAME.test.js, each against a temporary server; exit code 1 if one fails
     Test {
@@ -52,10 +56,13 @@ pub(super) enum ManageCommand {
         /// The name of the plug-in; defaults to the file's name without .js
         #[arg(long)]
         name: Option<String>,
+        /// Retry for this long while the cluster is starting or being upgraded; a rejected plug-in still fails immediately
+        #[arg(long, value_name = "SECONDS", env = "ALTHING_PLUGIN_WAIT", default_value_t = 0)]
+        wait: u64,
         #[command(flatten)]
         changes: Changes,
         #[command(flatten)]
-        node_options: NodeOptions,
+        common: CommonOptions,
     },
     /// Change the settings or the domains of a plug-in
     Set {
@@ -69,6 +76,9 @@ pub(super) enum ManageCommand {
         /// List the plug-ins that come with the server instead
         #[arg(long)]
         bundled: bool,
+        /// Only the plug-ins that apply to this domain
+        #[arg(long, conflicts_with = "bundled")]
+        domain: Option<String>,
         #[command(flatten)]
         common: CommonOptions,
     },
@@ -83,12 +93,7 @@ pub(super) enum ManageCommand {
     /// Remove a plug-in with its settings and stored values
     Remove(NameArgs),
     /// Print the recent console output and failures of a plug-in, from all nodes
-    Logs {
-        #[command(flatten)]
-        plugin: NameArgs,
-        #[command(flatten)]
-        format: Format,
-    },
+    Logs(NameArgs),
     /// Skip the event that a failing handler keeps retrying
     Skip {
         #[command(flatten)]
@@ -104,13 +109,13 @@ pub(super) struct NameArgs {
     /// The name of the plug-in
     name: String,
     #[command(flatten)]
-    node_options: NodeOptions,
+    common: CommonOptions,
 }
 
 /// Performs an operation on the plug-in that [`NameArgs`] name.
 macro_rules! run {
     ($plugin:ident, $type:ident $(, $field:ident)*) => {
-        $plugin.node_options.open()?.run(&input!($type { name: $plugin.name.clone() $(, $field: $field)* }))
+        $plugin.common.open()?.run(&input!($type { name: $plugin.name.clone() $(, $field: $field)* }))
     };
 }
 
@@ -224,51 +229,50 @@ fn read_source(file: &Path) -> anyhow::Result<String> {
 pub(super) fn plugin(command: PluginCommand) -> anyhow::Result<ExitCode> {
     match command {
         PluginCommand::Manage(command) => manage(command)?,
-        PluginCommand::New { name } => create_files(&name)?,
+        PluginCommand::New { name, format } => create_files(&name, format)?,
         PluginCommand::Test { file, settings } => return test::run(&Origin::parse(&file), &settings),
     }
     Ok(ExitCode::SUCCESS)
 }
 
 fn manage(command: ManageCommand) -> anyhow::Result<()> {
-    let line = match command {
-        ManageCommand::Add { origin, name, changes, node_options } => {
+    let print_status = |common: &CommonOptions, status: PluginStatus| {
+        let summary = summarize(&status)?;
+        common.format.print(&status, || summary)
+    };
+    match command {
+        ManageCommand::Add { origin, name, wait, changes, common } => {
             let mut input = Origin::parse(&origin).complete(changes.input()?)?;
             input.name = name.unwrap_or(input.name);
-            let status = node_options.open()?.run(&input)?;
-            let routes = status.handlers.iter().filter_map(|it| it.strip_prefix("route ")?.split_once(' '));
-            let routes = routes.map(|(method, path)| {
-                printable(&format!("  serves {method} /plugins/{}{path} on the web ports", status.name))
-            });
-            Vec::from_iter([summarize(&status)?].into_iter().chain(routes)).join("\n")
+            print_status(&common, install::install(&common.node_options, &input, Duration::from_secs(wait))?)
         }
         ManageCommand::Set { plugin, changes } => {
             let mut input = changes.input()?;
             input.name = plugin.name;
-            summarize(&plugin.node_options.open()?.run(&input)?)?
+            print_status(&plugin.common, plugin.common.open()?.run(&input)?)
         }
-        ManageCommand::List { bundled: true, common: CommonOptions { format, .. } } => {
-            let line =
-                |name: &str| if format.json { json!({ "name": name }).to_string() } else { name.to_owned() };
-            Vec::from_iter(bundled::ALL.iter().map(|(name, _)| line(name))).join("\n")
+        ManageCommand::List { bundled: true, common, .. } => {
+            bundled::ALL.iter().try_for_each(|(name, _)| common.format.confirm(&json!({"name": name}), name))
         }
-        ManageCommand::List { common, .. } => {
-            return print_list(&common);
-        }
+        ManageCommand::List { domain, common, .. } => print_list(domain.as_deref(), &common),
         ManageCommand::Source(plugin) => {
             let source = run!(plugin, GetPluginSource)?.source;
-            source.strip_suffix('\n').unwrap_or(&source).to_owned()
+            let fields = json!({"name": plugin.name, "source": source});
+            plugin.common.format.confirm(&fields, source.strip_suffix('\n').unwrap_or(&source))
         }
-        ManageCommand::Disable(plugin) => summarize(&run!(plugin, DisablePlugin)?)?,
-        ManageCommand::Enable(plugin) => summarize(&run!(plugin, EnablePlugin)?)?,
-        ManageCommand::Rollback(plugin) => summarize(&run!(plugin, RollBackPlugin)?)?,
+        ManageCommand::Disable(plugin) => print_status(&plugin.common, run!(plugin, DisablePlugin)?),
+        ManageCommand::Enable(plugin) => print_status(&plugin.common, run!(plugin, EnablePlugin)?),
+        ManageCommand::Rollback(plugin) => print_status(&plugin.common, run!(plugin, RollBackPlugin)?),
         ManageCommand::Remove(plugin) => {
             run!(plugin, RemovePlugin)?;
-            format!("{}: removed", plugin.name)
+            let NameArgs { name, common } = plugin;
+            common
+                .format
+                .confirm(&json!({"name": name, "result": "removed"}), format_args!("{name}: removed"))
         }
-        ManageCommand::Logs { plugin, format } => {
+        ManageCommand::Logs(plugin) => {
             let log = run!(plugin, GetPluginLog)?;
-            match format.json {
+            match plugin.common.format.json {
                 true => print_json_lines(&log.lines)?,
                 false => log.lines.iter().try_for_each(|line| print_next(log_line(line)))?,
             }
@@ -277,15 +281,17 @@ fn manage(command: ManageCommand) -> anyhow::Result<()> {
                 "the log of {} is missing: no response",
                 log.silent_nodes.join(", ")
             );
-            return Ok(());
+            Ok(())
         }
-        ManageCommand::Skip { plugin, all } => match run!(plugin, SkipPluginEvents, all)?.first {
-            _ if all => format!("{}: skipped all pending events", plugin.name),
-            Some(event) => format!("{}: skipped the event {event}", plugin.name),
-            None => format!("{}: no event is pending", plugin.name),
-        },
-    };
-    Ok(print_line(line)?)
+        ManageCommand::Skip { plugin, all } => {
+            let skipped = run!(plugin, SkipPluginEvents, all)?;
+            plugin.common.format.print(&skipped, || match &skipped.first {
+                _ if all => format!("{}: skipped all pending events", plugin.name),
+                Some(event) => format!("{}: skipped the event {event}", plugin.name),
+                None => format!("{}: no event is pending", plugin.name),
+            })
+        }
+    }
 }
 
 /// Plug-ins log what users send, which must not control the terminal or forge lines.
@@ -323,8 +329,11 @@ pub(super) fn summarize(status: &PluginStatus) -> anyhow::Result<String> {
     })
 }
 
-fn print_list(common: &CommonOptions) -> anyhow::Result<()> {
-    let plugins = common.open()?.list(&ListPlugins::default())?;
+fn print_list(only: Option<&str>, common: &CommonOptions) -> anyhow::Result<()> {
+    let mut node = common.open()?;
+    let only = domain::find(&mut node, only)?;
+    let mut plugins = node.list(&ListPlugins::default())?;
+    plugins.retain(|plugin| domain::applies_to(&plugin.domains, only.as_ref()));
     let row = |plugin: PluginStatus| {
         let mut state = Vec::from_iter((!plugin.enabled && !plugin.refusing).then(|| "disabled".to_owned()));
         state.extend(plugin.nodes.iter().filter_map(problem_of));
@@ -349,7 +358,7 @@ fn print_list(common: &CommonOptions) -> anyhow::Result<()> {
 }
 
 /// `althing plugin new`.
-fn create_files(name: &str) -> anyhow::Result<()> {
+fn create_files(name: &str, format: Format) -> anyhow::Result<()> {
     let name = name.strip_suffix(".js").unwrap_or(name);
     let is_valid = name.len() <= 64
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -367,10 +376,13 @@ fn create_files(name: &str) -> anyhow::Result<()> {
     ] {
         std::fs::write(file, text).with_context(|| format!("{file} cannot be written"))?;
     }
-    Ok(print_line(format_args!(
-        "wrote {plugin}, {test} and althing.d.ts\n\
+    format.confirm(
+        &json!({"files": [plugin, test, "althing.d.ts"]}),
+        format_args!(
+            "wrote {plugin}, {test} and althing.d.ts\n\
          test it:    althing plugin test {plugin}\n\
          try it:     althing dev --demo --plugin {plugin}\n\
          install it: althing plugin add {plugin}"
-    ))?)
+        ),
+    )
 }

@@ -44,13 +44,17 @@ def test_a_new_server_passes_and_keeps_no_account(server):
     assert "off: services.external" in run(server, "check", "calls", code=1)
 
 
-def test_a_stored_greeting_does_not_delay_the_message(server):
+def test_a_stored_greeting_does_not_delay_the_message(server, tmp_path):
+    # The greeting of the bundled `welcome` would race with the login.
+    (plugin := tmp_path / "greeter.js").write_text("""
+        export const manifest = { api: 1, scopes: ["messages:send"] };
+        export default (plugin) => plugin.before("login", async ({ user }) => {
+          await plugin.api.sendMessage({ from: "localhost", to: user, body: "Hello" });
+        });
+    """)
     server.start()
-    server.run("plugin", "add", "welcome", "--set", "text=Hello")
-    # The greeting races with the login.
-    for _ in range(2):
-        report = run(server, "check", "--ca", server.authority)
-        assert int(re.search(r"exchanged a message in (\d+) ms", report)[1]) < 4900
+    server.run("plugin", "add", plugin)
+    assert int(re.search(r"exchanged a message in (\d+) ms", run(server, "check", "login"))[1]) < 4000
 
 
 def test_a_certificate_that_expires_soon_or_has_another_name_is_named(server):

@@ -391,6 +391,17 @@ impl Links {
         feature.is_in(self.spoken_by(node))
     }
 
+    /// The last known release of a peer, if it is too old to be asked with [`ReadRelease`](crate::task::added::ReadRelease).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn older_release(&self, node: NodeId) -> Option<&'static str> {
+        // Each of these has a protocol version of its own.
+        const RELEASES: [(u16, &str); 5] =
+            [(3, "0.2.0"), (4, "0.3.0"), (5, "0.4.0"), (6, "0.5.0"), (7, "0.6.0")];
+        let known = (*self.versions().get(&node)?).max(self.agreed.load(Ordering::SeqCst));
+        RELEASES.iter().find(|(first, _)| *first == known).map(|(_, release)| *release)
+    }
+
     fn version_of(&self, node: NodeId, lines: &PeerLines) -> u16 {
         let known = lines.spoken().or_else(|| self.earlier_versions.lock().get(&node).copied());
         known.unwrap_or(VERSION_MIN).max(self.agreed.load(Ordering::SeqCst))

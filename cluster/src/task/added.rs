@@ -49,6 +49,9 @@ task_table! {
         share: Bytes,
     } -> (), since HandedShares, Aside;
 
+    /// Requests the release of the node, such as `0.7.0`.
+    240 ReadRelease {} -> String, since 8, Aside;
+
     /// For tests. The reply is the length of the text.
     65000 MeasureText {
         /// The text.

@@ -569,6 +569,7 @@ async fn run_added(node: &Arc<NodeContext>, task: AddedTask) -> Result<Begun<Add
             senders::resume_outboxes(node, &share);
             AddedReply::ResumeOutboxes(())
         }
+        AddedTask::ReadRelease(_) => AddedReply::ReadRelease(env!("CARGO_PKG_VERSION").to_owned()),
         AddedTask::ReportTrialLogin(task) => {
             AddedReply::ReportTrialLogin(check_sign_on::receive_result(node, &task))
         }
@@ -591,6 +592,7 @@ fn failed(error: impl std::fmt::Display) -> TaskRefusal {
 fn bind_of_added(task: &AddedTask) -> BindIndex {
     match task {
         AddedTask::ReportTrialLogin(_)
+        | AddedTask::ReadRelease(_)
         | AddedTask::WakeDevices(_)
         | AddedTask::ExpireMessages(_)
         | AddedTask::ResumeOutboxes(_) => BindIndex(0),

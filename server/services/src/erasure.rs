@@ -20,17 +20,18 @@ use althing_cluster::feature::Feature;
 use althing_engine::auth::{disable_account, life_cycle};
 use althing_engine::core::context::NodeContext;
 use althing_modules::remove_account;
-use althing_modules::rooms::erasure::{OccupantIds, erase_step, has_words_of, occupant_id};
+use althing_modules::rooms::erasure::{OccupantIds, RoomStep, erase_step, has_words_of, occupant_id};
 use althing_modules::rooms::operator::RoomError;
+use althing_modules::rooms::purge;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{Kind, PresenceType};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::server::Pair;
 use althing_storage::{
-    EraseFromRoomTombstone, FindArchivedFrom, FindItemsOf, FindRoomTombstonesOf, FindWaitingFrom, LifeCycle,
-    ListOutboxes, ListRooms, ListStoredDomains, PublishedItem, PubsubChange, ReadOutbox, ReadReports,
-    ReceivedMessage, RecordErasure, RemoveReport, Reporter, RetractItems, RetractMessage, SettleOutbox,
-    StorageError, Traces,
+    ArchiveQuery, EraseFromRoomTombstone, FindArchivedFrom, FindItemsOf, FindRoomTombstonesOf,
+    FindWaitingFrom, LifeCycle, ListOutboxes, ListRooms, ListStoredDomains, PublishedItem, PubsubChange,
+    ReadArchive, ReadOutbox, ReadReports, ReceivedMessage, RecordErasure, RemoveReport, Reporter,
+    RetractItems, RetractMessage, SettleOutbox, StorageError, Traces,
 };
 
 /// A call begins no further step after this time.
@@ -108,7 +109,26 @@ type Next = Result<Option<Position>, RoomError>;
 pub async fn erase(
     node: &Arc<NodeContext>,
     user: &BareJid,
+    position: Position,
+) -> Result<(Removed, Option<Position>), RoomError> {
+    run(node, user, position, false).await
+}
+
+/// Counts what [`erase`] would remove, and changes nothing.
+#[doc(hidden)]
+pub async fn preview(
+    node: &Arc<NodeContext>,
+    user: &BareJid,
+    position: Position,
+) -> Result<(Removed, Option<Position>), RoomError> {
+    run(node, user, position, true).await
+}
+
+async fn run(
+    node: &Arc<NodeContext>,
+    user: &BareJid,
     mut position: Position,
+    is_preview: bool,
 ) -> Result<(Removed, Option<Position>), RoomError> {
     if !node.storage.engine.supports(Feature::Erasure) {
         return Err(RoomError::OlderNode);
@@ -122,6 +142,7 @@ pub async fn erase(
         node,
         user,
         room_services: services.iter().filter_map(|service| BareJid::new(service).ok()).collect(),
+        is_preview,
         occupant_ids: HashMap::new(),
         deadline: Instant::now() + WORK_TIME,
         removed: Removed::default(),
@@ -139,6 +160,8 @@ struct Erasure<'a> {
     node: &'a Arc<NodeContext>,
     user: &'a BareJid,
     room_services: Vec<BareJid>,
+    /// Whether it only counts.
+    is_preview: bool,
     /// The id of the user in each room whose stanzas were examined.
     occupant_ids: HashMap<BareJid, Option<OccupantIds>>,
     deadline: Instant,
@@ -150,6 +173,9 @@ impl Erasure<'_> {
         let (node, user) = (self.node, self.user);
         let senders = || self.room_services.iter().chain([user]).cloned().collect();
         Ok(Some(match position {
+            Position::Sessions if self.is_preview => Position::Archives(Bytes::new()),
+            Position::Account if self.is_preview => Position::Rooms { after: None, begun: None },
+            Position::DestroyedRooms(_) if self.is_preview => Position::Items(Bytes::new()),
             Position::Sessions => {
                 if node.storage.engine.supports(Feature::ErasureRecords) {
                     node.storage.run(RecordErasure { user: user.clone(), now: node.now() }).await?;
@@ -167,6 +193,7 @@ impl Erasure<'_> {
             Position::Inboxes(after) => {
                 let Traces { found, next } =
                     node.storage.ask(FindWaitingFrom { senders: senders(), after }).await?;
+                let found = if self.is_preview { without_archived(node, found).await? } else { found };
                 self.retract(found).await?;
                 next.map_or(Position::Outboxes { after: None, begun: None }, Position::Inboxes)
             }
@@ -211,7 +238,10 @@ impl Erasure<'_> {
                 written.push(message);
             }
         }
-        self.removed.messages += retract_messages(self.node, written).await?;
+        self.removed.messages += match self.is_preview {
+            true => written.len() as u64,
+            false => retract_messages(self.node, written).await?,
+        };
         Ok(())
     }
 
@@ -248,8 +278,8 @@ impl Erasure<'_> {
                 numbers.push(*number);
             }
         }
-        if !numbers.is_empty() {
-            self.removed.messages += numbers.len() as u64;
+        self.removed.messages += numbers.len() as u64;
+        if !numbers.is_empty() && !self.is_preview {
             self.node.storage.run(SettleOutbox { pair, numbers, errors: Vec::new() }).await?;
         }
         Ok(page.rows.last().filter(|_| page.more).map(|(number, _)| *number))
@@ -264,7 +294,7 @@ impl Erasure<'_> {
         for (room, _) in page.rows {
             let mut before = begun.take_if(|(other, _)| *other == room).map(|(_, id)| id);
             loop {
-                let step = boxed::future(erase_step(self.node, &room, self.user, before)).await?;
+                let step = boxed::future(self.room_step(&room, before)).await?;
                 self.removed.room_messages += step.messages;
                 before = step.before;
                 if step.is_done {
@@ -282,10 +312,23 @@ impl Erasure<'_> {
         Ok(if page.more { Position::Rooms { after, begun } } else { Position::DestroyedRooms(Bytes::new()) })
     }
 
+    async fn room_step(&self, room: &BareJid, before: Option<StanzaId>) -> Result<RoomStep, RoomError> {
+        if !self.is_preview {
+            return erase_step(self.node, room, self.user, before).await;
+        }
+        let (ids, before) = purge::find(self.node, room, self.user, before, |_| true).await?;
+        Ok(RoomStep { messages: ids.len() as u64, before, is_done: before.is_none() })
+    }
+
     async fn items(&mut self, after: Bytes) -> Result<Position, RoomError> {
         let storage = &self.node.storage;
         let Traces { found, next } = storage.ask(FindItemsOf { user: self.user.clone(), after }).await?;
         for PublishedItem { owner, node, id } in found {
+            if self.is_preview {
+                // The user's own nodes go with the account.
+                self.removed.items += u64::from(owner != *self.user);
+                continue;
+            }
             let change =
                 RetractItems { owner, node, ids: Some(vec![id]), publisher: Some(self.user.clone()) };
             let changed = storage.change_items(PubsubChange::Retract(change), true).await?;
@@ -304,8 +347,9 @@ impl Erasure<'_> {
                 Reporter::Rule { .. } => report.about.to_bare(),
             };
             if author == *self.user {
-                self.removed.reports +=
-                    u64::from(storage.run(RemoveReport { number: *number, domains: None }).await?);
+                self.removed.reports += u64::from(
+                    self.is_preview || storage.run(RemoveReport { number: *number, domains: None }).await?,
+                );
             }
         }
         Ok(page.rows.last().filter(|_| page.more).map(|(number, _)| Position::Reports(*number)))
@@ -329,6 +373,22 @@ pub(crate) async fn retract_messages(
         count += results.into_iter().map(u64::from).sum::<u64>();
     }
     Ok(count)
+}
+
+/// The pending messages that are not also in their owner's archive, where a preview counts them.
+pub(crate) async fn without_archived(
+    node: &NodeContext,
+    messages: Vec<ReceivedMessage>,
+) -> Result<Vec<ReceivedMessage>, StorageError> {
+    let mut others = Vec::new();
+    for message in messages {
+        let query = ArchiveQuery { ids: vec![message.id], limit: 1, ..ArchiveQuery::default() };
+        let archived = node.storage.ask(ReadArchive { user: message.owner.clone(), query }).await?;
+        if !archived.is_ok_and(|page| !page.messages.is_empty()) {
+            others.push(message);
+        }
+    }
+    Ok(others)
 }
 
 /// Whether a stanza ends a presence or a subscription, which the other server must still learn.

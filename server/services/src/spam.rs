@@ -13,12 +13,12 @@ use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_modules::rooms::operator::RoomError;
 use althing_modules::rooms::purge::{self, Purge};
-use althing_modules::roster::contacts::withdraw_requests;
+use althing_modules::roster::contacts::{pending_requests, withdraw_requests};
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::{FindArchivedFrom, FindWaitingFrom, ListAccounts, ListRooms, StorageError, Traces};
 
-use crate::erasure::retract_messages;
+use crate::erasure::{retract_messages, without_archived};
 
 /// A call begins no further step after this time.
 const WORK_TIME: Duration = Duration::from_secs(2);
@@ -106,6 +106,21 @@ pub async fn remove_requests(
     Ok(RemovedRequests { count, next: page.rows.get(ACCOUNTS_PER_STEP - 1).cloned() })
 }
 
+/// Counts what [`remove_requests`] would remove.
+async fn count_requests(
+    node: &NodeContext,
+    domain: &str,
+    sender: &BareJid,
+    after: Option<&BareJid>,
+) -> Result<RemovedRequests, StorageError> {
+    let page = node.storage.ask(ListAccounts::of(domain, after, ACCOUNTS_PER_STEP)).await?;
+    let mut count = 0;
+    for owner in &page.rows {
+        count += pending_requests(node, owner, sender).await?.len() as u64;
+    }
+    Ok(RemovedRequests { count, next: page.rows.get(ACCOUNTS_PER_STEP - 1).cloned() })
+}
+
 /// Removes what `sender` has sent, for some seconds. The log names `role` as the author of the changes in rooms. Returns the
 /// position of the next call; `None` if the purge is complete.
 ///
@@ -114,14 +129,43 @@ pub async fn remove_requests(
 pub async fn purge(
     node: &Arc<NodeContext>,
     sender: &BareJid,
-    mut position: Position,
+    position: Position,
     role: &str,
+) -> Result<(Removed, Option<Position>), RoomError> {
+    run(node, sender, position, Mode::Remove { role }).await
+}
+
+/// Counts what [`purge`] would remove, and changes nothing.
+///
+/// # Errors
+/// The store does not respond.
+#[doc(hidden)]
+pub async fn preview(
+    node: &Arc<NodeContext>,
+    sender: &BareJid,
+    position: Position,
+) -> Result<(Removed, Option<Position>), RoomError> {
+    run(node, sender, position, Mode::Count).await
+}
+
+/// What happens to the things that are found.
+#[derive(Clone, Copy)]
+enum Mode<'a> {
+    Count,
+    Remove { role: &'a str },
+}
+
+async fn run(
+    node: &Arc<NodeContext>,
+    sender: &BareJid,
+    mut position: Position,
+    mode: Mode<'_>,
 ) -> Result<(Removed, Option<Position>), RoomError> {
     if !node.storage.engine.supports(Feature::Erasure) {
         return Err(RoomError::OlderNode);
     }
     let deadline = Instant::now() + WORK_TIME;
-    let mut work = Work { node, sender, role, deadline, removed: Removed::default() };
+    let mut work = Work { node, sender, mode, deadline, removed: Removed::default() };
     loop {
         match boxed::future(work.step(position)).await? {
             Some(next) if Instant::now() < deadline => position = next,
@@ -134,7 +178,7 @@ pub async fn purge(
 struct Work<'a> {
     node: &'a Arc<NodeContext>,
     sender: &'a BareJid,
-    role: &'a str,
+    mode: Mode<'a>,
     deadline: Instant,
     removed: Removed,
 }
@@ -146,11 +190,19 @@ impl Work<'_> {
         Ok(Some(match position {
             Position::Inboxes(after) => {
                 let Traces { found, next } = node.storage.ask(FindWaitingFrom { senders, after }).await?;
-                self.removed.messages += retract_messages(node, found).await?;
+                self.removed.messages += match self.mode {
+                    Mode::Count => without_archived(node, found).await?.len() as u64,
+                    Mode::Remove { .. } => retract_messages(node, found).await?,
+                };
                 next.map_or_else(|| self.position_after_domain(""), Position::Inboxes)
             }
             Position::Requests { domain, after } => {
-                let removed = remove_requests(node, &domain, self.sender, after.as_ref()).await?;
+                let removed = match self.mode {
+                    Mode::Count => count_requests(node, &domain, self.sender, after.as_ref()).await?,
+                    Mode::Remove { .. } => {
+                        remove_requests(node, &domain, self.sender, after.as_ref()).await?
+                    }
+                };
                 self.removed.requests += removed.count;
                 match removed.next {
                     Some(last) => Position::Requests { domain, after: Some(last) },
@@ -159,7 +211,10 @@ impl Work<'_> {
             }
             Position::Archives(after) => {
                 let Traces { found, next } = node.storage.ask(FindArchivedFrom { senders, after }).await?;
-                self.removed.messages += retract_messages(node, found).await?;
+                self.removed.messages += match self.mode {
+                    Mode::Count => found.len() as u64,
+                    Mode::Remove { .. } => retract_messages(node, found).await?,
+                };
                 next.map_or(Position::Rooms { after: None, begun: None }, Position::Archives)
             }
             Position::Rooms { after, begun } => return self.purge_rooms(after, begun).await,
@@ -205,9 +260,14 @@ impl Work<'_> {
         if !is_served {
             return Ok(None);
         }
+        let Mode::Remove { role } = self.mode else {
+            let (ids, next) = purge::find(self.node, room, self.sender, before, purge::has_content).await?;
+            self.removed.room_messages += ids.len() as u64;
+            return Ok(next);
+        };
         let reason = Some("Spam".to_owned());
         let request = Purge { room: room.clone(), author: self.sender.clone(), reason, before };
-        match boxed::future(purge::purge(self.node, request, self.role)).await {
+        match boxed::future(purge::purge(self.node, request, role)).await {
             Ok(purged) => {
                 self.removed.room_messages += purged.removed;
                 Ok(purged.next)

@@ -26,6 +26,12 @@ pub(super) struct AccountOptions {
     server: ServerOption,
 }
 
+impl AccountOptions {
+    pub(super) fn config_file(&self) -> &std::path::Path {
+        &self.config.path
+    }
+}
+
 /// Arguments that name an account, and the form of the output.
 #[derive(Debug, Args)]
 pub(super) struct AccountQuery {

@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Args, Subcommand};
+use serde_json::json;
 
 use althing_admin::operations::Scope;
 use althing_admin::operations::keys::{CreateKey, Key, ListKeys, RevokeKey};
 use althing_admin::operations::values::{Limit, Time};
 use althing_base::runtime::clock;
 
-use super::console::print_line;
+use super::console::Format;
+use super::domain;
 use super::invite::parse_seconds;
 use super::{CommonOptions, NodeOptions};
 
@@ -19,7 +21,13 @@ pub(super) enum ApiKeyCommand {
     /// Create a key and print it; it cannot be shown again
     Create(CreateArgs),
     /// List the keys, with their last use
-    List(CommonOptions),
+    List {
+        /// Only the keys that can act on this domain
+        #[arg(long)]
+        domain: Option<String>,
+        #[command(flatten)]
+        common: CommonOptions,
+    },
     /// Revoke a key immediately on all nodes, with its login tokens and their sessions
     Revoke(RevokeArgs),
 }
@@ -39,6 +47,8 @@ pub(super) struct NameArgs {
     name: String,
     #[command(flatten)]
     node_options: NodeOptions,
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Debug, Args)]
@@ -63,10 +73,10 @@ fn scopes() -> PossibleValuesParser {
 pub(super) fn api_key(command: ApiKeyCommand) -> anyhow::Result<()> {
     match command {
         ApiKeyCommand::Create(args) => create(args),
-        ApiKeyCommand::List(args) => list(args),
-        ApiKeyCommand::Revoke(RevokeArgs { key: NameArgs { name, node_options }, keep_sessions }) => {
+        ApiKeyCommand::List { domain, common } => list(domain.as_deref(), common),
+        ApiKeyCommand::Revoke(RevokeArgs { key: NameArgs { name, node_options, format }, keep_sessions }) => {
             node_options.open()?.run(&RevokeKey { name: name.clone(), keep_sessions })?;
-            Ok(print_line(format_args!("{name}: revoked"))?)
+            format.confirm(&json!({"name": name, "result": "revoked"}), format_args!("{name}: revoked"))
         }
     }
 }
@@ -76,11 +86,15 @@ fn create(CreateArgs { key, scopes, domains, duration_s }: CreateArgs) -> anyhow
     // The argument parser accepts only known names.
     let scopes = scopes.iter().filter_map(|name| Scope::named(name)).collect();
     let input = CreateKey { name: key.name, scopes, domains, expires };
-    Ok(print_line(key.node_options.open()?.run(&input)?.key)?)
+    let created = key.node_options.open()?.run(&input)?;
+    key.format.print(&created, || created.key.clone())
 }
 
-fn list(CommonOptions { node_options, format }: CommonOptions) -> anyhow::Result<()> {
-    let keys = node_options.open()?.list(&ListKeys { after: None, limit: Limit::default() })?;
+fn list(only: Option<&str>, CommonOptions { node_options, format }: CommonOptions) -> anyhow::Result<()> {
+    let mut node = node_options.open()?;
+    let only = domain::find(&mut node, only)?;
+    let mut keys = node.list(&ListKeys { after: None, limit: Limit::default() })?;
+    keys.retain(|key| domain::applies_to(&key.domains, only.as_ref()));
     let time = |time: Option<Time>| time.map_or_else(|| "never".to_owned(), |Time(time)| time.to_xep0082());
     let row = |key: Key| {
         let scopes: Vec<_> = key.scopes.iter().map(|scope| scope.name()).collect();

@@ -1,12 +1,13 @@
 //! `althing ban`: refuses clients by their IP address, on all nodes.
 
 use clap::{Args, Subcommand};
+use serde_json::json;
 
 use althing_admin::control::bans::{BanAnswer, BanRequest, ListedBan};
 use althing_admin::control::protocol::{Answer, Request};
 
 use super::backup::note;
-use super::console::print_line;
+use super::console::Format;
 use super::invite::parse_seconds;
 use super::session::counted;
 use super::{CommonOptions, NodeOptions};
@@ -27,6 +28,8 @@ pub(super) struct NetworkArgs {
     address: String,
     #[command(flatten)]
     node_options: NodeOptions,
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Debug, Args)]
@@ -57,16 +60,21 @@ fn ask(node_options: &NodeOptions, action: BanRequest) -> anyhow::Result<BanAnsw
 fn add(AddArgs { network, duration_s, reason }: AddArgs) -> anyhow::Result<()> {
     let request = BanRequest::Add { network: network.address, duration_s, reason };
     expect_answer!(BanAnswer::Added { ban, reached } = ask(&network.node_options, request)?);
+    let fields = json!({"network": ban.network, "until": ban.until, "sessions": reached.sessions});
     let until = ban.until.map(|until| format!(" until {until}")).unwrap_or_default();
-    print_line(format_args!("{}: banned{until}; {} ended", ban.network, counted(reached.sessions)))?;
+    network.format.confirm(
+        &fields,
+        format_args!("{}: banned{until}; {} ended", ban.network, counted(reached.sessions)),
+    )?;
     note_unanswered(reached.unanswered);
     Ok(())
 }
 
-fn remove(NetworkArgs { address, node_options }: NetworkArgs) -> anyhow::Result<()> {
+fn remove(NetworkArgs { address, node_options, format }: NetworkArgs) -> anyhow::Result<()> {
     let answer = ask(&node_options, BanRequest::Remove { network: address })?;
     expect_answer!(BanAnswer::Removed { network, unanswered } = answer);
-    print_line(format_args!("{network}: ban removed"))?;
+    format
+        .confirm(&json!({"network": network, "result": "removed"}), format_args!("{network}: ban removed"))?;
     note_unanswered(unanswered);
     Ok(())
 }

@@ -5,8 +5,7 @@ use clap::Subcommand;
 use althing_admin::operations::server::{ConfirmClock, ConfirmedClock};
 use althing_admin::operations::values::Time;
 
-use super::NodeOptions;
-use super::console::print_line;
+use super::CommonOptions;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClockCommand {
@@ -15,11 +14,12 @@ pub(super) enum ClockCommand {
         /// Today's date as YYYY-MM-DD; take it from a calendar, not from that machine
         date: String,
         #[command(flatten)]
-        node_options: NodeOptions,
+        common: CommonOptions,
     },
 }
 
-pub(super) fn clock(ClockCommand::Confirm { date, node_options }: ClockCommand) -> anyhow::Result<()> {
-    let ConfirmedClock { node, time: Time(time) } = node_options.open_one()?.run(&ConfirmClock { date })?;
-    Ok(print_line(format_args!("{node}: confirmed {}", time.to_xep0082()))?)
+pub(super) fn clock(ClockCommand::Confirm { date, common }: ClockCommand) -> anyhow::Result<()> {
+    let confirmed = common.node_options.open_one()?.run(&ConfirmClock { date })?;
+    let ConfirmedClock { node, time: Time(time) } = &confirmed;
+    common.format.print(&confirmed, || format!("{node}: confirmed {}", time.to_xep0082()))
 }

@@ -30,6 +30,20 @@ impl Format {
         Ok(print_line(text.trim_end())?)
     }
 
+    /// Prints one result that has few fields, such as the confirmation of a change.
+    pub(super) fn confirm(self, fields: &serde_json::Value, text: impl Display) -> anyhow::Result<()> {
+        Ok(if self.json { print_line(fields) } else { print_line(text) }?)
+    }
+
+    /// Prints a line that precedes or explains a result. With `--json`, it goes to standard error.
+    pub(super) fn comment(self, line: impl Display) -> anyhow::Result<()> {
+        match self.json {
+            true => super::backup::note(line),
+            false => print_line(line)?,
+        }
+        Ok(())
+    }
+
     /// Prints a list: one line of JSON for each item, or a table. The errors are those of [`print_next`].
     pub(super) fn list<T: Serialize>(
         self,

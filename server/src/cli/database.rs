@@ -2,12 +2,12 @@
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
+use serde_json::json;
 
 use althing_admin::control::protocol::{Answer, Request};
 
 use super::backup::Progress;
-use super::console::print_line;
-use super::{NodeOptions, OTHER_ANSWER};
+use super::{CommonOptions, OTHER_ANSWER};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DatabaseCommand {
@@ -21,7 +21,7 @@ pub(super) enum DatabaseCommand {
 #[derive(Debug, Args)]
 pub(super) struct TakeOverArgs {
     #[command(flatten)]
-    node_options: NodeOptions,
+    common: CommonOptions,
     /// Proceed even if the former owner's nodes are still using the database; they will exit
     #[arg(long)]
     force: bool,
@@ -29,7 +29,7 @@ pub(super) struct TakeOverArgs {
 
 pub(super) fn database(command: &DatabaseCommand) -> anyhow::Result<()> {
     let DatabaseCommand::TakeOver(args) = command;
-    let (mut node, mut progress) = (args.node_options.open()?, Progress::default());
+    let (mut node, mut progress) = (args.common.open()?, Progress::default());
     let changed = loop {
         match node.ask(Request::DatabaseTakeOver { force: args.force })? {
             Answer::Progress { waiting_for: Some(what) } => progress.report(|| format!("waiting for {what}")),
@@ -38,8 +38,11 @@ pub(super) fn database(command: &DatabaseCommand) -> anyhow::Result<()> {
         }
     };
     drop(progress);
-    Ok(print_line(match changed {
-        true => "the database was taken over: the nodes will start serving",
-        false => "the database already belongs to this server",
-    })?)
+    args.common.format.confirm(
+        &json!({"changed": changed}),
+        match changed {
+            true => "the database was taken over: the nodes will start serving",
+            false => "the database already belongs to this server",
+        },
+    )
 }

@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::{Args, Subcommand};
+use serde_json::json;
 
 use althing_admin::operations::directories::{
     AdoptAccount, Directory, DirectoryRound, ListDirectories, ResetBinding, SyncDirectory,
 };
 use althing_admin::operations::users::ListUsers;
 
+use super::CommonOptions;
 use super::backup::note;
 use super::connection::Connection;
-use super::console::{print_line, print_next};
-use super::{CommonOptions, NodeOptions};
+use super::console::print_next;
 
 /// Interval at which the command looks whether a round has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -55,7 +56,7 @@ pub(super) struct AdoptArgs {
     #[arg(long, value_name = "DOMAIN", conflicts_with = "users")]
     all: Option<String>,
     #[command(flatten)]
-    node_options: NodeOptions,
+    common: CommonOptions,
 }
 
 pub(super) fn directory(command: DirectoryCommand) -> anyhow::Result<()> {
@@ -117,8 +118,8 @@ fn describe(Directory { domain, admins, last_round, last_success }: &Directory) 
     lines.join("\n")
 }
 
-fn adopt(AdoptArgs { mut users, all, node_options }: AdoptArgs) -> anyhow::Result<()> {
-    let mut node = node_options.open()?;
+fn adopt(AdoptArgs { mut users, all, common }: AdoptArgs) -> anyhow::Result<()> {
+    let mut node = common.open()?;
     let is_migration = all.is_some();
     if is_migration {
         let listed = node.list(&ListUsers { domain: all, disabled: Some(false), ..ListUsers::default() })?;
@@ -128,11 +129,15 @@ fn adopt(AdoptArgs { mut users, all, node_options }: AdoptArgs) -> anyhow::Resul
     for user in &users {
         match adopt_one(&mut node, user, is_migration) {
             Ok(changed) => {
-                print_line(format_args!("{user}: {}", if changed { "adopted" } else { "unchanged" }))?
+                let result = if changed { "adopted" } else { "unchanged" };
+                common
+                    .format
+                    .confirm(&json!({"jid": user, "result": result}), format_args!("{user}: {result}"))?;
             }
             Err(error) => {
                 failures += 1;
-                print_line(format_args!("{user}: {error:#}"))?;
+                let fields = json!({"jid": user, "result": "failed", "error": format!("{error:#}")});
+                common.format.confirm(&fields, format_args!("{user}: {error:#}"))?;
             }
         }
     }

@@ -4,16 +4,20 @@ use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 
 use althing_admin::operations::domains::{
-    Domain, DomainAction, DomainSetting, DomainState, GetDomainSettings, ListDomains, PutDomain,
-    PutDomainSettings, RemoveDomain,
+    Domain, DomainAction, DomainRemoval, DomainSetting, DomainState, GetDomainSettings, ListDomains,
+    PreviewDomainPurge, PutDomain, PutDomainSettings, RemoveDomain,
 };
 use althing_admin::operations::values::Limit;
 use althing_base::config::OwnSettings;
+use althing_proto::jid::DomainPart;
 
 use super::CommonOptions;
 use super::backup::{Progress, note};
+use super::connection::Connection;
 use super::console::{print_json_lines, print_line};
+use super::destruction::{Losses, Outcome, Pass, Safeguards};
 use super::table::table;
+use super::vocabulary::parse_bytes;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DomainCommand {
@@ -74,7 +78,7 @@ pub(super) struct ChangeArgs {
 pub(super) struct OwnSettingsArgs {
     /// The domain
     domain: String,
-    /// The settings to change, such as max_accounts=50; without any, the command lists all settings
+    /// The settings to change, such as max_accounts=50 or upload_max_file_bytes=20M; without any, the command lists all settings
     #[arg(value_name = "NAME=VALUE")]
     values: Vec<String>,
     /// Revert a setting to the server's value; can be repeated
@@ -94,6 +98,8 @@ pub(super) struct RemoveArgs {
     /// Permanently delete its accounts, rooms, pubsub nodes, API keys, invitations, groups and abuse reports
     #[arg(long, conflicts_with = "keep_data")]
     purge: bool,
+    #[command(flatten)]
+    safeguards: Safeguards,
     #[command(flatten)]
     common: CommonOptions,
 }
@@ -155,7 +161,11 @@ fn own_settings(args: OwnSettingsArgs) -> anyhow::Result<()> {
         let (name, value) = pair
             .split_once('=')
             .with_context(|| format!("\"{pair}\" has no value: write NAME=VALUE, such as max_accounts=50"))?;
-        ensure!(values.insert(name.to_owned(), value.to_owned()).is_none(), "{name} is given twice");
+        let value = match name.split('_').any(|word| word == "bytes") {
+            true => parse_bytes(value).with_context(|| format!("{name} cannot be \"{value}\""))?.to_string(),
+            false => value.to_owned(),
+        };
+        ensure!(values.insert(name.to_owned(), value).is_none(), "{name} is given twice");
     }
     let input = PutDomainSettings::from_text(&domain, &values, reset)?;
     let change = common.open()?.run(&input)?;
@@ -177,9 +187,40 @@ fn settings_table(settings: &[DomainSetting]) -> String {
     table(&["SETTING", "IN EFFECT", "DOMAIN", "SERVER"], rows)
 }
 
-fn remove(RemoveArgs { domain, keep_data, purge, common }: RemoveArgs) -> anyhow::Result<()> {
-    let input = RemoveDomain { domain: domain.clone(), keep_data, purge };
-    let (mut node, mut progress) = (common.open()?, Progress::default());
+fn remove(args: RemoveArgs) -> anyhow::Result<()> {
+    let RemoveArgs { domain, purge, safeguards, common, .. } = &args;
+    if *purge {
+        let action = format!("Remove {domain} and permanently delete its data");
+        return safeguards
+            .run(common.config_file(), common.format, &action, &|pass| purge_domain(&args, pass));
+    }
+    ensure!(!safeguards.dry_run, "--dry-run needs --purge: without that, the command deletes no data");
+    let removal = run_removal(&mut common.open()?, &args)?;
+    common.format.print(&removal, || match removal.kept.is_empty() {
+        true => format!("{domain}: removed"),
+        false => format!("{domain}: removed; kept until it is added again: {}", removal.kept.join(", ")),
+    })
+}
+
+fn purge_domain(args: &RemoveArgs, pass: Pass) -> anyhow::Result<Outcome<DomainRemoval>> {
+    let (mut node, mut losses) = (args.common.open()?, Losses::default());
+    let listed = node.list(&PreviewDomainPurge { domain: args.domain.clone(), after: None });
+    let (items, fields) = match pass {
+        Pass::Preview => (listed?, DomainRemoval { kept: Vec::new(), unanswered: 0, waiting_for: None }),
+        Pass::Real => {
+            (losses.tolerate("the domain's data", listed).unwrap_or_default(), run_removal(&mut node, args)?)
+        }
+    };
+    losses.add_name("domains", args.domain.clone());
+    for item in items {
+        losses.add_name(&item.kind, item.name);
+    }
+    Ok(Outcome { fields, summary: format!("{}: removed", args.domain), losses })
+}
+
+fn run_removal(node: &mut Connection, args: &RemoveArgs) -> anyhow::Result<DomainRemoval> {
+    let input = RemoveDomain { domain: args.domain.clone(), keep_data: args.keep_data, purge: args.purge };
+    let mut progress = Progress::default();
     let removal = loop {
         let removal = node.run(&input)?;
         let Some(work) = &removal.waiting_for else { break removal };
@@ -187,10 +228,21 @@ fn remove(RemoveArgs { domain, keep_data, purge, common }: RemoveArgs) -> anyhow
     };
     drop(progress);
     note_unanswered(removal.unanswered);
-    common.format.print(&removal, || match removal.kept.is_empty() {
-        true => format!("{domain}: removed"),
-        false => format!("{domain}: removed; kept until it is added again: {}", removal.kept.join(", ")),
-    })
+    Ok(removal)
+}
+
+/// Looks up the value of a list's `--domain`, so that a typing error does not look like an empty list.
+pub(super) fn find(node: &mut Connection, name: Option<&str>) -> anyhow::Result<Option<Domain>> {
+    let Some(text) = name else { return Ok(None) };
+    let unknown = || format!("{text} is not a domain of this server; `althing domain list` shows them");
+    let name = DomainPart::new(text).ok().with_context(unknown)?;
+    let domains = node.list(&ListDomains { after: None, limit: Limit::default() })?;
+    domains.into_iter().find(|domain| domain.domain == name.as_str()).with_context(unknown).map(Some)
+}
+
+/// Whether an API key or a plug-in that is limited to `domains` applies to the domain that a list is limited to.
+pub(super) fn applies_to(domains: &[String], only: Option<&Domain>) -> bool {
+    only.is_none_or(|only| domains.is_empty() || domains.contains(&only.domain))
 }
 
 fn note_unanswered(nodes: usize) {

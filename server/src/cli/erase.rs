@@ -4,11 +4,13 @@ use anyhow::Context;
 use clap::Args;
 
 use althing_admin::operations::rooms::RemoveRoomMessage;
-use althing_admin::operations::users::{EraseUser, RemoveUserMessage, UserErasure};
+use althing_admin::operations::users::{EraseUser, PreviewErasure, RemoveUserMessage, UserErasure};
 use althing_admin::operations::values::Changed;
 
 use super::CommonOptions;
 use super::backup::Progress;
+use super::delete_user::list_account;
+use super::destruction::{Losses, Outcome, Pass, Safeguards};
 
 /// Arguments of `user erase`.
 #[derive(Debug, Args)]
@@ -17,6 +19,8 @@ pub(super) struct EraseArgs {
     jid: String,
     #[command(flatten)]
     common: CommonOptions,
+    #[command(flatten)]
+    safeguards: Safeguards,
 }
 
 /// Arguments of `user remove-message`.
@@ -55,12 +59,23 @@ impl MessageArgs {
     }
 }
 
-pub(super) fn erase(EraseArgs { jid, common }: &EraseArgs) -> anyhow::Result<()> {
-    let mut node = common.open()?;
+pub(super) fn erase(EraseArgs { jid, common, safeguards }: &EraseArgs) -> anyhow::Result<()> {
+    let action = format!("Erase {jid}");
+    safeguards.run(common.config_file(), common.format, &action, &|pass| erase_user(jid, common, pass))
+}
+
+fn erase_user(jid: &str, common: &CommonOptions, pass: Pass) -> anyhow::Result<Outcome<UserErasure>> {
+    let (mut node, mut losses) = (common.open()?, Losses::default());
+    list_account(&mut node, jid, &[], pass, &mut losses);
     let (mut all, mut progress) = (UserErasure::default(), Progress::default());
     loop {
-        let step = node.run(&EraseUser { user: jid.clone(), after: all.next });
-        let step = step.with_context(|| format!("{jid} was not completely erased; rerun the command"))?;
+        let (user, after) = (jid.to_owned(), all.next);
+        let step = match pass {
+            Pass::Preview => node.run(&PreviewErasure { user, after })?,
+            Pass::Real => node
+                .run(&EraseUser { user, after })
+                .with_context(|| format!("{jid} was not completely erased; rerun the command"))?,
+        };
         all = UserErasure {
             messages: all.messages + step.messages,
             room_messages: all.room_messages + step.room_messages,
@@ -71,8 +86,11 @@ pub(super) fn erase(EraseArgs { jid, common }: &EraseArgs) -> anyhow::Result<()>
         let Some(stage) = &all.stage else { break };
         progress.report(|| format!("{stage}; so far {}", counted(&all)));
     }
-    drop(progress);
-    common.format.print(&all, || format!("{jid}: erased; {}", counted(&all)))
+    losses.add_count("messages to others", all.messages);
+    losses.add_count("messages in rooms", all.room_messages);
+    losses.add_count("pubsub items", all.items);
+    losses.add_count("abuse reports", all.reports);
+    Ok(Outcome { summary: format!("{jid}: erased; {}", counted(&all)), fields: all, losses })
 }
 
 fn counted(UserErasure { messages, room_messages, items, reports, .. }: &UserErasure) -> String {

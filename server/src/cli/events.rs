@@ -7,8 +7,8 @@ use althing_admin::operations::events::{EventKindState, ListEventKinds, ListEven
 use althing_admin::operations::values::Limit;
 use althing_services::events::Event;
 
-use super::console::{print_line, print_next};
-use super::{CommonOptions, NodeOptions};
+use super::CommonOptions;
+use super::console::print_next;
 
 /// How long each request of `--follow` waits for an event, in seconds.
 const FOLLOW_WAIT_S: u64 = 10;
@@ -18,6 +18,12 @@ const FOLLOW_WAIT_S: u64 = 10;
 pub(super) struct EventsArgs {
     #[command(subcommand)]
     command: Option<EventsCommand>,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+#[derive(Debug, Args)]
+struct Selection {
     /// Print new events as they happen; without --after, skip past events
     #[arg(long)]
     follow: bool,
@@ -36,6 +42,8 @@ pub(super) struct EventsArgs {
 
 #[derive(Debug, Subcommand)]
 enum EventsCommand {
+    /// Print the event log; the default
+    List(Selection),
     /// Start recording these event types on all nodes
     Enable(SwitchArgs),
     /// Stop recording these event types
@@ -50,23 +58,24 @@ struct SwitchArgs {
     #[arg(value_name = "KIND", required = true, value_delimiter = ',')]
     kinds: Vec<String>,
     #[command(flatten)]
-    node_options: NodeOptions,
+    common: CommonOptions,
 }
 
-pub(super) fn events(mut args: EventsArgs) -> anyhow::Result<()> {
-    match args.command.take() {
-        Some(EventsCommand::Enable(args)) => switch(&args.node_options, args.kinds, Vec::new()),
-        Some(EventsCommand::Disable(args)) => switch(&args.node_options, Vec::new(), args.kinds),
+pub(super) fn events(args: EventsArgs) -> anyhow::Result<()> {
+    match args.command {
+        Some(EventsCommand::Enable(args)) => switch(&args.common, args.kinds, Vec::new()),
+        Some(EventsCommand::Disable(args)) => switch(&args.common, Vec::new(), args.kinds),
         Some(EventsCommand::Kinds(args)) => list_kinds(args),
-        None => print_events(args),
+        Some(EventsCommand::List(selection)) => print_events(selection),
+        None => print_events(args.selection),
     }
 }
 
-fn switch(node_options: &NodeOptions, enable: Vec<String>, disable: Vec<String>) -> anyhow::Result<()> {
-    let kinds = node_options.open()?.run(&SwitchEventKinds { enable, disable })?.items;
+fn switch(common: &CommonOptions, enable: Vec<String>, disable: Vec<String>) -> anyhow::Result<()> {
+    let kinds = common.open()?.run(&SwitchEventKinds { enable, disable })?.items;
     let enabled = Vec::from_iter(kinds.iter().filter(|kind| kind.enabled).map(|kind| kind.name.as_str()));
     let names = if enabled.is_empty() { "none".to_owned() } else { enabled.join(" ") };
-    Ok(print_line(format_args!("enabled: {names}"))?)
+    common.format.confirm(&json!({"enabled": enabled}), format_args!("enabled: {names}"))
 }
 
 fn list_kinds(CommonOptions { node_options, format }: CommonOptions) -> anyhow::Result<()> {
@@ -77,7 +86,7 @@ fn list_kinds(CommonOptions { node_options, format }: CommonOptions) -> anyhow::
     format.list(&["KIND", "STATE", "WRITTEN WHEN"], kinds, row)
 }
 
-fn print_events(EventsArgs { follow, after, kinds, domain, common, .. }: EventsArgs) -> anyhow::Result<()> {
+fn print_events(Selection { follow, after, kinds, domain, common }: Selection) -> anyhow::Result<()> {
     let mut node = common.open()?;
     let after = after.or_else(|| follow.then(|| "now".to_owned()));
     let (kinds, wait) =

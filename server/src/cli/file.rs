@@ -9,10 +9,11 @@ use althing_admin::operations::files::{ListFiles, TakeDownFile, UploadedFile};
 use althing_admin::operations::values::Limit;
 
 use super::backup::Progress;
-use super::console::{print_line, print_next};
+use super::console::print_next;
 use super::room::print_json;
 use super::table::table;
-use super::{CommonOptions, NodeOptions};
+use super::vocabulary::parse_bytes;
+use super::{CommonOptions, domain};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum FileCommand {
@@ -24,7 +25,7 @@ pub(super) enum FileCommand {
         #[arg(value_name = "URL", required = true)]
         urls: Vec<String>,
         #[command(flatten)]
-        node_options: NodeOptions,
+        common: CommonOptions,
     },
 }
 
@@ -34,11 +35,14 @@ pub(super) struct FileListArgs {
     /// Only the files of this user or component
     #[arg(long, value_name = "ADDRESS")]
     owner: Option<String>,
+    /// Only the files of this domain's users
+    #[arg(long)]
+    domain: Option<String>,
     /// Only the file with this URL or id
     #[arg(long)]
     url: Option<String>,
-    /// Only files of at least this size
-    #[arg(long, value_name = "BYTES")]
+    /// Only files of at least this size, in bytes or with a unit: 500K, 10M, 1.5G
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
     min_size: Option<u64>,
     #[command(flatten)]
     common: CommonOptions,
@@ -47,25 +51,31 @@ pub(super) struct FileListArgs {
 pub(super) fn file(command: FileCommand) -> anyhow::Result<()> {
     match command {
         FileCommand::List(args) => list(args),
-        FileCommand::Delete { urls, node_options } => {
-            let mut node = node_options.open()?;
+        FileCommand::Delete { urls, common } => {
+            let mut node = common.open()?;
             for url in urls {
                 let deleted = node.run(&TakeDownFile { url: url.clone() });
                 let file = deleted.with_context(|| format!("cannot delete {url}"))?;
-                print_line(format_args!("{}: deleted; {} bytes of {}", file.url, file.size, file.owner))?;
+                common.format.print(&file, || {
+                    format!("{}: deleted; {} bytes of {}", file.url, file.size, file.owner)
+                })?;
             }
             Ok(())
         }
     }
 }
 
-fn list(FileListArgs { owner, url, min_size, common }: FileListArgs) -> anyhow::Result<()> {
+fn list(FileListArgs { owner, domain, url, min_size, common }: FileListArgs) -> anyhow::Result<()> {
     let mut node = common.open()?;
+    let only = domain::find(&mut node, domain.as_deref())?;
+    let is_listed = |file: &UploadedFile| {
+        only.as_ref().is_none_or(|only| file.owner.rsplit('@').next() == Some(&only.domain))
+    };
     let mut input = ListFiles { owner, url, min_size, after: None, limit: Limit(Limit::MAX) };
     let (mut files, mut progress) = (Vec::<UploadedFile>::new(), Progress::default());
     loop {
         let page = node.run(&input)?;
-        files.extend(page.items);
+        files.extend(page.items.into_iter().filter(is_listed));
         let Some(next) = page.next else { break };
         input.after = Some(next);
         progress.report(|| format!("{} files so far", files.len()));

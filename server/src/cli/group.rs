@@ -3,6 +3,7 @@
 use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use serde_json::json;
 
 use althing_admin::control::groups::{GroupAnswer, GroupRequest, ListedMember};
 use althing_admin::control::protocol::{Answer, Request};
@@ -12,7 +13,7 @@ use althing_storage::GroupName;
 
 use super::backup::{Progress, note};
 use super::connection::Connection;
-use super::console::{Format, print_json_lines, print_line, print_next};
+use super::console::{Format, print_json_lines, print_next};
 use super::table::{Table, table};
 use super::{CommonOptions, NodeOptions, OTHER_ANSWER};
 
@@ -29,7 +30,7 @@ pub(super) enum GroupCommand {
     /// List the groups
     List(ListArgs),
     /// List the members of a group
-    Show(ShowArgs),
+    Show(GroupArgs),
     /// Show or change who sees the members of a group
     Visibility(VisibilityArgs),
 }
@@ -43,11 +44,18 @@ pub(super) struct GroupArgs {
     domain: Option<String>,
     #[command(flatten)]
     node_options: NodeOptions,
+    #[command(flatten)]
+    format: Format,
 }
 
 impl GroupArgs {
     fn name(&self) -> GroupName<'_> {
         GroupName { domain: self.domain.as_deref(), name: &self.group }
+    }
+
+    fn confirm(&self, result: &str) -> anyhow::Result<()> {
+        let fields = json!({"name": self.group, "domain": self.domain, "result": result});
+        self.format.confirm(&fields, format_args!("{}: {result}", self.name()))
     }
 }
 
@@ -67,14 +75,6 @@ pub(super) struct ListArgs {
     domain: Option<String>,
     #[command(flatten)]
     common: CommonOptions,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct ShowArgs {
-    #[command(flatten)]
-    of: GroupArgs,
-    #[command(flatten)]
-    format: Format,
 }
 
 #[derive(Debug, Args)]
@@ -119,7 +119,7 @@ fn create(args: GroupArgs) -> anyhow::Result<()> {
     let (group, node_options) = (args.name(), &args.node_options);
     let answer = ask(&mut node_options.open()?, GroupRequest::Create { group: group.key() })?;
     expect_answer!(GroupAnswer::Done { changed } = answer);
-    Ok(print_line(format_args!("{group}: {}", if changed { "created" } else { "exists already" }))?)
+    args.confirm(if changed { "created" } else { "exists already" })
 }
 
 fn delete(args: GroupArgs) -> anyhow::Result<()> {
@@ -135,7 +135,7 @@ fn delete(args: GroupArgs) -> anyhow::Result<()> {
         progress.report(|| format!("{left} members are left"));
     }
     drop(progress);
-    Ok(print_line(format_args!("{group}: deleted"))?)
+    args.confirm("deleted")
 }
 
 /// Continues after a user that fails, so that one typing error does not stop a long list.
@@ -163,7 +163,8 @@ fn set_members(args: MemberArgs, is_member: bool) -> anyhow::Result<()> {
             (false, true) => "removed from",
             (false, false) => "is not in",
         };
-        print_line(format_args!("{jid}: {result} {group}"))?;
+        let fields = json!({"jid": jid, "member": is_member, "changed": changed});
+        args.of.format.confirm(&fields, format_args!("{jid}: {result} {group}"))?;
         if skipped > 0 {
             note(format_args!(
                 "{jid}: {skipped} members have not become contacts, because a roster is full; raise limits.roster_items \
@@ -206,9 +207,9 @@ fn list(ListArgs { domain, common }: ListArgs) -> anyhow::Result<()> {
     }
 }
 
-fn show(ShowArgs { of, format }: ShowArgs) -> anyhow::Result<()> {
+fn show(of: GroupArgs) -> anyhow::Result<()> {
     let members = members(&mut of.node_options.open()?, of.name())?;
-    format.print(&ShownGroup { name: &of.group, members: &members }, || {
+    of.format.print(&ShownGroup { name: &of.group, members: &members }, || {
         table(&["USER", "STATE"], members.iter().map(|member| vec![member.jid.clone(), member.state.clone()]))
     })
 }
@@ -220,5 +221,6 @@ fn visibility(VisibilityArgs { of, audience }: VisibilityArgs) -> anyhow::Result
         None => node.run(&GetGroupVisibility { group, domain })?.visible,
     };
     let audience = if is_visible { "all registered users of a member's domain" } else { "its members" };
-    Ok(print_line(format_args!("{}: visible to {audience}", of.name()))?)
+    let fields = json!({"name": of.group, "domain": of.domain, "visible": is_visible});
+    of.format.confirm(&fields, format_args!("{}: visible to {audience}", of.name()))
 }

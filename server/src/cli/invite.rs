@@ -28,6 +28,12 @@ const RESET_COLORS: &str = "\x1b[0m";
 pub(super) struct InviteArgs {
     #[command(subcommand)]
     command: Option<InviteCommand>,
+    #[command(flatten)]
+    new: CreateArgs,
+}
+
+#[derive(Debug, Args)]
+struct CreateArgs {
     /// Reserve this name or address for the new account; by default, the invitee chooses a name
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
@@ -49,11 +55,16 @@ pub(super) struct InviteArgs {
 
 #[derive(Debug, Subcommand)]
 enum InviteCommand {
+    /// Create an invitation; the default
+    Create(CreateArgs),
     /// List open invitations, whether created by the operator or by users
     List {
         /// Include used and expired invitations; they are kept for 30 days after they expire
         #[arg(long)]
         all: bool,
+        /// Only the invitations to this domain
+        #[arg(long)]
+        domain: Option<String>,
         #[command(flatten)]
         common: CommonOptions,
     },
@@ -67,10 +78,10 @@ enum InviteCommand {
 }
 
 pub(super) fn invite(args: InviteArgs) -> anyhow::Result<()> {
-    let InviteArgs { command, user, contact, groups, domain, valid_for, common } = args;
-    match command {
-        None => create(&common, InvitationOptions { user, domain, contact, groups, valid_s: valid_for }),
-        Some(InviteCommand::List { all, common }) => list(&common, all),
+    match args.command {
+        None => create(args.new),
+        Some(InviteCommand::Create(new)) => create(new),
+        Some(InviteCommand::List { all, domain, common }) => list(&common, all, domain.as_deref()),
         Some(InviteCommand::Revoke { invitation, common }) => revoke(&common, invitation),
     }
 }
@@ -80,7 +91,8 @@ fn ask(node: &mut Connection, invitations: InvitationRequest) -> anyhow::Result<
     Ok(*invitations)
 }
 
-fn create(common: &CommonOptions, invitation: InvitationOptions) -> anyhow::Result<()> {
+fn create(CreateArgs { user, contact, groups, domain, valid_for, common }: CreateArgs) -> anyhow::Result<()> {
+    let invitation = InvitationOptions { user, domain, contact, groups, valid_s: valid_for };
     let answer = ask(&mut common.open()?, InvitationRequest::Create(invitation))?;
     expect_answer!(InvitationAnswer::Created(new) = answer);
     common.format.print(&new, || describe(&new))
@@ -124,8 +136,9 @@ pub(super) fn qr_code(text: &str) -> Option<String> {
     Some(image.dark_color(Dense1x2::Light).light_color(Dense1x2::Dark).build() + "\n")
 }
 
-fn list(common: &CommonOptions, all: bool) -> anyhow::Result<()> {
+fn list(common: &CommonOptions, all: bool, domain: Option<&str>) -> anyhow::Result<()> {
     let (mut node, mut found, mut after) = (common.open()?, Vec::new(), None);
+    let only = super::domain::find(&mut node, domain)?;
     loop {
         let answer = ask(&mut node, InvitationRequest::List { after })?;
         expect_answer!(InvitationAnswer::Page { invitations, next } = answer);
@@ -135,6 +148,7 @@ fn list(common: &CommonOptions, all: bool) -> anyhow::Result<()> {
             break;
         }
     }
+    found.retain(|invitation| only.as_ref().is_none_or(|only| invitation.domain == only.domain));
     found.sort_by(|one, other| one.created.cmp(&other.created));
     if common.format.json {
         return print_json_lines(&found);

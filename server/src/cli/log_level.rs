@@ -6,6 +6,7 @@ use serde::Serialize;
 use althing_admin::control::protocol::{Answer, Request};
 
 use super::CommonOptions;
+use super::vocabulary::refuse_verb;
 
 /// Arguments of `althing log-level`.
 #[derive(Debug, Args)]
@@ -24,6 +25,10 @@ struct Shown<'a> {
 }
 
 pub(super) fn log_level(args: &LogLevelArgs) -> anyhow::Result<()> {
+    // Any word is a valid filter: the name of a module, which would silence all others.
+    if let Some(filter) = args.filter.as_deref().filter(|filter| *filter != "info") {
+        refuse_verb(filter, "Without an argument, `althing log-level` shows the filter")?;
+    }
     let request = Request::LogFilter { filter: args.filter.clone() };
     expect_answer!(Answer::LogFilter { filter } = args.common.node_options.open_one()?.ask(request)?);
     args.common.format.print(&Shown { filter: &filter }, || match &args.filter {

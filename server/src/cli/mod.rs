@@ -24,6 +24,7 @@ mod connection;
 mod console;
 mod database;
 mod delete_user;
+mod destruction;
 mod dev;
 mod devices;
 mod directory;
@@ -58,6 +59,7 @@ mod spam;
 mod stats;
 mod table;
 mod user;
+mod vocabulary;
 mod web_console;
 mod webhook;
 
@@ -78,13 +80,20 @@ use althing_base::config::Config;
 use althing_engine::core::module::Module;
 
 use console::{Format, OutputClosed, print_line};
+use vocabulary::Vocabulary as _;
 
 /// The path of the configuration, unless an option or the environment contains another one.
 const DEFAULT_CONFIG: &str = "/etc/althing/althing.toml";
 
 /// Runs and administers Althing, a clustered XMPP server.
 #[derive(Debug, Parser)]
-#[command(name = "althing", version, propagate_version = true, arg_required_else_help = true)]
+#[command(
+    name = "althing",
+    version,
+    propagate_version = true,
+    arg_required_else_help = true,
+    with_vocabulary()
+)]
 pub struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -181,9 +190,9 @@ enum Command {
     LogLevel(log_level::LogLevelArgs),
     /// Reload a running node's configuration and certificates, like SIGHUP; exit code 1 if they are rejected
     Reload(CommonOptions),
-    /// Back up all server data through a running node, without blocking clients
+    /// Back up all server data through a running node, without blocking clients; list recent backups
     Backup(backup::BackupArgs),
-    /// Restore a backup atomically into a new, unused server, or one user or room into a running one
+    /// Restore a backup atomically into a new, unused server, or single users or rooms into a running one
     Restore(restore::RestoreArgs),
     /// Import users from another server's data or from XEP-0227 files; exit code 3 if some data is corrupt
     Import(moving::ImportArgs),
@@ -292,6 +301,12 @@ struct CommonOptions {
     format: Format,
 }
 
+impl CommonOptions {
+    fn config_file(&self) -> &std::path::Path {
+        &self.node_options.config.path
+    }
+}
+
 impl Cli {
     /// Executes the command.
     ///
@@ -352,8 +367,8 @@ impl Cli {
             Command::LogLevel(args) => log_level::log_level(&args)?,
             Command::Reload(args) => reload::reload(&args)?,
             Command::Backup(args) => backup::backup(&args)?,
-            Command::Restore(args) if args.user.is_some() || args.room.is_some() => {
-                return moving::restore_one(&args);
+            Command::Restore(args) if !args.user.is_empty() || !args.room.is_empty() => {
+                return moving::restore_some(&args);
             }
             Command::Restore(args) => restore::restore(&args)?,
             Command::Import(args) => return moving::import(&args),

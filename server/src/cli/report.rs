@@ -1,14 +1,15 @@
 //! `althing report`: the open reports of abuse.
 
 use clap::Subcommand;
+use serde_json::json;
 
 use althing_admin::operations::reports::{CloseReport, ListReports, Report};
 use althing_admin::operations::values::Limit;
 
-use super::console::{print_line, print_next};
+use super::CommonOptions;
+use super::console::print_next;
 use super::room::print_json;
 use super::table::table;
-use super::{CommonOptions, NodeOptions};
 
 /// Maximum number of characters of a user's text in the table.
 const SHOWN_CHARACTERS: usize = 80;
@@ -29,18 +30,20 @@ pub(super) enum ReportCommand {
         #[arg(value_name = "ID", required = true)]
         ids: Vec<String>,
         #[command(flatten)]
-        node_options: NodeOptions,
+        common: CommonOptions,
     },
 }
 
 pub(super) fn report(command: ReportCommand) -> anyhow::Result<()> {
     match command {
         ReportCommand::List { domain, common } => list(domain, &common),
-        ReportCommand::Close { ids, node_options } => {
-            let mut node = node_options.open()?;
+        ReportCommand::Close { ids, common } => {
+            let mut node = common.open()?;
             for id in ids {
                 node.run(&CloseReport { id: id.clone(), domain: None })?;
-                print_line(format_args!("{id}: closed"))?;
+                common
+                    .format
+                    .confirm(&json!({"id": id, "result": "closed"}), format_args!("{id}: closed"))?;
             }
             Ok(())
         }

@@ -38,13 +38,13 @@ pub(super) struct RestoreArgs {
     /// Only verify the backup and describe its contents; needs no running node
     #[arg(long)]
     check: bool,
-    /// Only bring back this deleted account, into a running server
+    /// Only bring back this deleted account, into a running server; can be repeated
     #[arg(long, value_name = "JID", value_parser = BareJid::new, conflicts_with_all = ["check", "room"])]
-    pub(super) user: Option<BareJid>,
-    /// Only bring back this destroyed room, into a running server
+    pub(super) user: Vec<BareJid>,
+    /// Only bring back this destroyed room, into a running server; can be repeated
     #[arg(long, value_name = "JID", value_parser = BareJid::new, conflicts_with = "check")]
-    pub(super) room: Option<BareJid>,
-    /// Restore the user although they were erased after the backup
+    pub(super) room: Vec<BareJid>,
+    /// Restore the users even if they were erased after the backup
     #[arg(long, requires = "user")]
     pub(super) undo_erasure: bool,
     /// Exclude uploaded files

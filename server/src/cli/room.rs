@@ -5,20 +5,29 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::operations::domains::Domain;
 use althing_admin::operations::rooms::{PurgeRoomMessages, PurgedRoomMessages};
 use althing_modules::rooms::operator::{Change, Hat, PASSWORD_OPTION, RoomDetails, RoomOption, RoomSummary};
 use althing_proto::jid::{self, BareJid};
 use althing_proto::muc::Affiliation;
 
 use super::CommonOptions;
+use super::connection::Connection;
 use super::console::print_next;
+use super::destruction::{Losses, Outcome, Pass, Safeguards};
 use super::table::{Table, table};
 use super::user::read_password;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum RoomCommand {
     /// List all rooms, including hidden ones
-    List(CommonOptions),
+    List {
+        /// Only the rooms of this domain: example.org for those at conference.example.org
+        #[arg(long)]
+        domain: Option<String>,
+        #[command(flatten)]
+        common: CommonOptions,
+    },
     /// Show the options, affiliations and occupants of a room
     Show(Target),
     /// Create a persistent room
@@ -99,6 +108,8 @@ pub(super) enum RoomCommand {
         /// The reason, shown to the occupants
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
+        #[command(flatten)]
+        safeguards: Safeguards,
     },
 }
 
@@ -165,7 +176,7 @@ fn parse_hat(text: &str) -> anyhow::Result<Hat> {
 
 pub(super) fn room(command: RoomCommand) -> anyhow::Result<()> {
     let (target, change) = match command {
-        RoomCommand::List(common) => return list(&common),
+        RoomCommand::List { domain, common } => return list(domain.as_deref(), &common),
         RoomCommand::Show(target) => return show(target),
         RoomCommand::Purge { target, user, reason } => return purge(target, user, reason),
         RoomCommand::RemoveMessage(args) => return super::erase::remove_room_message(args),
@@ -182,11 +193,40 @@ pub(super) fn room(command: RoomCommand) -> anyhow::Result<()> {
         }
         RoomCommand::Hats { target, user, hats, .. } => (target, Change::SetHats { user, hats }),
         RoomCommand::Kick { target, nick, reason } => (target, Change::Kick { nick, reason }),
-        RoomCommand::Destroy { target, alternative, reason } => {
-            (target, Change::Destroy { alternative, reason })
+        RoomCommand::Destroy { target, alternative, reason, safeguards } => {
+            let (change, common) = (Change::Destroy { alternative, reason }, &target.common);
+            let action = format!("Destroy {}", target.room);
+            return safeguards
+                .run(common.config_file(), common.format, &action, &|pass| destroy(&target, &change, pass));
         }
     };
     apply(target, change)
+}
+
+fn destroy<'a>(target: &'a Target, change: &Change, pass: Pass) -> anyhow::Result<Outcome<Changed<'a>>> {
+    let Target { room, common } = target;
+    let (mut node, mut losses) = (common.open()?, Losses::default());
+    let details = read_details(&mut node, room);
+    let (details, result) = match pass {
+        Pass::Preview => (Some(details?), "unchanged"),
+        Pass::Real => {
+            node.change(Request::RoomChange { room: room.clone(), change: change.clone() })?;
+            (losses.tolerate("the room's data", details), change.result())
+        }
+    };
+    losses.add_name("rooms", room.to_string());
+    if let Some(RoomDetails { summary, affiliations, .. }) = details {
+        losses.add_count("archived messages", summary.messages);
+        losses.add_count("occupants", summary.occupants.into());
+        for member in affiliations {
+            losses.add_name("affiliations", format!("{} ({})", member.user, member.affiliation.name()));
+        }
+    }
+    Ok(Outcome {
+        fields: Changed { room: room.as_str(), result },
+        summary: format!("{room}: {result}"),
+        losses,
+    })
 }
 
 fn purge(target: Target, user: BareJid, reason: Option<String>) -> anyhow::Result<()> {
@@ -206,26 +246,40 @@ fn purge(target: Target, user: BareJid, reason: Option<String>) -> anyhow::Resul
 }
 
 /// Prints one page after the other, so neither side needs memory for more than one.
-fn list(common: &CommonOptions) -> anyhow::Result<()> {
+fn list(domain: Option<&str>, common: &CommonOptions) -> anyhow::Result<()> {
     let mut node = common.open()?;
     let mut table = Table::new(SUMMARY_COLUMNS);
-    let mut after = None;
+    let service = super::domain::find(&mut node, domain)?
+        .map(|Domain { domain, rooms, .. }| {
+            parse_address(&rooms.with_context(|| format!("{domain} has no room service"))?)
+        })
+        .transpose()?;
+    let is_listed =
+        |room: &str| service.as_ref().is_none_or(|service| room.rsplit('@').next() == Some(service.as_str()));
+    // The rooms are sorted by service, whose own address comes first.
+    let mut after = service.clone();
     loop {
-        expect_answer!(Answer::Rooms(page) = node.ask(Request::RoomList { after })?);
+        expect_answer!(Answer::Rooms(mut page) = node.ask(Request::RoomList { after })?);
+        page.rooms.retain(|summary| is_listed(&summary.room));
         if common.format.json {
             page.rooms.iter().try_for_each(print_json)?;
         } else {
             table.part(page.rooms.iter().map(summary_row)).lines().try_for_each(print_next)?;
         }
-        after = page.next;
+        after = page.next.filter(|last| is_listed(last.as_str()));
         if after.is_none() {
             return Ok(());
         }
     }
 }
 
+fn read_details(node: &mut Connection, room: &BareJid) -> anyhow::Result<RoomDetails> {
+    expect_answer!(Answer::Room(details) = node.ask(Request::RoomShow { room: room.clone() })?);
+    Ok(*details)
+}
+
 fn show(Target { room, common }: Target) -> anyhow::Result<()> {
-    expect_answer!(Answer::Room(details) = common.open()?.ask(Request::RoomShow { room })?);
+    let details = read_details(&mut common.open()?, &room)?;
     if common.format.json { print_json(&details) } else { print_next(describe(&details).trim_end()) }
 }
 

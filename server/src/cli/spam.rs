@@ -4,13 +4,14 @@ use anyhow::Context;
 use clap::{Args, Subcommand};
 
 use althing_admin::operations::spam::{
-    BlockServer, BlockedServer, ListBlockedServers, ListSpamSources, PurgeSpam, ServerBlockChange, SpamPurge,
-    SpamSource, SpamSources, UnblockServer,
+    BlockServer, BlockedServer, ListBlockedServers, ListSpamSources, PreviewSpamPurge, PurgeSpam,
+    ServerBlockChange, SpamPurge, SpamSource, SpamSources, UnblockServer,
 };
 use althing_admin::operations::values::Limit;
 
 use super::CommonOptions;
 use super::backup::Progress;
+use super::destruction::{Losses, Outcome, Pass, Safeguards};
 use super::table::table;
 
 #[derive(Debug, Subcommand)]
@@ -29,6 +30,8 @@ pub(super) enum SpamCommand {
         sender: String,
         #[command(flatten)]
         options: CommonOptions,
+        #[command(flatten)]
+        safeguards: Safeguards,
     },
 }
 
@@ -68,7 +71,11 @@ pub(super) fn spam(command: SpamCommand) -> anyhow::Result<()> {
             };
             format.list(&["DOMAIN", "BLOCKED BY"], servers, row)
         }
-        SpamCommand::Purge { sender, options } => purge(&sender, &options),
+        SpamCommand::Purge { sender, options, safeguards } => {
+            let action = format!("Permanently remove what {sender} has sent");
+            safeguards
+                .run(options.config_file(), options.format, &action, &|pass| purge(&sender, &options, pass))
+        }
     }
 }
 
@@ -96,12 +103,16 @@ fn describe_change(ServerBlockChange { domain, unanswered, .. }: &ServerBlockCha
     }
 }
 
-fn purge(sender: &str, CommonOptions { node_options, format }: &CommonOptions) -> anyhow::Result<()> {
-    let mut node = node_options.open()?;
+fn purge(sender: &str, options: &CommonOptions, pass: Pass) -> anyhow::Result<Outcome<SpamPurge>> {
+    let mut node = options.open()?;
     let (mut all, mut progress) = (SpamPurge::default(), Progress::default());
     loop {
-        let step = node.run(&PurgeSpam { sender: sender.to_owned(), after: all.next });
-        let step = step.with_context(|| format!("the purge of {sender} is not complete"))?;
+        let step = match pass {
+            Pass::Preview => node.run(&PreviewSpamPurge { sender: sender.to_owned(), after: all.next })?,
+            Pass::Real => node
+                .run(&PurgeSpam { sender: sender.to_owned(), after: all.next })
+                .with_context(|| format!("the purge of {sender} is not complete"))?,
+        };
         all = SpamPurge {
             messages: all.messages + step.messages,
             room_messages: all.room_messages + step.room_messages,
@@ -111,8 +122,11 @@ fn purge(sender: &str, CommonOptions { node_options, format }: &CommonOptions) -
         let Some(stage) = &all.stage else { break };
         progress.report(|| format!("{stage}; so far {}", counted(&all)));
     }
-    drop(progress);
-    format.print(&all, || format!("{sender}: purged; {}", counted(&all)))
+    let mut losses = Losses::default();
+    losses.add_count("messages to others", all.messages);
+    losses.add_count("messages in rooms", all.room_messages);
+    losses.add_count("subscription requests", all.requests);
+    Ok(Outcome { summary: format!("{sender}: purged; {}", counted(&all)), fields: all, losses })
 }
 
 fn counted(SpamPurge { messages, room_messages, requests, .. }: &SpamPurge) -> String {

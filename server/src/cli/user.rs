@@ -6,10 +6,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use serde_json::json;
 
 use althing_admin::control::protocol::{DataUsage, Request, USERS};
 use althing_admin::control::users::UserDetails;
-use althing_admin::operations::users::{BoundPerson, BoundUser, GetBoundUser, UserBinding};
+use althing_admin::operations::users::{BoundPerson, BoundUser, GetBoundUser, ListUsers, UserBinding};
+use althing_admin::operations::values::Limit;
 use althing_base::config::decode_text;
 use althing_proto::sasl::Secret as Password;
 use althing_storage::PurgedSender;
@@ -17,7 +19,7 @@ use althing_storage::PurgedSender;
 use super::account_access::{AccountOptions, AccountQuery};
 use super::backup::note;
 use super::connection::Connection;
-use super::console::{Format, print_json_lines, print_line, print_next};
+use super::console::{Format, print_json_lines, print_next};
 use super::session::counted;
 use super::table::{Table, table};
 
@@ -54,9 +56,9 @@ pub(super) enum UserCommand {
     /// Remove one message from a user's archive, and from the other party's archive on this server
     RemoveMessage(super::erase::UserMessageArgs),
     /// Disable an account: close its sessions and block logins until it is enabled again
-    Disable(AccountArgs),
+    Disable(AccountQuery),
     /// Re-enable a disabled account
-    Enable(AccountArgs),
+    Enable(AccountQuery),
     /// Remove a sender's pending messages and subscription requests to all users, such as spam. Archived copies are kept
     PurgeSent(Sender),
 }
@@ -68,6 +70,8 @@ pub(super) struct Sender {
     config: AccountOptions,
     /// Address of the sender, who needs no account: user@domain, or a domain for all its addresses
     sender: String,
+    #[command(flatten)]
+    format: Format,
 }
 
 /// Arguments that say which accounts.
@@ -75,6 +79,9 @@ pub(super) struct Sender {
 pub(super) struct UserListArgs {
     #[command(flatten)]
     config: AccountOptions,
+    /// Only the accounts of this domain
+    #[arg(long)]
+    domain: Option<String>,
     /// Only disabled accounts
     #[arg(long)]
     disabled: bool,
@@ -89,15 +96,6 @@ pub(super) struct UserListArgs {
 #[derive(Serialize)]
 struct Account<'a> {
     jid: &'a str,
-}
-
-/// Arguments that name an account.
-#[derive(Debug, Args)]
-pub(super) struct AccountArgs {
-    #[command(flatten)]
-    config: AccountOptions,
-    /// Address of the account: user@domain
-    jid: String,
 }
 
 /// The output of `user show --json`.
@@ -134,7 +132,7 @@ pub(super) struct NewPassword {
 #[derive(Debug, Args)]
 pub(super) struct Secret {
     #[command(flatten)]
-    account: AccountArgs,
+    account: AccountQuery,
     /// Read the password from the first line of standard input instead of prompting
     #[arg(long)]
     password_stdin: bool,
@@ -161,29 +159,49 @@ pub(super) fn user(command: UserCommand) -> anyhow::Result<()> {
 }
 
 fn add(secret: &Secret) -> anyhow::Result<()> {
-    let AccountArgs { config, jid } = &secret.account;
+    let AccountQuery { config, jid, format } = &secret.account;
     let is_new = config.with(|access| access.add(jid, prepare(access, secret)?))?;
     ensure!(is_new, "{jid} already exists; `althing user passwd` sets its password");
-    Ok(print_line(format_args!("{jid}: made"))?)
+    format.confirm(&json!({"jid": jid, "result": "created"}), format_args!("{jid}: made"))
 }
 
 fn set_password(access: &mut Connection, args: &NewPassword) -> anyhow::Result<()> {
-    let (jid, password) = (&args.secret.account.jid, prepare(access, &args.secret)?);
+    let AccountQuery { jid, format, .. } = &args.secret.account;
+    let password = prepare(access, &args.secret)?;
     ensure!(access.set_password(jid, password)?, "{jid}: no such account");
-    print_line(format_args!("{jid}: password set"))?;
-    if args.end_sessions {
-        let ended = access.end_sessions(jid, Some("the password was changed".to_owned()))?;
-        // This removes all push registrations. It comes last, so that no session can register again.
-        access.ask(Request::RevokeDevices { jid: jid.clone(), device: None })?;
-        print_line(format_args!("{jid}: {} ended", counted(ended.sessions)))?;
-        if ended.unanswered > 0 {
-            bail!(
-                "the nodes of {} sessions did not respond; rerun `althing session kick {jid}`",
-                ended.unanswered
-            );
-        }
+    let (mut fields, text) = (json!({"jid": jid, "result": "password set"}), format!("{jid}: password set"));
+    if !args.end_sessions {
+        return format.confirm(&fields, text);
+    }
+    format.comment(text)?;
+    let ended = access.end_sessions(jid, Some("the password was changed".to_owned()))?;
+    // This removes all push registrations. It comes last, so that no session can register again.
+    access.ask(Request::RevokeDevices { jid: jid.clone(), device: None })?;
+    fields["sessions"] = ended.sessions.into();
+    format.confirm(&fields, format_args!("{jid}: {} ended", counted(ended.sessions)))?;
+    if ended.unanswered > 0 {
+        bail!(
+            "the nodes of {} sessions did not respond; rerun `althing session kick {jid}`",
+            ended.unanswered
+        );
     }
     Ok(())
+}
+
+/// Calls `each` for the accounts that `args` select.
+fn each_selected(
+    access: &mut Connection,
+    args: &UserListArgs,
+    mut each: impl FnMut(&str) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    // Older nodes know only the request for all domains.
+    if args.domain.is_none() {
+        return access.each_user(args.disabled, each);
+    }
+    let (domain, disabled) = (args.domain.clone(), args.disabled.then_some(true));
+    let users =
+        access.list(&ListUsers { domain, disabled, limit: Limit(Limit::MAX), ..ListUsers::default() })?;
+    users.iter().try_for_each(|item| each(&item.user))
 }
 
 fn list(access: &mut Connection, args: &UserListArgs) -> anyhow::Result<()> {
@@ -195,14 +213,14 @@ fn list(access: &mut Connection, args: &UserListArgs) -> anyhow::Result<()> {
             true => print_next(serde_json::to_string(&Account { jid })?),
             false => print_next(jid),
         };
-        return access.each_user(args.disabled, print);
+        return each_selected(access, args, print);
     }
     let mut jids = Vec::new();
     let collect = |jid: &str| {
         jids.push(jid.to_owned());
         Ok(())
     };
-    access.each_user(args.disabled, collect)?;
+    each_selected(access, args, collect)?;
     let mut table = Table::new(&["USER", "STATE", "LAST LOGIN", "SESSIONS", "CONTACTS", "GROUPS"]);
     for some in jids.chunks(USERS) {
         let users = access.details(some)?;
@@ -269,12 +287,13 @@ fn usage_table(data: &[DataUsage]) -> String {
     table(&["DATA", "ROWS", "BYTES"], rows.chain([row("total", total.0, total.1)]))
 }
 
-fn set_disabled(AccountArgs { config, jid }: &AccountArgs, disabled: bool) -> anyhow::Result<()> {
+fn set_disabled(AccountQuery { config, jid, format }: &AccountQuery, disabled: bool) -> anyhow::Result<()> {
     ensure!(config.with(|access| access.set_disabled(jid, disabled))?, "{jid}: no such account");
-    Ok(print_line(format_args!("{jid}: {}", if disabled { "disabled" } else { "enabled" }))?)
+    let result = if disabled { "disabled" } else { "enabled" };
+    format.confirm(&json!({"jid": jid, "result": result}), format_args!("{jid}: {result}"))
 }
 
-fn purge_sent(Sender { config, sender }: &Sender) -> anyhow::Result<()> {
+fn purge_sent(Sender { config, sender, format }: &Sender) -> anyhow::Result<()> {
     let address =
         althing_proto::jid::parse(sender).with_context(|| format!("\"{sender}\" is not an address"))?;
     if address.resource().is_some() {
@@ -285,15 +304,14 @@ fn purge_sent(Sender { config, sender }: &Sender) -> anyhow::Result<()> {
         if let Some(at) = all.next.as_ref().filter(|_| shown.elapsed() >= PROGRESS_INTERVAL) {
             shown = Instant::now();
             // A closed output must not stop the removal.
-            let _shown = print_line(format_args!("at {at}: {} messages removed so far", all.messages));
+            let _shown = format.comment(format_args!("at {at}: {} messages removed so far", all.messages));
         }
     };
     let outcome = config.with(|access| access.purge_sender(&address.into_bare(), show_progress));
     let PurgedSender { messages, accounts, .. } = outcome?;
-    print_line(format_args!(
+    format.confirm(&json!({"sender": sender, "messages": messages, "accounts": accounts}), format_args!(
         "{sender}: {messages} pending messages removed from {accounts} accounts, and any subscription requests"
-    ))?;
-    Ok(())
+    ))
 }
 
 /// Checks the address before it asks for the password.

@@ -1,11 +1,11 @@
 //! `althing console`: a link into the web console.
 
 use clap::Args;
+use serde_json::json;
 
 use althing_admin::operations::console::{CreateConsoleLink, EndConsoleSessions};
 
-use super::NodeOptions;
-use super::console::print_line;
+use super::CommonOptions;
 
 /// Arguments of `althing console`.
 #[derive(Debug, Args)]
@@ -17,14 +17,15 @@ pub(super) struct ConsoleArgs {
     #[arg(long, conflicts_with = "read_only")]
     end_sessions: bool,
     #[command(flatten)]
-    node_options: NodeOptions,
+    common: CommonOptions,
 }
 
 pub(super) fn console(args: &ConsoleArgs) -> anyhow::Result<()> {
-    let mut node = args.node_options.open()?;
+    let mut node = args.common.open()?;
     if args.end_sessions {
         node.run(&EndConsoleSessions {})?;
-        return Ok(print_line("all console sessions have ended")?);
+        return args.common.format.confirm(&json!({"result": "ended"}), "all console sessions have ended");
     }
-    Ok(print_line(node.run(&CreateConsoleLink { read_only: args.read_only })?.url)?)
+    let link = node.run(&CreateConsoleLink { read_only: args.read_only })?;
+    args.common.format.print(&link, || link.url.clone())
 }

@@ -2,6 +2,7 @@
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
+use serde_json::json;
 
 use althing_admin::operations::values::{Limit, Time};
 use althing_admin::operations::webhooks::{
@@ -11,8 +12,8 @@ use althing_admin::operations::webhooks::{
 use althing_base::runtime::clock;
 use althing_storage::EventKind;
 
-use super::console::{Format, print_line};
-use super::{CommonOptions, NodeOptions};
+use super::CommonOptions;
+use super::console::Format;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum WebhookCommand {
@@ -27,7 +28,7 @@ pub(super) enum WebhookCommand {
         #[arg(long)]
         name: Option<String>,
         #[command(flatten)]
-        node_options: NodeOptions,
+        common: CommonOptions,
     },
     /// List the webhooks, with their lag and their last error
     List(CommonOptions),
@@ -60,46 +61,50 @@ pub(super) struct NameArgs {
     /// The name of the webhook
     name: String,
     #[command(flatten)]
-    node_options: NodeOptions,
+    common: CommonOptions,
 }
 
 pub(super) fn webhook(command: WebhookCommand) -> anyhow::Result<()> {
-    let line = match command {
-        WebhookCommand::Add { url, events, name, node_options } => {
-            let input = AddWebhook { url, events, name };
-            node_options.open()?.run(&input)?.secret
+    match command {
+        WebhookCommand::Add { url, events, name, common } => {
+            let added = common.open()?.run(&AddWebhook { url, events, name })?;
+            common.format.print(&added, || added.secret.clone())
         }
-        WebhookCommand::List(CommonOptions { node_options, format }) => {
+        WebhookCommand::List(common) => {
             let input = ListWebhooks { after: None, limit: Limit::default() };
-            return print_list(node_options.open()?.list(&input)?, format);
+            print_list(common.open()?.list(&input)?, common.format)
         }
-        WebhookCommand::Test(NameArgs { name, node_options }) => {
-            match node_options.open()?.run(&TestWebhook { name: name.clone() })?.error {
-                Some(error) => bail!("{name}: {error}"),
-                None => format!("{name}: the endpoint has accepted the event"),
+        WebhookCommand::Test(NameArgs { name, common }) => {
+            if let Some(error) = common.open()?.run(&TestWebhook { name: name.clone() })?.error {
+                bail!("{name}: {error}");
             }
+            let text = format!("{name}: the endpoint has accepted the event");
+            common.format.confirm(&json!({"name": name, "result": "accepted"}), text)
         }
-        WebhookCommand::Skip { webhook: NameArgs { name, node_options }, count } => {
-            let input = SkipWebhookEvents { name: name.clone(), count };
-            moved(&name, &node_options.open()?.run(&input)?)
+        WebhookCommand::Skip { webhook, count } => {
+            let input = SkipWebhookEvents { name: webhook.name.clone(), count };
+            print_position(&webhook, &webhook.common.open()?.run(&input)?)
         }
-        WebhookCommand::Replay { webhook: NameArgs { name, node_options }, after } => {
-            let input = ReplayWebhook { name: name.clone(), after };
-            moved(&name, &node_options.open()?.run(&input)?)
+        WebhookCommand::Replay { webhook, after } => {
+            let input = ReplayWebhook { name: webhook.name.clone(), after };
+            print_position(&webhook, &webhook.common.open()?.run(&input)?)
         }
-        WebhookCommand::Rotate(NameArgs { name, node_options }) => {
-            node_options.open()?.run(&RotateWebhookSecret { name })?.secret
+        WebhookCommand::Rotate(NameArgs { name, common }) => {
+            let rotated = common.open()?.run(&RotateWebhookSecret { name })?;
+            common.format.print(&rotated, || rotated.secret.clone())
         }
-        WebhookCommand::Remove(NameArgs { name, node_options }) => {
-            node_options.open()?.run(&RemoveWebhook { name: name.clone() })?;
-            format!("{name}: removed")
+        WebhookCommand::Remove(NameArgs { name, common }) => {
+            common.open()?.run(&RemoveWebhook { name: name.clone() })?;
+            common
+                .format
+                .confirm(&json!({"name": name, "result": "removed"}), format_args!("{name}: removed"))
         }
-    };
-    Ok(print_line(line)?)
+    }
 }
 
-fn moved(name: &str, WebhookPosition { cursor, previous }: &WebhookPosition) -> String {
-    format!("{name}: continues after {cursor}, was at {previous}")
+fn print_position(NameArgs { name, common }: &NameArgs, position: &WebhookPosition) -> anyhow::Result<()> {
+    let WebhookPosition { cursor, previous } = position;
+    common.format.print(position, || format!("{name}: continues after {cursor}, was at {previous}"))
 }
 
 fn print_list(webhooks: Vec<WebhookStatus>, format: Format) -> anyhow::Result<()> {

@@ -41,7 +41,7 @@ pub use import::import;
 pub use loader::ImportOptions;
 pub use observer::{Observer, Progress, share};
 pub use report::{Finished, Report};
-pub use restore::{RestoreOptions, restore};
+pub use restore::{RestoreOptions, RestoreTarget, restore};
 pub use server::{Action, Server};
 pub use settings::{HostSettings, ImportSettings};
 pub use store::Store;

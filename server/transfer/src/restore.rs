@@ -1,4 +1,4 @@
-//! `althing restore --user` and `--room`: unpacks a backup into a temporary store, exports one account or room from it, and imports
+//! `althing restore --user` and `--room`: unpacks a backup into a temporary store, exports each account or room from it, and imports
 //! that into the running server. `docs/operators/undelete.md` is the manual.
 
 use std::collections::HashMap;
@@ -33,12 +33,18 @@ use crate::store::Store;
 /// The temporary store leaves this much space free beyond `storage.reserve_mib`, since the server may use the same disk.
 const MARGIN_BYTES: u64 = 256 << 20;
 
-/// The target and options of a restore.
+/// A deleted account or a destroyed room.
+pub enum RestoreTarget {
+    /// An account.
+    User(BareJid),
+    /// A room.
+    Room(BareJid),
+}
+
+/// The targets and options of a restore.
 pub struct RestoreOptions {
-    /// The deleted account.
-    pub user: Option<BareJid>,
-    /// The destroyed room.
-    pub room: Option<BareJid>,
+    /// What is restored, in this order.
+    pub targets: Vec<RestoreTarget>,
     /// Whether the user is restored although they were erased after the backup.
     pub undo_erasure: bool,
     /// Whether uploaded files are left out.
@@ -49,14 +55,16 @@ pub struct RestoreOptions {
     pub reserve_bytes: u64,
 }
 
-/// Restores a user or a room. It calls `connect` after unpacking, because a node closes idle connections. After an error of this
-/// function itself, nothing has changed.
+/// Restores users or rooms, one after the other, and passes each result to `on_result`. An error there, or of this function itself
+/// before the first result, means that the target has not changed. It calls `connect` after unpacking, because a node closes idle
+/// connections.
 pub fn restore(
     file: &mut Backup<'_>,
     args: &RestoreOptions,
-    connect: &dyn Fn() -> anyhow::Result<Store>,
+    connect: &dyn Fn(&RestoreTarget) -> anyhow::Result<Store>,
     observer: Observer,
-) -> anyhow::Result<Finished> {
+    on_result: &mut dyn FnMut(&RestoreTarget, anyhow::Result<Finished>),
+) -> anyhow::Result<()> {
     let parent = &args.temporary_parent;
     let failed = || format!("the backup cannot be unpacked in {}; TMPDIR sets this folder", parent.display());
     let folder = tempfile::Builder::new()
@@ -76,10 +84,18 @@ pub fn restore(
         let (settings, runtime) = (ImportSettings::of(&config), runtime.handle().clone());
         let mut backup =
             Store::new(Box::new(LocalStore { storage: storage.clone(), settings, runtime }), observer)?;
-        transfer(args, file, &mut backup, connect()?, &folder.path().join("data.xml"))
+        let export = folder.path().join("data.xml");
+        for target in &args.targets {
+            let server = connect(target);
+            on_result(
+                target,
+                server.and_then(|server| transfer(args, target, file, &mut backup, server, &export)),
+            );
+        }
+        Ok(())
     });
     let closed = runtime.block_on(storage.close()).map_err(anyhow::Error::from);
-    finished.map(|Finished { report, outcome }| Finished { report, outcome: outcome.and(closed) })
+    finished.and(closed)
 }
 
 /// Writes the rows of a backup to an empty store.
@@ -102,6 +118,7 @@ async fn unpack(file: &mut Backup<'_>, storage: &Storage, observer: Observer) ->
 /// Exports from `backup` to the file `export`, and imports that.
 fn transfer(
     args: &RestoreOptions,
+    target: &RestoreTarget,
     file: &mut Backup<'_>,
     backup: &mut Store,
     mut server: Store,
@@ -109,24 +126,25 @@ fn transfer(
 ) -> anyhow::Result<Finished> {
     let source = import_digest(&["backup".as_bytes(), file.head.made.as_bytes(), file.head.node.as_bytes()]);
     let mut comparison = Comparison { backup: &mut *backup, server: &mut server, source };
-    let mut rooms = Vec::new();
-    if let Some(user) = &args.user {
-        comparison.check_user(user, args.undo_erasure).context("nothing was changed")?;
-        rooms = comparison.rooms_deleted_with(user)?;
-    }
-    if let Some(room) = &args.room {
-        comparison.check_room(room).context("nothing was changed")?;
-        rooms.push(room.clone());
-    }
-    write_for_restore(backup, &mut File::create_new(export)?, args.user.as_ref(), &rooms)?;
+    let (user, rooms) = match target {
+        RestoreTarget::User(user) => {
+            comparison.check_user(user, args.undo_erasure).context("nothing was changed")?;
+            (Some(user), comparison.rooms_deleted_with(user)?)
+        }
+        RestoreTarget::Room(room) => {
+            comparison.check_room(room).context("nothing was changed")?;
+            (None, vec![room.clone()])
+        }
+    };
+    write_for_restore(backup, &mut File::create(export)?, user, &rooms)?;
     let mut records = readers::open(export, &Options::default())?;
-    let only = args.user.iter().cloned().chain(rooms).collect();
+    let only = user.into_iter().cloned().chain(rooms).collect();
     let options = ImportOptions { only, skip_expired: true, ..ImportOptions::default() };
     let origin = Origin { file: file.path.into(), position: Position::Whole };
     let restoration = Restoration { backup, origin, erased: HashMap::new() };
     let mut loader = Loader::new(server, &options, records.coverage()).restoring(restoration, source);
     let is_complete = records.read(&mut loader).is_ok();
-    if let Some(user) = args.user.as_ref().filter(|_| is_complete) {
+    if let Some(user) = user.filter(|_| is_complete) {
         loader.complete_user(user, (!args.no_files).then_some(file));
     }
     let (report, outcome) = loader.finish(is_complete);

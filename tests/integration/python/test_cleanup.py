@@ -240,7 +240,8 @@ def test_the_purge_of_a_domain_leaves_what_others_have_sent(nodes):
         return sorted(body for body in bodies if body in ("pills", "lunch"))
 
     until(lambda: texts() == ["lunch"] + ["pills"] * 4, "all messages are stored")
-    (removed,) = third.rows("spam", "purge", GATEWAY)
-    assert (removed["messages"], removed["room_messages"], removed["requests"]) == (2, 2, 2)
+    for options in (["--dry-run"], []):
+        (removed,) = third.rows("spam", "purge", GATEWAY, *options)
+        assert (removed["messages"], removed["room_messages"], removed["requests"]) == (2, 2, 2)
     assert texts() == ["lunch"]
     assert senders_at_login(second, ann) <= {friend.jid}

@@ -182,10 +182,12 @@ def test_no_row_of_a_backup_has_a_text_of_an_erased_user(nodes, tmp_path):
         return {place for place, text in words.items() if text.encode() in rows}
 
     until(lambda: places() == words.keys(), "the store has each text")
+    (preview,) = third.rows("user", "erase", ann.jid, "--dry-run")
+    assert places() == words.keys()
     (result,) = second.rows("user", "erase", ann.jid)
     assert places() == set()
-    assert result.pop("room_messages") == 524
-    assert result == {"messages": 8, "items": 2, "reports": 2, "stage": None, "next": None}
+    counts = {"messages": 8, "room_messages": 524, "items": 2, "reports": 2, "stage": None, "next": None}
+    assert [{field: output[field] for field in counts} for output in (preview, result)] == [counts] * 2
     assert api.request("GET", f"/v1/users/{ann.jid}").error == "not-found"
 
     assert [text for text in texts(api, f"/v1/users/{ben.jid}") if text] == ["an answer", "of another user"]

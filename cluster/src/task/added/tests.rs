@@ -56,6 +56,7 @@ fn samples() -> Vec<(&'static str, AnyTask, &'static str, AddedReply)> {
             AddedReply::ExpireMessages("b".into()),
         ),
         ("00de0161", ResumeOutboxes { share: "a".into() }.into(), "00de", AddedReply::ResumeOutboxes(())),
+        ("00f0", ReadRelease {}.into(), "00f00161", AddedReply::ReadRelease("a".to_owned())),
         ("fde8026162", measure("ab").into(), "fde802", AddedReply::MeasureText(2)),
     ]
 }

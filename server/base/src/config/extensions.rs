@@ -105,6 +105,7 @@ sections! {
     added {
         restore: Restore,
         console: Console,
+        commands: Commands,
     }
 }
 

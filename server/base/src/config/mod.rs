@@ -11,6 +11,7 @@ mod api;
 mod backup;
 mod change;
 mod cluster;
+mod commands;
 mod components;
 mod console;
 mod contact;
@@ -63,6 +64,8 @@ pub use backup::{AgeRecipients, Backup, bucket_address};
 pub use change::{Change, needs_restart};
 pub use cluster::check_address;
 pub use cluster::{Cluster, InitialNode, is_cluster_name};
+#[doc(hidden)]
+pub use commands::Commands;
 pub use components::{Components, External, LEAST_SECRET, Privileges};
 #[doc(hidden)]
 pub use console::{Console, ConsoleRole, HeldRole, RoleGrant};
@@ -233,6 +236,7 @@ pub const SECTIONS: &[SectionInfo] = &[
     info::<Backup>(),
     info::<Restore>(),
     info::<Health>(),
+    info::<Commands>(),
     info::<Log>(),
     info::<Http>(),
     info::<Runtime>(),

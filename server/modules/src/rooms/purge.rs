@@ -58,23 +58,7 @@ pub async fn purge(
     operator::overview(node, &room).await?;
     let (deadline, mut removed) = (Instant::now() + WORK_TIME, 0);
     loop {
-        let query = ArchiveQuery {
-            with: author.node().is_some().then(|| author.clone().into()),
-            before: before.into_iter().collect(),
-            backwards: true,
-            limit: MAX_PAGE as u32,
-            ..ArchiveQuery::default()
-        };
-        // An unknown id belongs to a message that was deleted meanwhile, together with all earlier ones.
-        let Ok(page) = node.storage.ask(ReadRoomArchive { room: room.clone(), query }).await? else {
-            return Ok(Purged { removed, next: None });
-        };
-        let wanted = page
-            .messages
-            .iter()
-            .rev()
-            .filter(|message| is_from_domain(message, &author) && has_content(message));
-        let mut ids: Vec<_> = wanted.map(|message| message.archived.id).collect();
+        let (mut ids, next) = find(node, &room, &author, before, has_content).await?;
         while !ids.is_empty() {
             let step: Vec<_> = ids.drain(..ids.len().min(MAX_MODERATED)).collect();
             operator::change(
@@ -96,12 +80,40 @@ pub async fn purge(
                 return Ok(Purged { removed, next: Some(next) });
             }
         }
-        before =
-            page.looked.or(page.messages.first().map(|oldest| oldest.archived.id)).filter(|_| !page.complete);
+        before = next;
         if before.is_none() || Instant::now() >= deadline {
             return Ok(Purged { removed, next: before });
         }
     }
+}
+
+/// Searches one page of the archive for the wanted messages of `author`. Returns their ids, the newest first, and the value of
+/// `before` for the next page, if there is one.
+///
+/// # Errors
+/// The store does not answer.
+#[doc(hidden)]
+pub async fn find(
+    node: &NodeContext,
+    room: &BareJid,
+    author: &BareJid,
+    before: Option<StanzaId>,
+    is_wanted: fn(&RoomMessage) -> bool,
+) -> Result<(Vec<StanzaId>, Option<StanzaId>), StorageError> {
+    let query = ArchiveQuery {
+        with: author.node().is_some().then(|| author.clone().into()),
+        before: before.into_iter().collect(),
+        backwards: true,
+        limit: MAX_PAGE as u32,
+        ..ArchiveQuery::default()
+    };
+    // An unknown id belongs to a message that was deleted meanwhile, together with all earlier ones.
+    let Ok(page) = node.storage.ask(ReadRoomArchive { room: room.clone(), query }).await? else {
+        return Ok((Vec::new(), None));
+    };
+    let wanted = page.messages.iter().rev().filter(|it| is_from_domain(it, author) && is_wanted(it));
+    let oldest = page.looked.or(page.messages.first().map(|oldest| oldest.archived.id));
+    Ok((wanted.map(|message| message.archived.id).collect(), oldest.filter(|_| !page.complete)))
 }
 
 /// Whether the author of a message has the domain of `address`.
@@ -110,7 +122,8 @@ fn is_from_domain(message: &RoomMessage, address: &BareJid) -> bool {
 }
 
 /// Whether a message is neither a tombstone nor a mere marker or receipt.
-fn has_content(message: &RoomMessage) -> bool {
+#[doc(hidden)]
+pub fn has_content(message: &RoomMessage) -> bool {
     let stanza = own_xml::read_stanza(&message.archived.xml).filter(|_| !message.archived.retracted);
     stanza.is_some_and(|stanza| {
         let element = stanza.element();

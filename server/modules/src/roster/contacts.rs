@@ -101,14 +101,13 @@ pub async fn cancel(node: &Arc<NodeContext>, owner: &BareJid, item: &RosterItem)
     Ok(())
 }
 
-/// Removes the subscription requests of `sender` that wait for an answer of `owner`, as if they were withdrawn. A domain stands for
-/// all its addresses. The senders are not told, because that would confirm the owner's address. Returns the number of requests.
+/// The items that [`withdraw_requests`] would change.
 #[doc(hidden)]
-pub async fn withdraw_requests(
-    node: &Arc<NodeContext>,
+pub async fn pending_requests(
+    node: &NodeContext,
     owner: &BareJid,
     sender: &BareJid,
-) -> Result<u64, StorageError> {
+) -> Result<Vec<RosterItem>, StorageError> {
     let mut items = if sender.node().is_some() {
         Vec::from_iter(
             node.storage.ask(GetRosterItem { owner: owner.clone(), contact: sender.clone() }).await?,
@@ -117,8 +116,19 @@ pub async fn withdraw_requests(
         node.storage.ask(LoadRoster { owner: owner.clone() }).await?.items
     };
     items.retain(|item| item.pending_in.is_some() && item.jid.domain() == sender.domain());
+    Ok(items)
+}
+
+/// Removes the subscription requests of `sender` that wait for an answer of `owner`, as if they were withdrawn. A domain stands for
+/// all its addresses. The senders are not told, because that would confirm the owner's address. Returns the number of requests.
+#[doc(hidden)]
+pub async fn withdraw_requests(
+    node: &Arc<NodeContext>,
+    owner: &BareJid,
+    sender: &BareJid,
+) -> Result<u64, StorageError> {
     let mut events = Vec::new();
-    for item in items {
+    for item in pending_requests(node, owner, sender).await? {
         let (direction, kind) = (Direction::Inbound, SubscriptionKind::Unsubscribe);
         let change = RosterChange::Subscription(SubscriptionEvent { direction, kind, request: None });
         let (contact, limits) = (item.jid.clone(), node.roster_limits());

@@ -13,12 +13,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
-use clap::Args;
+use clap::{Args, Subcommand};
 use ring::rand::{SecureRandom, SystemRandom};
+use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
 use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::operations::server::{GetBackups, ListedBackup};
 use althing_base::config::{AgeRecipients, Config, bucket_address};
 use althing_base::runtime::clock;
 use althing_modules::upload::Absence;
@@ -29,7 +31,9 @@ use althing_storage::{BackupRun, DiskFile};
 pub(super) use althing_transfer::share;
 
 use super::connection::Connection;
-use super::{NodeOptions, OTHER_ANSWER};
+use super::console::Format;
+use super::vocabulary::refuse_verb;
+use super::{CommonOptions, NodeOptions, OTHER_ANSWER};
 
 /// How often the progress is shown on a terminal, where one line is overwritten.
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
@@ -38,7 +42,12 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Arguments of `althing backup`.
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(super) struct BackupArgs {
+    #[command(subcommand)]
+    command: Option<BackupCommand>,
+    #[command(flatten)]
+    format: Format,
     #[command(flatten)]
     node_options: NodeOptions,
     /// Overwrite FILE once the new backup is complete
@@ -59,9 +68,40 @@ pub(super) struct BackupArgs {
     file: Option<PathBuf>,
 }
 
+#[derive(Debug, Subcommand)]
+enum BackupCommand {
+    /// List the last 30 attempts, the newest first; their backups may have been deleted since
+    List(CommonOptions),
+}
+
+fn list(common: &CommonOptions) -> anyhow::Result<()> {
+    let row = |run: ListedBackup| {
+        let status = format!("{:?}", run.status).to_lowercase();
+        let (accounts, mib) = (run.accounts.to_string(), run.bytes.div_ceil(1 << 20).to_string());
+        vec![run.began.0.to_xep0082(), status, accounts, mib, run.location, run.problem.unwrap_or_default()]
+    };
+    let head = ["BEGAN", "STATUS", "ACCOUNTS", "MIB", "LOCATION", "PROBLEM"];
+    common.format.list(&head, common.open()?.run(&GetBackups {})?.runs, row)
+}
+
 /// Writes its messages to standard error, because the backup may go to standard output.
 pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
-    let Some(path) = &args.file else { return scheduled::run_now(&args.node_options) };
+    if let Some(BackupCommand::List(common)) = &args.command {
+        return list(common);
+    }
+    let Some(path) = &args.file else { return scheduled::run_now(&args.node_options, args.format) };
+    // With one of these options, the word is meant as a path.
+    if !args.replace && !args.no_files && args.keep.is_none() && args.recipient.is_empty() {
+        let word = path.to_string_lossy();
+        let advice = format!(
+            "`althing backup list [OPTIONS]` lists the backups. For a file of this name, write ./{word}"
+        );
+        refuse_verb(&word, &advice)?;
+    }
+    ensure!(
+        path.as_os_str() != "-" || !args.format.json,
+        "--json needs standard output, so give a path, not \"-\""
+    );
     ensure!(
         path.as_os_str() != "-" || (!args.replace && args.keep.is_none()),
         "--replace and --keep need a path, not \"-\""
@@ -101,7 +141,16 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
             note(format_args!("the server has not recorded the result: {error:#}"));
         }
     }
-    result?.failure().map_or(Ok(()), |failure| Err(anyhow!(failure)))
+    let written = result?;
+    if args.format.json {
+        let Totals { accounts, files, bytes, .. } = written.totals;
+        let fields = json!({
+            "location": written.location, "accounts": accounts, "files": files, "bytes": bytes,
+            "deleted": written.rotation.deleted, "problem": written.failure(),
+        });
+        args.format.confirm(&fields, "")?;
+    }
+    written.failure().map_or(Ok(()), |failure| Err(anyhow!(failure)))
 }
 
 fn write(mut node: NodeSource, path: &Path, options: &Options, args: &BackupArgs) -> anyhow::Result<Written> {

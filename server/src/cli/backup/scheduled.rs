@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
+use serde_json::json;
 
 use althing_admin::operations::server::{
     BackupStatus, GetBackups, ListDeletedBackups, ListedBackup, StartBackup,
@@ -10,12 +11,13 @@ use althing_admin::operations::server::{
 
 use super::{Progress, note};
 use crate::cli::NodeOptions;
+use crate::cli::console::Format;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the command waits while no backup is running.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) fn run_now(options: &NodeOptions) -> anyhow::Result<()> {
+pub(super) fn run_now(options: &NodeOptions, format: Format) -> anyhow::Result<()> {
     let run = request(options)?;
     if run.status != BackupStatus::Failed {
         note(format_args!(
@@ -25,11 +27,19 @@ pub(super) fn run_now(options: &NodeOptions) -> anyhow::Result<()> {
             run.bytes.div_ceil(1 << 20)
         ));
     }
-    match deleted_by(options, &run) {
+    let deleted = deleted_by(options, &run);
+    match &deleted {
         Ok(locations) => locations.iter().for_each(|location| note(format_args!("deleted {location}"))),
         Err(error) => {
             note(format_args!("only the server's log names the backups that were deleted: {error:#}"))
         }
+    }
+    if format.json {
+        let fields = json!({
+            "location": run.location, "accounts": run.accounts, "files": run.files, "bytes": run.bytes,
+            "deleted": deleted.ok(), "problem": run.problem,
+        });
+        format.confirm(&fields, "")?;
     }
     if let Some(problem) = run.problem {
         bail!("{}: {problem}", run.node);

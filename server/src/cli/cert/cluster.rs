@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use clap::Args;
 use rcgen::{ExtendedKeyUsagePurpose, SanType};
+use serde::Serialize;
 use time::OffsetDateTime;
 
 use althing_base::config::{Config, is_cluster_name};
@@ -12,7 +13,7 @@ use althing_node::cluster::NodeCertificate;
 
 use super::authority;
 use super::authority::{Authority, Purpose, Signer};
-use crate::cli::console::print_line;
+use crate::cli::console::{Format, print_json_lines, print_line};
 use crate::cli::node_user::create_shared_dir;
 
 /// Validity of a node's certificate in days.
@@ -27,10 +28,12 @@ pub(in crate::cli) struct CertClusterArgs {
     /// One or more node names, as in node.name. Not needed for nodes with cluster.ca_key
     #[arg(long = "name", value_name = "NAME", num_args = 1..)]
     names: Vec<String>,
+    #[command(flatten)]
+    format: Format,
 }
 
 /// Paths of the files of one node.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize)]
 pub(in crate::cli) struct ClusterCertificate {
     /// The certificate of the CA, which is the same for all nodes.
     pub(in crate::cli) ca: PathBuf,
@@ -40,13 +43,24 @@ pub(in crate::cli) struct ClusterCertificate {
     pub(in crate::cli) key: PathBuf,
 }
 
+/// The output with `--json`.
+#[derive(Serialize)]
+struct Shown {
+    ca: PathBuf,
+    ca_key: PathBuf,
+    nodes: Vec<ClusterCertificate>,
+}
+
 pub(super) fn run(args: &CertClusterArgs) -> anyhow::Result<()> {
     let made = ensure(&args.dir, &args.names)?;
+    let (ca, key) = (args.dir.join("ca.pem"), args.dir.join("ca.key"));
+    if args.format.json {
+        return print_json_lines(&[Shown { ca, ca_key: key, nodes: made }]);
+    }
     if let Some(first) = made.first() {
         print_line(format_args!("CA certificate, for all nodes (cluster.ca): {}", first.ca.display()))?;
         print_line("anyone with its key, ca.key, can join the cluster: keep it off the nodes")?;
     } else {
-        let (ca, key) = (args.dir.join("ca.pem"), args.dir.join("ca.key"));
         print_line(format_args!(
             "for all nodes: {} (cluster.ca), {} (cluster.ca_key)",
             ca.display(),

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use clap::Args;
 use rcgen::{ExtendedKeyUsagePurpose, SanType};
+use serde::Serialize;
 use time::OffsetDateTime;
 
 use super::authority;
 use super::authority::{Authority, Purpose};
-use crate::cli::console::print_line;
+use crate::cli::console::{Format, print_json_lines, print_line};
 use crate::cli::node_user::create_shared_dir;
 
 /// Validity of the server certificate in days. Clients refuse more than 398.
@@ -27,10 +28,12 @@ pub(in crate::cli) struct CertDevArgs {
     /// Domain to cover, including its conference. and pubsub. subdomains; can be repeated
     #[arg(long = "domain", value_name = "DOMAIN", default_value = "localhost")]
     domains: Vec<String>,
+    #[command(flatten)]
+    format: Format,
 }
 
 /// Paths of the certificate files in one directory.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize)]
 pub(in crate::cli) struct DevCertificates {
     /// The certificate of the CA, which clients have to trust.
     pub(in crate::cli) ca: PathBuf,
@@ -42,6 +45,9 @@ pub(in crate::cli) struct DevCertificates {
 
 pub(super) fn run(args: &CertDevArgs) -> anyhow::Result<()> {
     let files = ensure(&args.dir, &args.domains)?;
+    if args.format.json {
+        return print_json_lines(&[files]);
+    }
     print_line(format_args!("CA certificate, for clients:  {}", files.ca.display()))?;
     print_line(format_args!("server certificate:           {}", files.server.display()))?;
     print_line(format_args!("server key:                   {}", files.server_key.display()))?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use althing_admin::control::protocol::{Answer, Request};
@@ -12,7 +13,7 @@ use althing_base::config::Config;
 use althing_check::{Chat, Finding};
 
 use crate::cli::backup::note;
-use crate::cli::console::print_line;
+use crate::cli::console::Format;
 use crate::cli::signals::{EndSignals, end_at_second_interrupt};
 use crate::cli::{NodeOptions, host_and_port};
 
@@ -32,6 +33,8 @@ pub(super) struct ChatArgs {
     timeout: u64,
     #[command(flatten)]
     node_options: NodeOptions,
+    #[command(flatten)]
+    format: Format,
 }
 
 /// One run of the command. All its attempts use the same account.
@@ -45,14 +48,17 @@ struct Check<'a> {
 }
 
 /// The lines that were printed. Later attempts do not repeat them.
-struct Lines(Vec<String>);
+struct Lines {
+    shown: Vec<String>,
+    format: Format,
+}
 
 impl Lines {
     fn show(&mut self, step: &str, text: &str) -> anyhow::Result<()> {
         let line = format!("{step:<9}{text}");
-        if !self.0.contains(&line) {
-            print_line(&line)?;
-            self.0.push(line);
+        if !self.shown.contains(&line) {
+            self.format.comment(&line)?;
+            self.shown.push(line);
         }
         Ok(())
     }
@@ -62,7 +68,7 @@ pub(super) async fn check_chat(args: &ChatArgs) -> anyhow::Result<()> {
     let config = &Config::load_for_command(&args.node_options.config.path)?;
     // No later attempt would mend unusable cluster certificates.
     args.node_options.remote()?;
-    let (chat, lines) = (Chat::new(config)?, Lines(Vec::new()));
+    let (chat, lines) = (Chat::new(config)?, Lines { shown: Vec::new(), format: args.format });
     let mut check = Check { args, config, chat, may_have_account: false, lines };
     let mut signals = EndSignals::catch()?;
     end_at_second_interrupt()?;
@@ -72,7 +78,7 @@ pub(super) async fn check_chat(args: &ChatArgs) -> anyhow::Result<()> {
         note(format_args!("{error:#}"));
     }
     outcome.and(deleted)?;
-    Ok(print_line("users can log in and chat")?)
+    args.format.confirm(&json!({"works": true}), "users can log in and chat")
 }
 
 impl Check<'_> {

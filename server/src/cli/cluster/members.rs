@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use althing_admin::control::protocol::{Answer, Request};
@@ -12,7 +13,7 @@ use althing_cluster::members::seats::REPLICAS;
 
 use super::status::{read, summary};
 use crate::cli::connection::Connection;
-use crate::cli::console::print_line;
+use crate::cli::console::Format;
 use crate::cli::{NodeOptions, block_on};
 
 /// Interval between two requests.
@@ -60,6 +61,8 @@ struct Waiting {
     /// Stop waiting after this time, with exit code 1; a change in progress continues
     #[arg(long, value_name = "SECONDS")]
     timeout: Option<u64>,
+    #[command(flatten)]
+    format: Format,
 }
 
 fn replica_count(text: &str) -> anyhow::Result<u8> {
@@ -81,7 +84,7 @@ impl Waiting {
                 );
             }
             if what != shown && (shown.is_empty() || shown_at.elapsed() >= PROGRESS_INTERVAL) {
-                print_line(format_args!("waiting for {what}"))?;
+                self.format.comment(format_args!("waiting for {what}"))?;
                 (shown, shown_at) = (what, Instant::now());
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -101,15 +104,19 @@ pub(super) fn replicas(args: &ReplicasArgs) -> anyhow::Result<()> {
     )?;
     let seated = status.members.iter().filter(|member| member.role == Some(Role::Replica));
     let names: Vec<&str> = seated.map(|member| member.name.as_str()).collect();
-    print_line(format_args!("{replicas} replicas; copies are on {}", names.join(", ")))?;
+    let format = args.waiting.format;
+    format.confirm(
+        &json!({"replicas": replicas, "nodes": names}),
+        format_args!("{replicas} replicas; copies are on {}", names.join(", ")),
+    )?;
     if status.members.len() < usize::from(replicas) {
-        print_line(format_args!(
+        format.comment(format_args!(
             "the replica count takes full effect once the cluster has {replicas} members"
         ))?;
     }
     // Kubernetes cannot read the replica count, and the chart's default minimum is three pods.
     if replicas > 3 && std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() {
-        print_line(format_args!(
+        format.comment(format_args!(
             "if an autoscaler manages the pods, its minimum must be at least {replicas}: autoscaling.minPods in the chart"
         ))?;
     }
@@ -122,9 +129,13 @@ pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
     // By its id, since a node of the same name may join while this command waits.
     let id = find(&before, &args.name)?.id.clone();
     args.waiting.until_done(&mut node, &|| Request::RemoveMember { id: id.clone() })?;
-    print_line(format_args!("{} was removed; if it is started again, it joins as a new member", args.name))?;
+    let (format, fields) = (args.waiting.format, json!({"id": id, "name": args.name, "result": "removed"}));
+    format.confirm(
+        &fields,
+        format_args!("{} was removed; if it is started again, it joins as a new member", args.name),
+    )?;
     if id != before.node.id {
-        print_line(summary(&read(&mut node)?))?;
+        format.comment(summary(&read(&mut node)?))?;
     }
     Ok(())
 }
@@ -156,15 +167,16 @@ async fn wait_until_quiet(options: &NodeOptions, period: Duration) -> anyhow::Re
 async fn wait_for_load_balancer(args: &DrainArgs) -> anyhow::Result<()> {
     let deadline = Instant::now() + Duration::from_secs(args.delay.into());
     let at_most = if args.until_quiet.is_some() { "at most " } else { "" };
-    print_line(format_args!("waiting {at_most}{} s for the load balancer", args.delay))?;
+    let format = args.waiting.format;
+    format.comment(format_args!("waiting {at_most}{} s for the load balancer", args.delay))?;
     if let Some(seconds) = args.until_quiet {
         let quiet = wait_until_quiet(&args.waiting.node_options, Duration::from_secs(seconds.into()));
         match timeout_at(deadline, Box::pin(quiet)).await {
-            Ok(Ok(())) => return Ok(print_line(format_args!("no new connections for {seconds} s"))?),
-            Ok(Err(error)) => print_line(format_args!(
+            Ok(Ok(())) => return format.comment(format_args!("no new connections for {seconds} s")),
+            Ok(Err(error)) => format.comment(format_args!(
                 "cannot count new connections, so the whole delay applies: {error:#}"
             ))?,
-            Err(_) => print_line("the delay is over")?,
+            Err(_) => format.comment("the delay is over")?,
         }
     }
     sleep_until(deadline).await;
@@ -177,5 +189,6 @@ pub(in crate::cli) fn drain(args: &DrainArgs) -> anyhow::Result<()> {
     }
     let mut node = args.waiting.node_options.open_one()?;
     args.waiting.until_done(&mut node, &|| Request::Drain)?;
-    Ok(print_line("the node is drained and can be stopped; restart it to return it to service")?)
+    let text = "the node is drained and can be stopped; restart it to return it to service";
+    args.waiting.format.confirm(&json!({"result": "drained"}), text)
 }

@@ -13,13 +13,13 @@ pub(super) use members::{DrainArgs, drain};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
-    /// Show members, leaders and failure tolerance; exit code 1 unless the node is serving and knows a leader
+    /// Show members with their releases, leaders and failure tolerance; exit code 1 unless the node is serving and knows a leader
     Status(super::CommonOptions),
     /// Bootstrap a cluster from a single server's data
     ///
     /// Restart the server with cluster.enabled = true, start the other nodes of cluster.initial with empty data
     /// directories, and run this on the former single server. It cannot be a single server again afterwards.
-    Init(super::NodeOptions),
+    Init(super::CommonOptions),
     /// Show or change the number of replicas: voting nodes with a copy of the store
     Replicas(members::ReplicasArgs),
     /// Permanently remove a member; if it is running, it first hands over its replica and sessions

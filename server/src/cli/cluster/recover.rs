@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use clap::Args;
+use serde_json::json;
 
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::control::status::ClusterStatus;
@@ -12,7 +13,7 @@ use althing_cluster::cluster::{RecoverySurvey, Remains};
 
 use super::status::read;
 use crate::cli::NodeOptions;
-use crate::cli::console::print_line;
+use crate::cli::console::Format;
 
 /// Interval between two requests to the node that starts again.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -27,22 +28,28 @@ pub(in crate::cli) struct RecoverArgs {
     /// Recover the cluster; without this, only show what may be lost, with exit code 1
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    format: Format,
 }
 
 pub(super) fn recover(args: &RecoverArgs) -> anyhow::Result<()> {
     let mut node = args.node_options.open_one()?;
     let before = read(&mut node)?;
     expect_answer!(Answer::Recovery(survey) = node.ask(Request::ClusterRecover { confirmed: args.yes })?);
-    print_line(describe(&before, &survey))?;
+    let fields = json!({"recovered": args.yes, "last_entry": survey.last_entry, "seconds_alone": survey.seconds_alone});
+    match args.yes {
+        true => args.format.comment(describe(&before, &survey))?,
+        false => args.format.confirm(&fields, describe(&before, &survey))?,
+    }
     ensure!(
         args.yes,
         "nothing was changed. If the other replicas are permanently lost, rerun the command with --yes"
     );
-    print_line("waiting for the node to restart")?;
+    args.format.comment("waiting for the node to restart")?;
     wait_until_serving(&args.node_options, &before.node.id)?;
-    Ok(print_line(
+    args.format.confirm(&fields,
         "the cluster is recovered; it depends on this node until `althing cluster status` says that a replica may fail",
-    )?)
+    )
 }
 
 /// Returns when the node serves under another ID than `old_id`.

@@ -3,18 +3,42 @@
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
+use serde::Serialize;
+
+use althing_admin::control::client::OlderRelease;
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::control::status::{ClusterStatus, GroupStatus, MemberState, MemberStatus, Role, Standing};
+use althing_admin::operations::server::{ListReleases, NodeRelease};
 use althing_services::conditions::{Condition, Topic};
 
+use crate::cli::backup::note;
 use crate::cli::connection::Connection;
 use crate::cli::table::table;
 use crate::cli::{CommonOptions, exit_code, health};
 
+/// The output with `--json`.
+#[derive(Serialize)]
+struct Shown<'a> {
+    #[serde(flatten)]
+    status: &'a ClusterStatus,
+    releases: &'a [NodeRelease],
+}
+
 pub(super) fn status(args: &CommonOptions) -> anyhow::Result<ExitCode> {
     let mut node = args.node_options.open()?;
     let status = read(&mut node)?;
-    let mut out = text(&status);
+    let releases = match node.run(&ListReleases {}) {
+        Ok(releases) => releases.items,
+        Err(error) if error.is::<OlderRelease>() => {
+            let id = status.node.id.clone();
+            vec![NodeRelease { id, name: status.node.name.clone(), release: Some("older".to_owned()) }]
+        }
+        Err(error) => {
+            note(format_args!("the releases are not known: {error:#}"));
+            Vec::new()
+        }
+    };
+    let mut out = text(&status, &releases);
     // The health list waits for all nodes, so JSON output reads it only if the exit code may depend on it. A node without a replica
     // does not know of a restore.
     let is_in_doubt = status.waiting_for.is_some() || status.groups.iter().any(GroupStatus::is_foreign);
@@ -23,7 +47,7 @@ pub(super) fn status(args: &CommonOptions) -> anyhow::Result<ExitCode> {
     for problem in &problems {
         let _ = write!(out, "\n{:10}{}", problem.severity.name(), problem.summary);
     }
-    args.format.print(&status, || out)?;
+    args.format.print(&Shown { status: &status, releases: &releases }, || out)?;
     let refuses_logins = |problem: &Condition| {
         problem.is(Topic::Restore)
             || (problem.is(Topic::Store) && problem.node.as_ref() == Some(&status.node.name))
@@ -59,7 +83,7 @@ pub(super) fn summary(status: &ClusterStatus) -> String {
 }
 
 /// The status as text.
-fn text(status: &ClusterStatus) -> String {
+fn text(status: &ClusterStatus, releases: &[NodeRelease]) -> String {
     let node = &status.node;
     let mut out = format!("node      {} ({}), start {}\n", node.name, node.id, node.incarnation);
     let standing = match (node.standing, node.lease_remaining_ms) {
@@ -90,7 +114,7 @@ fn text(status: &ClusterStatus) -> String {
         out.push_str(&groups(status));
     }
     out.push('\n');
-    out.push_str(&members(status));
+    out.push_str(&members(status, releases));
     out
 }
 
@@ -114,7 +138,7 @@ fn groups(status: &ClusterStatus) -> String {
     table(&["GROUP", "LEADER", "TERM", "LAST LOG", "APPLIED", "VOTERS", "LEARNERS"], rows)
 }
 
-fn members(status: &ClusterStatus) -> String {
+fn members(status: &ClusterStatus, releases: &[NodeRelease]) -> String {
     let rows = status.members.iter().map(|member| {
         let state = match member.state {
             MemberState::Up if !member.connected => "unreachable",
@@ -130,6 +154,7 @@ fn members(status: &ClusterStatus) -> String {
             Some(Role::BeingRemoved) => "being removed",
             None => "-",
         };
+        let release = releases.iter().find(|it| it.id == member.id).and_then(|it| it.release.as_deref());
         vec![
             member.name.clone(),
             member.id.clone(),
@@ -138,9 +163,10 @@ fn members(status: &ClusterStatus) -> String {
             member.sessions.to_string(),
             if member.address.is_empty() { "-".to_owned() } else { member.address.clone() },
             role.to_owned(),
+            release.unwrap_or("-").to_owned(),
         ]
     });
-    table(&["MEMBER", "ID", "STATE", "LINK", "SESSIONS", "ADDRESS", "ROLE"], rows)
+    table(&["MEMBER", "ID", "STATE", "LINK", "SESSIONS", "ADDRESS", "ROLE", "RELEASE"], rows)
 }
 
 #[cfg(test)]
@@ -197,11 +223,12 @@ cluster   1 of 2 members up, 1 of 1 replicas; no replica may fail
 GROUP   LEADER  TERM  LAST LOG  APPLIED  VOTERS       LEARNERS
 routes  dev-0   4     1203      1202     dev-0 dev-1  -
 
-MEMBER  ID                STATE  LINK  SESSIONS  ADDRESS         ROLE
-dev-0   0000000000000000  up     yes   4         127.0.0.1:5275  replica
-dev-1   0000000000000001  down   no    4         127.0.0.2:5275  spare
+MEMBER  ID                STATE  LINK  SESSIONS  ADDRESS         ROLE     RELEASE
+dev-0   0000000000000000  up     yes   4         127.0.0.1:5275  replica  0.7.0
+dev-1   0000000000000001  down   no    4         127.0.0.2:5275  spare    -
 ";
-        assert_eq!(text(&status()), expected);
+        let own = NodeRelease { id: status().node.id, name: "dev-0".into(), release: Some("0.7.0".into()) };
+        assert_eq!(text(&status(), &[own]), expected);
     }
 
     #[test]
@@ -210,7 +237,7 @@ dev-1   0000000000000001  down   no    4         127.0.0.2:5275  spare
         status.node.standing = Standing::Lost;
         status.groups[0].leader = None;
         status.waiting_for = Some("dev-1, which cannot be reached".into());
-        let text = text(&status);
+        let text = text(&status, &[]);
         assert!(text.contains("standing  lost: "), "{text}");
         assert!(text.contains("waiting   for dev-1, which cannot be reached\n"), "{text}");
         assert!(text.contains("routes  none    4"), "{text}");
@@ -220,6 +247,6 @@ dev-1   0000000000000001  down   no    4         127.0.0.2:5275  spare
     fn a_single_node_says_so() {
         let mut status = status();
         status.groups.clear();
-        assert!(text(&status).contains("cluster   none: the node is a single server\n"));
+        assert!(text(&status, &[]).contains("cluster   none: the node is a single server\n"));
     }
 }

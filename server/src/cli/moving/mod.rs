@@ -1,4 +1,4 @@
-//! `althing import`, `althing export`, and `althing restore` of one user or room. The crate `althing-transfer` does the work.
+//! `althing import`, `althing export`, and `althing restore` of single users or rooms. The crate `althing-transfer` does the work.
 
 mod connection;
 
@@ -8,19 +8,22 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
+use serde::Serialize;
+use serde_json::json;
 
 use althing_admin::control::account_address;
 use althing_base::config::Config;
 use althing_moving::readers::Options;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
-use althing_transfer::{Destination, Finished, ImportOptions, RestoreOptions, Selection};
+use althing_transfer::{Destination, Finished, ImportOptions, RestoreOptions, RestoreTarget, Selection};
 
 use super::account_access::{AccountAccess, AccountOptions};
 use super::backup::note;
 use super::connection::Connection;
 use super::console::Format;
 use super::restore::{RestoreArgs, verify};
+use super::vocabulary::refuse_verb;
 use connection::{STANDARD_ERROR, open};
 
 /// The folder for the temporary store, unless `TMPDIR` names another. `/tmp` is often in memory.
@@ -58,7 +61,7 @@ pub(super) struct ImportArgs {
     uploads: Option<PathBuf>,
     #[command(flatten)]
     format: Format,
-    /// Prosody's data directory, ejabberd's dump, an SQLite file, a MySQL dump (may be gzipped),
+    /// Prosody's data directory, ejabberd's dump, Openfire's embedded-db, an SQLite file, a MySQL or PostgreSQL dump (may be gzipped),
     /// postgresql://USER@HOST/DATABASE (password: PGPASSWORD), or a file or directory in XEP-0227 format
     #[arg(value_name = "PATH")]
     source: PathBuf,
@@ -96,6 +99,8 @@ pub(super) struct ExportArgs {
     /// Replace FILE if it exists
     #[arg(long)]
     replace: bool,
+    #[command(flatten)]
+    format: Format,
     /// The file to write, which only its owner can read; "-": standard output
     file: PathBuf,
 }
@@ -117,6 +122,11 @@ pub(super) fn import(args: &ImportArgs) -> anyhow::Result<ExitCode> {
 
 pub(super) fn export(args: &ExportArgs) -> anyhow::Result<()> {
     let ExportArgs { rooms, groups, since, until, replace, .. } = *args;
+    let name = args.file.to_string_lossy();
+    if !replace {
+        refuse_verb(&name, &format!("For a file of this name, write ./{name}"))?;
+    }
+    ensure!(name != "-" || !args.format.json, "--json needs standard output, so give a path, not \"-\"");
     ensure!(until.is_none() || since <= until, "--since is later than --until");
     let (store, mut stdout) =
         (open(Connection::open(Box::pin(AccountAccess::open(&args.options)))?)?, io::stdout());
@@ -129,34 +139,73 @@ pub(super) fn export(args: &ExportArgs) -> anyhow::Result<()> {
         (false, true) => Destination::Stream(&mut stdout),
         (false, false) => Destination::File { path: &args.file, replace },
     };
-    althing_transfer::export(store, &selection, destination)
+    althing_transfer::export(store, &selection, destination)?;
+    if args.format.json {
+        args.format.confirm(&json!({"file": name}), "")?;
+    }
+    Ok(())
 }
 
-/// Restores the user or the room that `args` name.
-pub(super) fn restore_one(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
+/// The output of `restore --json` for one user or room.
+#[derive(Serialize)]
+struct Restored<'a, R> {
+    #[serde(flatten)]
+    report: &'a R,
+    jid: &'a str,
+}
+
+/// Restores the users or the rooms that `args` name. A failure does not stop the others.
+pub(super) fn restore_some(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     // Fails before the backup is read. The node would close a connection that is idle for so long.
     args.node_options.open().context("restoring one user or room needs a running server")?;
     let mut file = verify(args)?;
     note(file.describe(&args.file));
     // With --socket, there may be no configuration.
     let config = Config::load_for_command(&args.node_options.config.path).unwrap_or_default();
+    let users = args.user.iter().cloned().map(RestoreTarget::User);
     let options = RestoreOptions {
-        user: args.user.clone(),
-        room: args.room.clone(),
+        targets: users.chain(args.room.iter().cloned().map(RestoreTarget::Room)).collect(),
         undo_erasure: args.undo_erasure,
         no_files: args.no_files,
         temporary_parent: temporary_parent(args),
         reserve_bytes: config.storage.reserve_bytes(),
     };
-    let connect = || {
+    let connect = |target: &RestoreTarget| {
         let store = open(args.node_options.open()?)?;
-        if let Some(user) = &args.user {
+        if let RestoreTarget::User(user) = target {
             account_address(user.as_str(), &store.settings.domains).context("nothing was changed")?;
         }
         Ok(store)
     };
-    let backup = &mut file.as_backup(&args.file);
-    print_report(args.format, althing_transfer::restore(backup, &options, &connect, STANDARD_ERROR)?)
+    let (count, mut codes, mut errors) = (options.targets.len(), Vec::new(), Vec::new());
+    let mut on_result = |target: &RestoreTarget, result: anyhow::Result<Finished>| {
+        let (RestoreTarget::User(jid) | RestoreTarget::Room(jid)) = target;
+        let heading = if count > 1 { format!("{jid}:\n") } else { String::new() };
+        let printed = result.and_then(|finished| {
+            let (report, jid) = (&finished.report, jid.as_str());
+            args.format.print(&Restored { report, jid }, || heading + &report.text())?;
+            exit_status(finished)
+        });
+        match printed {
+            Ok(code) => codes.push(code),
+            Err(error) => errors.push((jid.clone(), error)),
+        }
+    };
+    althing_transfer::restore(
+        &mut file.as_backup(&args.file),
+        &options,
+        &connect,
+        STANDARD_ERROR,
+        &mut on_result,
+    )?;
+    if let Some((_, error)) = errors.pop_if(|_| count == 1) {
+        return Err(error);
+    }
+    for (jid, error) in &errors {
+        note(format_args!("{jid}: {error:#}"));
+    }
+    ensure!(errors.is_empty(), "the restore failed for {} of {count}", errors.len());
+    Ok([EXIT_BROKEN, EXIT_LEFT_BEHIND].into_iter().find(|code| codes.contains(code)).unwrap_or(0).into())
 }
 
 /// The folder in which the backup is unpacked. The container image can write only to the data directory.
@@ -169,11 +218,15 @@ fn temporary_parent(args: &RestoreArgs) -> PathBuf {
     }
 }
 
-fn print_report(format: Format, Finished { report, outcome }: Finished) -> anyhow::Result<ExitCode> {
-    format.print(&report, || report.text())?;
+fn print_report(format: Format, finished: Finished) -> anyhow::Result<ExitCode> {
+    format.print(&finished.report, || finished.report.text())?;
+    exit_status(finished).map(ExitCode::from)
+}
+
+fn exit_status(Finished { report, outcome }: Finished) -> anyhow::Result<u8> {
     outcome.map(|()| match (report.is_broken(), report.leaves_data_behind()) {
-        (true, _) => ExitCode::from(EXIT_BROKEN),
-        (false, true) => ExitCode::from(EXIT_LEFT_BEHIND),
-        (false, false) => ExitCode::SUCCESS,
+        (true, _) => EXIT_BROKEN,
+        (false, true) => EXIT_LEFT_BEHIND,
+        (false, false) => 0,
     })
 }

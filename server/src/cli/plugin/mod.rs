@@ -42,6 +42,8 @@ pub(super) enum PluginCommand {
         file: String,
         #[command(flatten)]
         settings: Settings,
+        #[command(flatten)]
+        format: Format,
     },
 }
 
@@ -230,7 +232,9 @@ pub(super) fn plugin(command: PluginCommand) -> anyhow::Result<ExitCode> {
     match command {
         PluginCommand::Manage(command) => manage(command)?,
         PluginCommand::New { name, format } => create_files(&name, format)?,
-        PluginCommand::Test { file, settings } => return test::run(&Origin::parse(&file), &settings),
+        PluginCommand::Test { file, settings, format } => {
+            return test::run(&Origin::parse(&file), &settings, format);
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -244,7 +248,13 @@ fn manage(command: ManageCommand) -> anyhow::Result<()> {
         ManageCommand::Add { origin, name, wait, changes, common } => {
             let mut input = Origin::parse(&origin).complete(changes.input()?)?;
             input.name = name.unwrap_or(input.name);
-            print_status(&common, install::install(&common.node_options, &input, Duration::from_secs(wait))?)
+            let status = install::install(&common.node_options, &input, Duration::from_secs(wait))?;
+            let routes = status.handlers.iter().filter_map(|it| it.strip_prefix("route ")?.split_once(' '));
+            let routes = routes.map(|(method, path)| {
+                printable(&format!("  serves {method} /plugins/{}{path} on the web ports", status.name))
+            });
+            let lines = Vec::from_iter([summarize(&status)?].into_iter().chain(routes));
+            common.format.print(&status, || lines.join("\n"))
         }
         ManageCommand::Set { plugin, changes } => {
             let mut input = changes.input()?;

@@ -5,15 +5,16 @@ use std::process::ExitCode;
 use std::rc::Rc;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use serde_json::json;
 
 use althing_plugins::testing::Suite;
 
 use super::test_server::TestServer;
 use super::{Origin, Settings, log_line, printable, read_source};
-use crate::cli::console::print_line;
+use crate::cli::console::Format;
 
 /// The tests and the server take turns on this thread: the server's main task runs while a test waits for it.
-pub(super) fn run(origin: &Origin, settings: &Settings) -> anyhow::Result<ExitCode> {
+pub(super) fn run(origin: &Origin, settings: &Settings, format: Format) -> anyhow::Result<ExitCode> {
     let name = &origin.name;
     let test_file = format!("{name}.test.js");
     let has_tests = origin.file.as_ref().is_some_and(|file| file.with_file_name(&test_file).exists());
@@ -47,16 +48,17 @@ pub(super) fn run(origin: &Origin, settings: &Settings) -> anyhow::Result<ExitCo
         let result = suite.run(index);
         let server = current.take().context("the server has vanished")?;
         let log = system.block_on(Box::pin(server.stop()))?;
-        print_line(format_args!("{:6} {test}", if result.is_ok() { "ok" } else { "FAILED" }))?;
+        let fields = json!({"test": test, "passed": result.is_ok(), "error": result.as_ref().err()});
+        format.confirm(&fields, format_args!("{:6} {test}", if result.is_ok() { "ok" } else { "FAILED" }))?;
         failed += usize::from(result.is_err());
         // Warnings can reveal a mistake that the test does not check.
         let log = log.iter().filter(|line| line.warning || result.is_err()).map(log_line);
         for line in
             result.as_ref().err().into_iter().flat_map(|error| error.lines()).map(printable).chain(log)
         {
-            print_line(format_args!("       {line}"))?;
+            format.comment(format_args!("       {line}"))?;
         }
     }
-    print_line(format_args!("{} passed, {failed} failed", suite.names().len() - failed))?;
+    format.comment(format_args!("{} passed, {failed} failed", suite.names().len() - failed))?;
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

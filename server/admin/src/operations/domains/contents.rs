@@ -3,31 +3,35 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
+use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use althing_engine::core::context::NodeContext;
 use althing_modules::rooms::operator;
-use althing_modules::{groups, pubsub, remove_account};
+use althing_modules::{groups, invitations, pubsub, remove_account};
 use althing_plugins::api::KEY_PREFIX;
 use althing_proto::jid::BareJid;
 use althing_storage::{
-    ApiKey, DeleteInvitation, InvitationHash, ListAccounts, ListApiKeys, ListInvitations, ListPubsubNodes,
-    PubsubNode, ReadReports, RemoveReport, StoredDomain,
+    ApiKey, DeleteInvitation, GroupName, InvitationHash, ListAccounts, ListApiKeys, ListInvitations,
+    ListPubsubNodes, PubsubNode, ReadReports, RemoveReport, StoredDomain,
 };
 
-use super::first_rooms;
+use super::{DomainItem, first_rooms};
 use crate::operations::keys::RevokeKey;
 use crate::operations::plugins::{DisablePlugin, PutPlugin};
 use crate::operations::{Call, Error, parse_address};
 
 /// The number of accounts or pubsub nodes in one batch.
 const BATCH: usize = 16;
+/// The number of accounts or pubsub nodes in one page of names.
+const PAGE: usize = 500;
 /// How long a batch waits for the deletion of large accounts, which continues without it.
 const DELETION_WAIT: Duration = Duration::from_secs(10);
 
 /// A type of data.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 enum Part {
+    #[default]
     Accounts,
     Rooms,
     Nodes,
@@ -70,28 +74,48 @@ impl Part {
     }
 
     /// The first items of this type. Empty only if the domain has none.
-    async fn find(self, node: &NodeContext, domain: &StoredDomain) -> Result<Vec<Item>, Error> {
+    async fn first(self, node: &NodeContext, domain: &StoredDomain) -> Result<Vec<Item>, Error> {
+        self.find(node, domain, None, if self == Part::Groups { 1 } else { BATCH }).await
+    }
+
+    /// Whether [`find`](Self::find) can continue after a name.
+    fn has_pages(self) -> bool {
+        matches!(self, Part::Accounts | Part::Rooms | Part::Nodes)
+    }
+
+    /// About `count` items of this type. Empty only if no more follow `after`.
+    async fn find(
+        self,
+        node: &NodeContext,
+        domain: &StoredDomain,
+        after: Option<&str>,
+        count: usize,
+    ) -> Result<Vec<Item>, Error> {
         Ok(match self {
             Part::Accounts => {
-                let page = node.storage.ask(ListAccounts::of(&domain.name, None, BATCH)).await?;
+                let after = after.map(parse_address).transpose()?.map(|last| last.into_bare());
+                let page = node.storage.ask(ListAccounts::of(&domain.name, after.as_ref(), count)).await?;
                 page.rows.into_iter().map(Item::Account).collect()
             }
-            Part::Rooms => first_rooms(node, &domain.rooms).await?.into_iter().map(Item::Room).collect(),
+            Part::Rooms => {
+                let rooms = first_rooms(node, after.unwrap_or(&domain.rooms)).await?;
+                rooms.into_iter().map(Item::Room).collect()
+            }
             Part::Nodes => {
-                let owner = parse_address(&domain.pubsub)?.into_bare();
-                let query = ListPubsubNodes { owner: owner.clone(), after: None, limit: BATCH as u64 };
+                let (owner, after) = (parse_address(&domain.pubsub)?.into_bare(), after.map(str::to_owned));
+                let query = ListPubsubNodes { owner: owner.clone(), after, limit: count as u64 };
                 let nodes = node.storage.ask(query).await?.rows.into_iter();
                 nodes.map(|(name, state)| Item::Node(owner.clone(), name, Box::new(state))).collect()
             }
             Part::Keys => {
                 keys(node, domain).await?.into_iter().map(|key| Item::of_key(key, domain)).collect()
             }
-            Part::Invitations => open_invitations(node, domain).await?,
+            Part::Invitations => open_invitations(node, domain, count).await?,
             Part::Groups => {
                 let groups = groups::groups_of_domain(node, &domain.name).await?;
-                groups.into_iter().take(1).map(|group| Item::Group(group.name)).collect()
+                groups.into_iter().take(count).map(|group| Item::Group(group.name)).collect()
             }
-            Part::Reports => reports(node, domain).await?,
+            Part::Reports => reports(node, domain, count).await?,
         })
     }
 }
@@ -114,6 +138,17 @@ impl Item {
         name.strip_prefix(KEY_PREFIX)
             .map(|plugin| Item::Plugin(plugin.to_owned(), domains))
             .unwrap_or(Item::Key(name))
+    }
+
+    /// The name by which the lists of its type show it.
+    fn name(&self) -> String {
+        match self {
+            Item::Account(address) | Item::Room(address) => address.to_string(),
+            Item::Node(_, name, _) | Item::Key(name) | Item::Plugin(name, _) => name.clone(),
+            Item::Invitation(hash) => invitations::id_of(hash),
+            Item::Group(key) => GroupName::from_key(key).name.to_owned(),
+            Item::Report(number) => number.to_string(),
+        }
     }
 
     /// A large account or group may still exist afterwards.
@@ -156,28 +191,61 @@ impl Item {
 pub(super) async fn list(node: &NodeContext, domain: &StoredDomain) -> Result<Vec<String>, Error> {
     let mut names = Vec::new();
     for part in Part::ALL {
-        if !part.find(node, domain).await?.is_empty() {
+        if !part.first(node, domain).await?.is_empty() {
             names.push(part.name().to_owned());
         }
     }
     Ok(names)
 }
 
-/// Deletes the domain's data in batches: at least one, and more until `deadline`.
-pub(super) async fn purge(call: &Call<'_>, domain: &StoredDomain, deadline: Instant) -> Result<(), Error> {
+/// Where a list of names continues.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Position {
+    part: Part,
+    after: Option<String>,
+}
+
+/// The next items of the domain, and the position after them, unless they are the last.
+pub(super) async fn names(
+    node: &NodeContext,
+    domain: &StoredDomain,
+    Position { part, after }: Position,
+) -> Result<(Vec<DomainItem>, Option<Position>), Error> {
+    let count = if part.has_pages() { PAGE } else { usize::MAX };
+    let items = part.find(node, domain, after.as_deref(), count).await?;
+    let following = Part::ALL.into_iter().skip_while(|other| *other != part).nth(1);
+    let next = match items.last().filter(|_| part.has_pages()) {
+        Some(last) => Some(Position { part, after: Some(last.name()) }),
+        None => following.map(|part| Position { part, after: None }),
+    };
+    let describe = |item: &Item| {
+        let kind = if matches!(item, Item::Plugin(..)) { "plug-in assignments" } else { part.name() };
+        DomainItem { kind: kind.to_owned(), name: item.name() }
+    };
+    Ok((items.iter().map(describe).collect(), next))
+}
+
+/// Refuses a purge that would revoke a key of other domains.
+pub(super) async fn check_purge(node: &NodeContext, domain: &StoredDomain) -> Result<(), Error> {
     let is_shared = |key: &ApiKey| key.domains.iter().any(|other| *other != domain.name);
-    if let Some(key) = keys(call.node, domain).await?.into_iter().find(is_shared) {
-        return Err(Error::conflict(format!(
+    match keys(node, domain).await?.into_iter().find(is_shared) {
+        Some(key) => Err(Error::conflict(format!(
             "the API key {} also covers other domains: replace it with one without {}, and revoke it",
             key.name, domain.name
-        )));
+        ))),
+        None => Ok(()),
     }
+}
+
+/// Deletes the domain's data in batches: at least one, and more until `deadline`.
+pub(super) async fn purge(call: &Call<'_>, domain: &StoredDomain, deadline: Instant) -> Result<(), Error> {
+    check_purge(call.node, domain).await?;
     let mut parts = Part::ALL;
     parts.sort_by_key(|part| part.purge_order());
     for part in parts {
         loop {
             let mut deletions = Vec::new();
-            for item in part.find(call.node, domain).await? {
+            for item in part.first(call.node, domain).await? {
                 deletions.push(item.delete(call, deadline));
             }
             if try_join_all(deletions).await?.is_empty() {
@@ -197,27 +265,33 @@ async fn keys(node: &NodeContext, domain: &StoredDomain) -> Result<Vec<ApiKey>, 
     Ok(keys)
 }
 
-async fn open_invitations(node: &NodeContext, domain: &StoredDomain) -> Result<Vec<Item>, Error> {
-    let mut after = None;
+async fn open_invitations(
+    node: &NodeContext,
+    domain: &StoredDomain,
+    count: usize,
+) -> Result<Vec<Item>, Error> {
+    let (mut found, mut after) = (Vec::new(), None);
     loop {
         let mut page =
             node.storage.ask(ListInvitations { prefix: Vec::new(), after, limit: u64::MAX }).await?;
         after = page.rows.last().map(|last| last.hash);
         page.rows.retain(|it| it.domain.as_str() == domain.name && it.check_open(node.now()).is_ok());
-        if !page.rows.is_empty() || !page.more {
-            return Ok(page.rows.iter().map(|it| Item::Invitation(it.hash)).collect());
+        found.extend(page.rows.iter().map(|it| Item::Invitation(it.hash)));
+        if found.len() >= count || !page.more {
+            return Ok(found);
         }
     }
 }
 
-async fn reports(node: &NodeContext, domain: &StoredDomain) -> Result<Vec<Item>, Error> {
-    let mut after = 0;
+async fn reports(node: &NodeContext, domain: &StoredDomain, count: usize) -> Result<Vec<Item>, Error> {
+    let (mut found, mut after) = (Vec::new(), 0);
     loop {
         let mut page = node.storage.ask(ReadReports { after }).await?;
         after = page.rows.last().map_or(after, |(number, _)| *number);
         page.rows.retain(|(_, report)| report.domain == domain.name || report.domain == domain.rooms);
-        if !page.rows.is_empty() || !page.more {
-            return Ok(page.rows.iter().map(|(number, _)| Item::Report(*number)).collect());
+        found.extend(page.rows.iter().map(|(number, _)| Item::Report(*number)));
+        if found.len() >= count || !page.more {
+            return Ok(found);
         }
     }
 }

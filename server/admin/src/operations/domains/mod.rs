@@ -18,6 +18,8 @@ use crate::operations::prelude::*;
 
 pub use list::ListDomains;
 pub use put::{DomainAction, DomainChange, PutDomain};
+#[doc(hidden)]
+pub use remove::{DomainItem, PreviewDomainPurge};
 pub use remove::{DomainRemoval, RemoveDomain};
 pub use settings::{
     DomainSetting, DomainSettings, DomainSettingsChange, GetDomainSettings, PutDomainSettings,
@@ -27,6 +29,7 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<PutDomain>(),
     Entry::of::<ListDomains>(),
     Entry::of::<RemoveDomain>(),
+    Entry::of::<PreviewDomainPurge>(),
     Entry::of::<GetDomainSettings>(),
     Entry::of::<PutDomainSettings>(),
 ];

@@ -12,6 +12,7 @@ use althing_storage::{LifeCycle, ListAccounts, StorageError, StoredDomain, SwapD
 
 use super::{Known, configured, contents, parse_name, swap};
 use crate::operations::prelude::*;
+use crate::operations::values::{decode_cursor, encode_cursor};
 
 /// A call that purges begins no further batch after this time.
 const PURGE_TIME: Duration = Duration::from_secs(5);
@@ -64,12 +65,7 @@ impl Operation for RemoveDomain {
         if self.purge && self.keep_data {
             return Err(Error::invalid("give keep_data or purge, not both"));
         }
-        let known = Known::read(call.node).await?;
-        if known.is_configured(&name) {
-            return Err(configured(&name));
-        }
-        let old = known.row(&name).cloned();
-        let old = old.ok_or_else(|| Error::not_found(format!("{name} is not a domain of this server")))?;
+        let old = find_added(call.node, &name).await?;
         if self.purge {
             Box::pin(contents::purge(call, &old, Instant::now() + PURGE_TIME)).await?;
         }
@@ -103,6 +99,51 @@ impl Operation for RemoveDomain {
     fn is_pending(output: &DomainRemoval) -> bool {
         output.waiting_for.is_some()
     }
+}
+
+/// Preview the purge of a domain
+///
+/// Lists what `remove_domain` with `purge` would delete, and changes nothing.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PreviewDomainPurge {
+    /// Its name.
+    pub domain: String,
+    /// The value of `next` in the previous page.
+    pub after: Option<String>,
+}
+
+/// Something that belongs to a domain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DomainItem {
+    /// `accounts`, `rooms`, `pubsub nodes`, `API keys`, `plug-in assignments`, `invitations`, `groups` or `abuse reports`.
+    pub kind: String,
+    /// Its address, name or id.
+    pub name: String,
+}
+
+impl Operation for PreviewDomainPurge {
+    type Output = Page<DomainItem>;
+
+    const SPEC: Spec = Spec::get("preview_domain_purge", "/v1/domains/{domain}/contents", Scope::All)
+        .errors(&[ErrorKind::Conflict])
+        .example(r#"{"domain": "example.com"}"#);
+
+    async fn run(self, call: &Call<'_>) -> Result<Page<DomainItem>, Error> {
+        let domain = find_added(call.node, &parse_name(&self.domain)?).await?;
+        contents::check_purge(call.node, &domain).await?;
+        let position = decode_cursor(self.after.as_deref())?;
+        let (items, next) = Box::pin(contents::names(call.node, &domain, position)).await?;
+        Ok(Page { items, next: next.as_ref().map(encode_cursor).transpose()? })
+    }
+}
+
+async fn find_added(node: &NodeContext, name: &str) -> Result<StoredDomain, Error> {
+    let known = Known::read(node).await?;
+    if known.is_configured(name) {
+        return Err(configured(name));
+    }
+    known.row(name).cloned().ok_or_else(|| Error::not_found(format!("{name} is not a domain of this server")))
 }
 
 /// Revokes the console logins, login tokens and reset links of the accounts, which must not return with the domain.

@@ -8,7 +8,7 @@ use crate::operations::prelude::*;
 /// List a user's rooms
 ///
 /// Returns the local rooms in which the user is a member, admin or owner. A key restricted to some domains gets only their rooms.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListUserRooms {
     /// The address of the account.

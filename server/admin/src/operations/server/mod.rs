@@ -14,6 +14,7 @@ mod get_cluster;
 mod get_health;
 mod list_bans;
 mod list_deleted_backups;
+mod list_releases;
 mod list_servers;
 mod remove_ban;
 mod remove_node;
@@ -38,6 +39,8 @@ pub use get_cluster::GetCluster;
 pub use get_health::GetHealth;
 pub use list_bans::ListBans;
 pub use list_deleted_backups::{DeletedBackup, DeletedBackups, ListDeletedBackups};
+#[doc(hidden)]
+pub use list_releases::{ListReleases, NodeRelease};
 pub use list_servers::NodeLinks;
 pub use list_servers::{Link, LinkStream, ListServers, ServersReport};
 pub use remove_ban::{RemoveBan, RemovedBan};
@@ -63,6 +66,7 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<StartBackup>(),
     Entry::of::<ListDeletedBackups>(),
     Entry::of::<GetCluster>(),
+    Entry::of::<ListReleases>(),
     Entry::of::<SetReplicas>(),
     Entry::of::<RemoveNode>(),
     Entry::of::<DrainNode>(),

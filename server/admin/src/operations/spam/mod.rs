@@ -7,6 +7,8 @@ mod sources;
 use super::Entry;
 
 pub use blocks::{BlockServer, BlockedServer, ListBlockedServers, ServerBlockChange, UnblockServer};
+#[doc(hidden)]
+pub use purge::PreviewSpamPurge;
 pub use purge::{PurgeSpam, SpamPurge};
 pub use sources::{ListSpamSources, SpamSource, SpamSources};
 
@@ -16,4 +18,5 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<ListBlockedServers>(),
     Entry::of::<UnblockServer>(),
     Entry::of::<PurgeSpam>(),
+    Entry::of::<PreviewSpamPurge>(),
 ];

@@ -1,5 +1,6 @@
 //! Removes what an address or a domain has sent.
 
+use althing_proto::jid::BareJid;
 use althing_services::spam::{self, Position, Removed};
 
 use crate::operations::addresses::parse_sender;
@@ -44,26 +45,59 @@ impl Operation for PurgeSpam {
         .example(r#"{"sender": "spam.example.com"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<SpamPurge, Error> {
-        let sender = parse_sender(&self.sender)?;
-        call.name_target(&sender);
-        let domain = sender.domain().as_str();
-        if sender.node().is_none() && call.node.config().domain_of(domain).is_some() {
-            return Err(Error::invalid(format!(
-                "{domain} belongs to this server, so this would remove the messages of all its users; name one account"
-            )));
-        }
-        if call.node.config().rooms_host(domain).is_some() {
-            return Err(Error::invalid(format!("{sender} is a room; name the real address of the sender")));
-        }
+        let sender = check_sender(call, &self.sender)?;
         let position: Position = decode_cursor(self.after.as_deref())?;
         let role = call.caller.role.to_string();
         let (removed, next) = Box::pin(spam::purge(call.node, &sender, position, &role)).await?;
         if next.is_none() {
             tracing::info!(jid = %sender, "messages and requests of a sender removed by {}", call.caller.role);
         }
-        let Removed { messages, room_messages, requests } = removed;
-        let stage = next.as_ref().map(|next| next.stage().to_owned());
-        let next = next.as_ref().map(encode_cursor).transpose()?;
-        Ok(SpamPurge { messages, room_messages, requests, stage, next })
+        describe(removed, next.as_ref())
     }
+}
+
+/// Preview the removal of what a sender has sent
+///
+/// Counts what `purge_spam` would remove, and changes nothing. Repeat it with `after` until `next` is null.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PreviewSpamPurge {
+    /// The sender, as in `purge_spam`.
+    pub sender: String,
+    /// The value of `next` in the previous result.
+    pub after: Option<String>,
+}
+
+impl Operation for PreviewSpamPurge {
+    type Output = SpamPurge;
+
+    const SPEC: Spec = Spec::get("preview_spam_purge", "/v1/spam/purge", Scope::All)
+        .example(r#"{"sender": "spam.example.com"}"#);
+
+    async fn run(self, call: &Call<'_>) -> Result<SpamPurge, Error> {
+        let (sender, position) = (check_sender(call, &self.sender)?, decode_cursor(self.after.as_deref())?);
+        let (found, next) = Box::pin(spam::preview(call.node, &sender, position)).await?;
+        describe(found, next.as_ref())
+    }
+}
+
+fn check_sender(call: &Call<'_>, text: &str) -> Result<BareJid, Error> {
+    let sender = parse_sender(text)?;
+    call.name_target(&sender);
+    let domain = sender.domain().as_str();
+    if sender.node().is_none() && call.node.config().domain_of(domain).is_some() {
+        return Err(Error::invalid(format!(
+            "{domain} belongs to this server, so this would remove the messages of all its users; name one account"
+        )));
+    }
+    if call.node.config().rooms_host(domain).is_some() {
+        return Err(Error::invalid(format!("{sender} is a room; name the real address of the sender")));
+    }
+    Ok(sender)
+}
+
+fn describe(removed: Removed, next: Option<&Position>) -> Result<SpamPurge, Error> {
+    let Removed { messages, room_messages, requests } = removed;
+    let (stage, next) = (next.map(|next| next.stage().to_owned()), next.map(encode_cursor).transpose()?);
+    Ok(SpamPurge { messages, room_messages, requests, stage, next })
 }

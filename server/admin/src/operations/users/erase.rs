@@ -50,14 +50,37 @@ impl Operation for EraseUser {
         if next.is_none() {
             tracing::info!(jid = %user, "user erased by {}", call.caller.role);
         }
-        let Removed { messages, room_messages, items, reports } = removed;
-        Ok(UserErasure {
-            messages,
-            room_messages,
-            items,
-            reports,
-            stage: next.as_ref().map(|next| next.stage().to_owned()),
-            next: next.as_ref().map(encode_cursor).transpose()?,
-        })
+        describe(removed, next.as_ref())
     }
+}
+
+/// Preview the erasure of a user
+///
+/// Counts what `erase_user` would remove besides the account, and changes nothing. Repeat it with `after` until `next` is null.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PreviewErasure {
+    /// The address: `name@domain`.
+    pub user: String,
+    /// The value of `next` in the previous result.
+    pub after: Option<String>,
+}
+
+impl Operation for PreviewErasure {
+    type Output = UserErasure;
+
+    const SPEC: Spec = Spec::get("preview_erasure", "/v1/users/{user}/erasure", Scope::All)
+        .example(r#"{"user": "ben@example.org"}"#);
+
+    async fn run(self, call: &Call<'_>) -> Result<UserErasure, Error> {
+        let (user, position) = (call.account(&self.user)?, decode_cursor(self.after.as_deref())?);
+        let (found, next) = erasure::preview(call.node, &user, position).await?;
+        describe(found, next.as_ref())
+    }
+}
+
+fn describe(removed: Removed, next: Option<&Position>) -> Result<UserErasure, Error> {
+    let Removed { messages, room_messages, items, reports } = removed;
+    let (stage, next) = (next.map(|next| next.stage().to_owned()), next.map(encode_cursor).transpose()?);
+    Ok(UserErasure { messages, room_messages, items, reports, stage, next })
 }

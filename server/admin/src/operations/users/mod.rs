@@ -32,6 +32,8 @@ pub use check_password::{CheckPassword, CheckedPassword};
 pub use create_reset_link::{CreateResetLink, ResetLink};
 pub use create_token::{CreateLoginToken, LoginToken, TokenAccess};
 pub use delete::{DeleteUser, UserDeletion};
+#[doc(hidden)]
+pub use erase::PreviewErasure;
 pub use erase::{EraseUser, UserErasure};
 pub use export::{ExportUser, UserExport};
 pub use get::{GetUser, User};
@@ -54,6 +56,7 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<GetBoundUser>(),
     Entry::of::<DeleteUser>(),
     Entry::of::<EraseUser>(),
+    Entry::of::<PreviewErasure>(),
     Entry::of::<ExportUser>(),
     Entry::of::<GetOwnership>(),
     Entry::of::<TransferOwnership>(),

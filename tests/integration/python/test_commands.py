@@ -1,0 +1,286 @@
+"""The command line as a whole: its help, synonyms, JSON and lists, and the safeguards of commands that destroy data."""
+
+import json
+import os
+import pty
+import re
+import select
+import subprocess
+
+import pytest
+
+from harness.client import Client
+from harness.endpoint import DOMAIN, Account
+from harness.node import Cluster, Node, binary
+from harness.released import OlderNode, needs_release
+from harness.wait import TIMEOUT_S, eventually
+
+MUC = "http://jabber.org/protocol/muc"
+# These run a server, print a document, or guide a person.
+WITHOUT_JSON = {"run", "dev", "reference", "completion", "man", "init", "calls setup"}
+# The objects of these lists belong to no domain.
+WITHOUT_DOMAIN = {"domain list", "ban list", "webhook list", "backup list"}
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Node(tmp_path_factory.mktemp("commands"), "commands.confirm = true\ninvitations.enabled = true") as started:
+        yield started
+
+
+def output_of(*words):
+    return subprocess.check_output([binary(), *words], text=True, timeout=TIMEOUT_S)
+
+
+def command_for(*words):
+    """The command that these words run, or None."""
+    done = subprocess.run([binary(), *words, "-h"], capture_output=True, text=True, timeout=TIMEOUT_S)
+    usage = re.search(r"^Usage: \S+ ([a-z -]*[a-z])(?: [\[<-]|$)", done.stdout, re.MULTILINE)
+    return usage and usage[1].split(" --")[0]
+
+
+def test_each_command_is_in_the_help_and_has_json_and_each_list_takes_a_domain():
+    # The completion script has the whole tree, with the options of each command.
+    script = output_of("completion", "elvish")
+    entries = re.findall(r"&'althing;([a-z;-]+)'= \{(.*?)\n        \}", script, re.DOTALL)
+    tree = {path.replace(";", " "): re.findall(r"cand (\S+)", body) for path, body in entries if "help" not in path}
+    leaves = {path: words for path, words in tree.items() if "help" not in words}
+    assert len(leaves) > 100
+    assert {path for path, words in leaves.items() if "--json" not in words} == WITHOUT_JSON
+    assert {path for path in leaves if path.endswith(" list") and "--domain" not in leaves[path]} == WITHOUT_DOMAIN
+
+    sections = re.findall(r"^([A-Z][a-z ]+):\n((?:  [a-z].*\n)+)", output_of("--help"), re.MULTILINE)
+    groups = {heading: re.findall(r"^  (\S+)  +\S", rows, re.MULTILINE) for heading, rows in sections}
+    assert groups.pop("Help") == ["reference", "completion", "man", "help"]
+    grouped = [name for names in groups.values() for name in names] + ["reference", "completion", "man"]
+    assert sorted(grouped) == sorted(path for path in tree if " " not in path)
+    assert max(map(len, groups.values())) <= 10
+
+
+def test_synonyms_never_destroy_more_than_was_asked():
+    for typed, expected in {
+        "user create": "user add",
+        "user rm": "user delete",
+        "user remove": "user delete",
+        "user ls": "user list",
+        "room delete": "room destroy",
+        "room add": "room create",
+        "api-key delete": "api-key revoke",
+        "backup ls": "backup list",
+        "invite new": "invite create",
+        "group rm": "group remove",
+        "group add": "group add",
+        "spam delete": None,
+        "cluster create": None,
+    }.items():
+        assert command_for(*typed.split()) == expected, typed
+
+
+def test_a_verb_is_not_taken_as_a_name(node, tmp_path):
+    run = lambda *line: subprocess.run(line, cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert run(*node.command("backup", "list")).stdout.startswith("BEGAN")
+    for line in (
+        [*node.command("backup"), "list"],
+        node.command("backup", "status"),
+        node.command("export", "list"),
+        node.command("log-level", "show"),
+    ):
+        assert "looks like a command" in run(*line).stderr
+    assert not list(tmp_path.iterdir())
+    written = json.loads(run(*node.command("backup", "./list", "--json")).stdout)
+    assert (tmp_path / "list").exists() and written["problem"] is None
+    assert node.rows("backup", "list")[0]["status"] == "complete"
+
+
+def add_domain(node, name):
+    """Adds a domain with a user and a room, and returns these."""
+    node.run("domain", "add", name)
+    user, room = node.add_user(Account(f"ann@{name}", "password")).jid, f"team@conference.{name}"
+    node.run("room", "create", room, "--owner", user, "membersonly=true")
+    return user, room
+
+
+def test_lists_take_a_domain_and_sizes_take_units(node):
+    for name in ("b.test", "a.test", "c.test"):
+        add_domain(node, name)
+        node.run("invite", "create", "--domain", name)
+        assert node.rows("api-key", "create", name, "--scope", "users:read", "--domain", name)[0]["key"]
+    for noun, field, expected in (
+        ("user", "jid", "ann@b.test"),
+        ("room", "room", "team@conference.b.test"),
+        ("invite", "domain", "b.test"),
+        ("api-key", "name", "b.test"),
+    ):
+        assert [row[field] for row in node.rows(noun, "list", "--domain", "B.test")] == [expected]
+        assert "typo.test" in node.run(noun, "list", "--domain", "typo.test", fails=True)
+    assert node.rows("file", "list", "--domain", "b.test", "--min-size", "1.5M") == []
+    (changed,) = node.rows("domain", "settings", "b.test", "upload_max_file_bytes=2MiB")
+    assert str(2 << 20) in [setting["own_value"] for setting in changed["settings"]]
+
+
+def removed(report):
+    return {loss["kind"]: loss.get("names", loss["count"]) for loss in report["removed"]}
+
+
+def rehearse(node, *words):
+    """Runs a command after two dry runs, which must predict its report. Returns what it has removed."""
+    (preview,) = node.rows(*words, "--dry-run")
+    assert node.run(*words, "--dry-run").endswith("dry run: nothing was changed\n")
+    (report,) = node.rows(*words)
+    assert (preview["dry_run"], report["dry_run"]) == (True, False)
+    assert removed(preview) == removed(report)
+    return removed(report)
+
+
+def busy_user(node):
+    """A user who has sent two chats and a subscription request to an absent user, and three messages to a room."""
+    user, other = node.add_user(), node.add_user()
+    room = f"{user.user}@conference.{DOMAIN}"
+    node.run("room", "create", room, "--owner", other.jid)
+    node.run("room", "affiliate", room, user.jid, "member")
+    client = Client(node).open().log_in(user)
+    client.chat(other.jid, "one", "two")
+    client.send(f"<presence to='{other.jid}' type='subscribe'/>")
+    client.send(f"<presence to='{room}/nick'><x xmlns='{MUC}'/></presence>")
+    client.send(*(f"<message to='{room}' type='groupchat' id='m{n}'><body>hi</body></message>" for n in range(3)))
+    while client.receive().get("id") != "m2":
+        pass
+    client.sync()
+    client.close()
+    eventually(lambda: node.rows("session", "list", user.jid), lambda rows: not rows, "the session ends")
+    return user.jid, room
+
+
+def test_dry_runs_change_nothing_and_predict_the_report(node):
+    sent = {"messages to others": 2, "messages in rooms": 3}
+    user, room = busy_user(node)
+    assert rehearse(node, "spam", "purge", user) == sent | {"subscription requests": 1}
+    assert rehearse(node, "spam", "purge", user) == {}
+
+    user, room = busy_user(node)
+    erased = rehearse(node, "user", "erase", user)
+    assert erased.items() >= (sent | {"accounts": [user], "room memberships": [room]}).items()
+    destroyed = rehearse(node, "room", "destroy", room)
+    assert (destroyed["rooms"], destroyed["archived messages"], len(destroyed["affiliations"])) == ([room], 3, 1)
+    assert "nothing was changed" in node.run("room", "destroy", room, "--dry-run", fails=True)
+
+    user, room = add_domain(node, "leaving.test")
+    heir = node.add_user(Account("ben@leaving.test", "password")).jid
+    assert removed(node.rows("user", "delete", user, "--dry-run")[0])["rooms"] == [room]
+    assert "rooms" not in rehearse(node, "user", "delete", user, "--transfer-to", heir)
+    assert "no such account" in node.run("user", "delete", user, "--dry-run", fails=True)
+
+    node.run("group", "create", "staff", "--domain", "leaving.test")
+    node.run("api-key", "create", "crm", "--scope", "users:read", "--domain", "leaving.test")
+    (invitation,) = node.rows("invite", "--domain", "leaving.test")
+    assert "needs --purge" in node.run("domain", "remove", "leaving.test", "--keep-data", "--dry-run", fails=True)
+    assert rehearse(node, "domain", "remove", "leaving.test", "--purge") == {
+        "domains": ["leaving.test"],
+        "accounts": [heir],
+        "rooms": [room],
+        "API keys": ["crm"],
+        "invitations": [invitation["id"]],
+        "groups": ["staff"],
+    }
+
+
+def on_terminal(line, response=None):
+    """Runs a command on a terminal, and types `response` after its question. Returns its exit code and the screen."""
+    keyboard, terminal = pty.openpty()
+    with subprocess.Popen(line, stdin=terminal, stdout=terminal, stderr=terminal) as process:
+        os.close(terminal)
+        screen = b""
+        try:
+            while select.select([keyboard], [], [], TIMEOUT_S)[0] and (more := os.read(keyboard, 4096)):
+                screen += more
+                if screen.endswith(b"[y/N] "):
+                    assert response is not None, screen
+                    os.write(keyboard, response)
+        except OSError:
+            pass  # Linux reports the end of the output as an error.
+        finally:
+            os.close(keyboard)
+        return process.wait(TIMEOUT_S), screen.decode()
+
+
+def test_commands_ask_on_a_terminal(node):
+    user, room = add_domain(node, "asking.test")
+    for words in (
+        ("spam", "purge", user),
+        ("room", "destroy", room),
+        ("user", "delete", user),
+        ("user", "erase", user),
+        ("domain", "remove", "asking.test", "--purge"),
+    ):
+        for refusal in (b"\n", b"\x04"):
+            code, screen = on_terminal(node.command(*words), refusal)
+            assert code == 1 and "would be removed" in screen and "cancelled: nothing was changed" in screen
+        code, screen = on_terminal(node.command(*words), b"y\n")
+        assert code == 0 and "[y/N]" in screen, screen
+    assert "asking.test" not in node.run("domain", "list")
+    assert on_terminal(node.command("user", "delete", node.add_user().jid, "--yes"))[0] == 0
+
+    user = node.add_user().jid
+    done = node.execute("user", "delete", user)
+    assert done.stdout == f"{user}: deleted\n" and f"removed:\n  accounts: 1\n    {user}\n" in done.stderr
+
+
+def test_only_a_configuration_from_init_asks(tmp_path):
+    stopped = Node(tmp_path)
+    assert on_terminal(stopped.command("user", "delete", stopped.add_user().jid))[0] == 0
+
+    file = tmp_path / "new" / "althing.toml"
+    file.parent.mkdir()
+    options = ["--certificate", stopped.certificate, "--key", stopped.key, "--data-dir", file.parent / "data"]
+    init = [binary(), "init", DOMAIN, "--password-stdin", *options, "--config", file]
+    subprocess.run(init, input=b"a long password", check=True, capture_output=True, timeout=TIMEOUT_S)
+    code, screen = on_terminal([binary(), "user", "delete", f"admin@{DOMAIN}", "--config", file], b"yes\n")
+    assert code == 0 and f"Delete admin@{DOMAIN}? [y/N]" in screen and "could not be listed" not in screen
+
+
+def test_restore_takes_several_users(node, tmp_path):
+    users = [node.add_user() for _ in range(2)]
+    clients = [Client(node).open().log_in(user) for user in users]
+    for kind in ("subscribe", "subscribed"):
+        for client, other in zip(clients, reversed(users)):
+            client.send(f"<presence to='{other.jid}' type='{kind}'/>")
+            client.sync()
+
+    def subscriptions(user):
+        roster = Client(node).open().log_in(user).ask("get", "<query xmlns='jabber:iq:roster'/>")
+        return [item.get("subscription") for item in roster.iterfind("*/*")]
+
+    eventually(lambda: [subscriptions(user) for user in users], lambda both: both == [["both"]] * 2, "contacts")
+    node.run("backup", tmp_path / "backup")
+    for user in users:
+        node.run("user", "delete", user.jid)
+    named = [word for jid in (users[0].jid, f"nobody@{DOMAIN}", users[1].jid) for word in ("--user", jid)]
+    done = node.execute("restore", tmp_path / "backup", *named, "--json", code=1)
+    assert [json.loads(line)["jid"] for line in done.stdout.splitlines()] == [user.jid for user in users]
+    assert f"the backup has no account nobody@{DOMAIN}" in done.stderr
+    assert [subscriptions(user) for user in users] == [["both"]] * 2
+
+
+@needs_release
+def test_status_names_older_nodes_and_dry_runs_through_them_change_nothing(tmp_path):
+    if not OlderNode.has_older_protocol():
+        pytest.skip("the release has the current protocol")
+    current, older = output_of("--version").split()[1], "{}.{}.0".format(*OlderNode.version())
+    cluster = Cluster(tmp_path, kind=OlderNode)
+    first, second, old = cluster.nodes
+    first.is_upgraded = second.is_upgraded = True
+    with cluster:
+        read = lambda: {row["name"]: row["release"] for row in first.rows("cluster", "status")[0]["releases"]}
+        expected = {"node-0": current, "node-1": current, "node-2": older}
+        eventually(read, lambda releases: releases == expected, "each release is known")
+        assert re.search(rf"^node-2 .* {older}$", first.run("cluster", "status"), re.MULTILINE)
+
+        user, room = add_domain(old, "old.test")
+        # From here on, the current command line talks to the older node.
+        old.is_upgraded = True
+        for words in (("spam", "purge", user), ("user", "erase", user), ("domain", "remove", "old.test", "--purge")):
+            assert "older release" in old.run(*words, "--dry-run", fails=True)
+        assert room in old.run("room", "destroy", room, "--dry-run")
+        assert room in old.run("user", "delete", user, "--dry-run")
+        assert not old.rows("user", "show", user)[0]["disabled"] and old.rows("room", "show", room)
+        assert "could not be listed" in old.execute("domain", "remove", "old.test", "--purge").stderr

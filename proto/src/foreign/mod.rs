@@ -1,16 +1,16 @@
 //! Parsers for the files in which other servers keep or export their data. Nothing in such a file is executed.
 //!
-//! Each parser holds one record in memory, and all but that of MySQL dumps continue with the next record after a damaged one.
+//! Each parser holds one record in memory, and all but that of SQL dumps continue with the next record after a damaged one.
 
 pub mod document;
 pub mod erlang;
 pub mod lua;
-#[doc(hidden)]
-pub mod mysql;
 #[cfg(test)]
 mod properties;
 pub mod records;
 mod scanner;
+#[doc(hidden)]
+pub mod sql;
 mod tree;
 
 /// Maximum size of a record: a message, an item, a roster of Prosody.

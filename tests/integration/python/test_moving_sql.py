@@ -85,7 +85,7 @@ def test_users_find_their_data_and_what_they_have_changed_since(engine, tmp_path
 
 
 def test_what_stays_behind_comes_first_and_changes_the_exit_code(stopped, tmp_path):
-    more = "CREATE TABLE muc_room_subscribers (jid text); INSERT INTO muc_room_subscribers VALUES ('a'), ('b');"
+    more = "CREATE TABLE mix_participant (jid text); INSERT INTO mix_participant VALUES ('a'), ('b');"
     more += "INSERT INTO pubsub_node (host, node, nodeid) VALUES ('pubsub.ejabberd.test', 'news', 99);"
     more += "".join(archive_row(100 + number, number, "gone@conference.ejabberd.test") for number in range(3))
     more += archive_row(110, 1, xml="\x01compressed")
@@ -93,7 +93,7 @@ def test_what_stays_behind_comes_first_and_changes_the_exit_code(stopped, tmp_pa
     write(tmp_path / "files/nobody/s3cret/a.txt", b"text")
     assert stopped.execute("import", source, code=4).stdout.startswith("Left behind (7):")
     counts = left_behind(report_of(stopped, source, "--uploads", tmp_path / "files", code=4))
-    words = ("muc_room_subscribers", "publish-subscribe", "archives of rooms", "compress_xml", "uploaded files")
+    words = ("mix_participant", "publish-subscribe", "archives of rooms", "compress_xml", "uploaded files")
     assert [count for word in words for reason, count in counts.items() if word in reason] == [2, 1, 3, 1, 1]
     elsewhere = left_behind(report_of(stopped, source, "--domain", "example.org", code=4))
     assert elsewhere["example.org is not in xmpp.domains"] == 4

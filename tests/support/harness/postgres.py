@@ -65,6 +65,10 @@ class Postgres:
         """Runs the statements one by one as the superuser, and returns their rows."""
         return self._launch("run", "psql", "-XAtq", "--set=ON_ERROR_STOP=1", self.url(database), stdin=statements)
 
+    def dump(self, database: str, *options: str) -> str:
+        """The output of `pg_dump`."""
+        return self._launch("run", "pg_dump", *options, self.url(database))
+
     def write(self, name: str, content: str) -> None:
         """Writes a file into the data directory that only the server can read."""
         self._launch("write", name, stdin=content)

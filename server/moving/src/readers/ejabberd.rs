@@ -6,7 +6,7 @@
 mod tables;
 mod uploads;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::File;
 use std::io::{BufReader, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ pub(super) use self::tables::Tables;
 use self::uploads::UploadFolder;
 use super::Options;
 use super::elements::{self, Contact, EncodedKeys, RoomConfig, into_client, text_element};
-use super::index::{Entry, Index, normal_host};
+use super::index::{Entry, Index, normal_address, normal_host};
 use super::output::{Outcome, Output};
 use crate::model::{Coverage, OpenError, Position, Record, Setting, Sink, Source, Stopped};
 
@@ -320,7 +320,8 @@ impl Reader<'_> {
         match (table, self.owner) {
             ("sr_group", _) => return self.read_group(row, out),
             ("muc_room", _) => {
-                let is_persistent = read_room(&entry.owner, &entry.host, row.get("opts"), out)?;
+                let is_persistent =
+                    read_room(&entry.owner, &entry.host, row.get("opts"), Subscribers::new(), out)?;
                 self.owner = if is_persistent { Owner::Room } else { Owner::None };
                 return Ok(());
             }
@@ -395,24 +396,41 @@ impl Reader<'_> {
     }
 }
 
-/// Begins a room, with all its data but the archive. Returns `false` if it is temporary.
-fn read_room(name: &str, host: &str, options: &Term, out: &mut Output<'_>) -> Outcome<bool> {
-    // ejabberd also stores a temporary room while it sleeps.
-    if !is_true(options.get("persistent")) {
+/// The nickname of each subscriber of a room (MucSub), by normalized bare address.
+type Subscribers = BTreeMap<String, Option<String>>;
+
+fn add_subscriber(subscribers: &mut Subscribers, jid: &str, nick: Option<&str>) {
+    let bare = jid.split_once('/').map_or(jid, |(bare, _)| bare);
+    subscribers.insert(normal_address(bare), nick.map(str::to_owned));
+}
+
+/// Begins a room, with all its data but the archive. Returns `false` if it is temporary. `subscribers` are those in their own
+/// table, which ejabberd prefers to those in the options.
+fn read_room(
+    name: &str,
+    host: &str,
+    options: &Term,
+    mut subscribers: Subscribers,
+    out: &mut Output<'_>,
+) -> Outcome<bool> {
+    if subscribers.is_empty() {
+        out.each(options.get("subscribers").parts(), |_, subscriber| {
+            add_subscriber(&mut subscribers, &address(subscriber.at(0))?, subscriber.at(1).text());
+            Ok(())
+        })?;
+    }
+    // ejabberd also stores a temporary room while it sleeps, and keeps it as long as it has subscribers.
+    if !is_true(options.get("persistent")) && subscribers.is_empty() {
         return out.omit("temporary rooms are not imported").map(|()| false);
     }
     out.put(Record::Room { name: name.to_owned(), host: host.to_owned(), config: room_config(options).0 })?;
-    out.each(options.get("affiliations").parts(), |out, pair| {
-        // Newer versions have a reason beside the affiliation.
-        let affiliation = pair.at(1).atom().map_or_else(|| atom(pair.at(1).at(0)), Ok)?.to_owned();
-        out.put(Record::RoomAffiliation { jid: address(pair.at(0))?, affiliation, nick: None })
-    })?;
+    read_affiliations(options, subscribers, out)?;
     let (subject, author) = (options.get("subject"), options.get("subject_author"));
     if let Some(subject) = subject.text().or(subject.at(0).at(2).text()).filter(|text| !text.is_empty()) {
         let nick = author.text().or(author.at(0).text()).filter(|nick| !nick.is_empty()).map(str::to_owned);
         out.put(Record::Subject { text: subject.to_owned(), nick, stamp: None })?;
     }
-    for option in ["subscribers", "hats_users", "captcha_protected", "logging"] {
+    for option in ["hats_users", "captcha_protected", "logging"] {
         if is_true(options.get(option)) || !options.get(option).parts().is_empty() {
             out.skip(&format!("the room option `{option}` is not imported"))?;
         }
@@ -421,6 +439,32 @@ fn read_room(name: &str, host: &str, options: &Term, out: &mut Output<'_>) -> Ou
         out.put(Record::Vcard(own::read(vcard.as_bytes()).map_err(|error| format!("the vCard: {error}"))?))
     })?;
     Ok(true)
+}
+
+/// Subscribers without an affiliation become members, unless their domain is banned.
+fn read_affiliations(options: &Term, mut subscribers: Subscribers, out: &mut Output<'_>) -> Outcome {
+    let mut banned = HashSet::new();
+    out.each(options.get("affiliations").parts(), |out, pair| {
+        // Newer versions have a reason beside the affiliation.
+        let affiliation = pair.at(1).atom().map_or_else(|| atom(pair.at(1).at(0)), Ok)?.to_owned();
+        let jid = address(pair.at(0))?;
+        let nick = match affiliation.as_str() {
+            "none" => None,
+            "outcast" => {
+                subscribers.remove(&normal_address(&jid));
+                banned.extend((!jid.contains('@')).then(|| normal_host(&jid)));
+                None
+            }
+            _ => subscribers.remove(&normal_address(&jid)).flatten(),
+        };
+        out.put(Record::RoomAffiliation { jid, affiliation, nick })
+    })?;
+    out.each(subscribers, |out, (jid, nick)| {
+        if jid.split_once('@').is_some_and(|(_, host)| banned.contains(host)) {
+            return out.omit("subscribers from a banned domain do not become members of the room");
+        }
+        out.put(Record::RoomAffiliation { jid, affiliation: "member".to_owned(), nick })
+    })
 }
 
 /// The groups that a group of all users displays, by host.
@@ -622,7 +666,6 @@ fn room_config(options: &Term) -> RoomConfig {
         config.set(name, options.get(key).text());
     }
     for (name, key) in [
-        ("persistentroom", "persistent"),
         ("publicroom", "public"),
         ("membersonly", "members_only"),
         ("changesubject", "allow_change_subj"),
@@ -631,6 +674,7 @@ fn room_config(options: &Term) -> RoomConfig {
     ] {
         config.set_flag(name, is_set(key));
     }
+    config.set_flag("persistentroom", true);
     // With `members_by_default`, guests of a moderated room can speak.
     config.set_flag("moderatedroom", is_set("moderated") && !is_set("members_by_default"));
     config.set(

@@ -1,10 +1,11 @@
 //! Recognizes the data of other servers, and reads it as records.
 
 mod althing;
+mod dump;
 mod ejabberd;
 mod elements;
 mod index;
-mod mysql;
+mod lobs;
 mod openfire;
 mod output;
 mod profile;
@@ -22,10 +23,10 @@ use std::path::{Path, PathBuf};
 use self::sql::Database;
 use super::model::{OpenError, Source};
 
-const EXPECTED: &str = "Give Prosody's data directory, the output of `ejabberdctl dump`, an SQLite database, a MySQL dump, \
+const EXPECTED: &str = "Give Prosody's data directory, the output of `ejabberdctl dump`, an SQLite database, an SQL dump, \
      a URL postgresql://USER@HOST/DATABASE, or a XEP-0227 file or a folder of them: see docs/operators/moving.md";
-/// The number of bytes by which a file is recognized. They include a gzip header with a long file name.
-const START_BYTES: u64 = 4_096;
+/// The number of bytes by which a file is recognized. They include the comments before the first statements of a dump.
+const START_BYTES: u64 = 64 << 10;
 
 /// The facts that not every source has.
 #[derive(Debug, Clone, Default)]
@@ -48,7 +49,7 @@ pub fn open(path: &Path, options: &Options) -> Result<Box<dyn Source>, OpenError
     open_with_progress(path, options, &mut |_, _| {})
 }
 
-/// Like [`open`]. A MySQL dump is read once when it is opened: `progress` gets the bytes that are read, and their total.
+/// Like [`open`]. An SQL dump is read once when it is opened: `progress` gets the bytes that are read, and their total.
 #[doc(hidden)]
 pub fn open_with_progress(
     path: &Path,
@@ -60,7 +61,12 @@ pub fn open_with_progress(
     }
     let metadata = fs::metadata(path).map_err(unreadable(path))?;
     if metadata.is_dir() {
-        return open_folder(path);
+        let script = path.join(openfire::SCRIPT);
+        return if script.is_file() {
+            open_with_progress(&script, options, progress)
+        } else {
+            open_folder(path)
+        };
     }
     if !metadata.is_file() {
         return Err(unknown(path, "is not a regular file. Save the data as a file first"));
@@ -72,12 +78,26 @@ pub fn open_with_progress(
             database if database.has_table("prosody") => Ok(Box::new(prosody::Prosody::of_database(path)?)),
             database => open_database(database, options),
         }
-    } else if mysql::is_dump(&start) {
-        let connection = mysql::load(path, &start, progress)?;
-        match connection.table_exists(None, "prosody") {
-            Ok(true) => Ok(Box::new(prosody::Prosody::of_dump(path, connection)?)),
-            _ => open_database(Database::of_connection(path, connection)?, options),
-        }
+    } else if openfire::is_log(text) {
+        Err(unknown(
+            path,
+            "has only the latest changes to Openfire's database. Stop Openfire, and give openfire.script",
+        ))
+    } else if matches!(text, [b'-' | b'/' | b'A'..=b'Z', ..]) && has_only_carriage_returns(text) {
+        Err(unknown(path, "has carriage returns as line ends. Copy the original file without converting it"))
+    } else if let Some(dialect) = dump::dialect(&start) {
+        let source = dump::load(path, &start, dialect, progress).and_then(|connection| {
+            match connection.table_exists(None, "prosody") {
+                Ok(true) => Ok(Box::new(prosody::Prosody::of_dump(path, connection)?) as Box<dyn Source>),
+                _ => open_database(Database::of_connection(path, connection)?, options),
+            }
+        });
+        source.map_err(|error| match error {
+            OpenError::Unknown(text) if openfire::has_newer_log(path) => {
+                OpenError::Unknown(format!("{text}. Also, {}", openfire::NEWER_LOG))
+            }
+            error => error,
+        })
     } else if text.starts_with(b"{tables,") {
         Ok(Box::new(ejabberd::Dump::new(path, options)?))
     } else if text.starts_with(b"<") && !text.starts_with(b"<\0") {
@@ -87,16 +107,28 @@ pub fn open_with_progress(
     }
 }
 
+/// Such line ends would make the rest of a dump part of its first comment.
+fn has_only_carriage_returns(text: &[u8]) -> bool {
+    !text.contains(&0) && text.contains(&b'\r') && !text.contains(&b'\n')
+}
+
 /// The kind of a database is found by its tables.
 fn open_database(database: Database, options: &Options) -> Result<Box<dyn Source>, OpenError> {
-    if database.has_column("rosterusers", "askmessage") {
+    // MongooseIM is a fork of ejabberd, and has kept the names of some tables.
+    if database.has_column("users", "pass_details") || database.has_table("mam_config") {
+        Err(unknown(
+            database.name(),
+            "is MongooseIM's database, which stores passwords and messages differently from ejabberd's, and cannot \
+             be imported. Convert its data to XEP-0227, or create the accounts with `althing user add`",
+        ))
+    } else if database.has_column("rosterusers", "askmessage") {
         Ok(Box::new(ejabberd::Tables::new(database, options)?))
     } else if database.has_table(openfire::USERS) {
         Ok(Box::new(openfire::Openfire::open(database, options.domain.as_deref())?))
     } else if database.has_table("prosody") {
         Err(unknown(
             database.name(),
-            "is Prosody's database. Copy it into SQLite with prosody-migrator: see docs/operators/moving.md",
+            "is Prosody's database. Write it to a file with `pg_dump --file=FILE`, and give that file",
         ))
     } else {
         Err(unknown(database.name(), "is a database, but has no Prosody, ejabberd or Openfire tables"))
@@ -116,9 +148,14 @@ fn explain(start: &[u8]) -> String {
         "is a binary ejabberd file. Give the file that `ejabberdctl dump FILE` writes".to_owned()
     } else if begins(&[b"return", b"item("]) {
         "is a single Prosody file. Give its data directory, such as /var/lib/prosody".to_owned()
-    } else if begins(&[b"PGDMP", b"--"]) {
-        "is an SQL dump, but not from mysqldump. Load it into PostgreSQL or SQLite, and give that database"
-            .to_owned()
+    } else if begins(&[b"PGDMP"]) {
+        "is an archive of pg_dump. Convert it first: pg_restore --file=old.sql FILE".to_owned()
+    } else if begins(&[b"PRAGMA "]) {
+        "is a dump of SQLite. Give the database file, or load the dump: sqlite3 old.db < FILE".to_owned()
+    } else if begins(&[b"--", b"/*", b"mysqldump", b"mariadb-dump", b"pg_dump"]) {
+        format!(
+            "does not begin with SQL statements. If it is a dump, it is truncated, or its tool has failed. {EXPECTED}"
+        )
     } else if start.is_empty() {
         format!("is empty. {EXPECTED}")
     } else {

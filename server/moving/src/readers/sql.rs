@@ -1,4 +1,4 @@
-//! The SQL database of another server, in PostgreSQL or SQLite, which also holds a loaded MySQL dump.
+//! The SQL database of another server, in PostgreSQL or SQLite, which also holds a loaded dump.
 //!
 //! Results are read row by row, and all values are text.
 
@@ -115,8 +115,25 @@ impl Database {
         self.tables.get(table).is_some_and(|columns| columns.contains(column))
     }
 
-    /// Reads the rows of a query that is mainly about `table`. `values` are `$1`, `$2` and so on, and are first used in this order. A
-    /// row for which `read` fails is reported, with its column `id` if it has one. `read` may make further queries.
+    /// The expression for a column that old versions lack.
+    pub(super) fn column_or_null(&self, table: &str, column: &str, type_name: &str) -> String {
+        if self.has_column(table, column) { column.to_owned() } else { format!("CAST(NULL AS {type_name})") }
+    }
+
+    /// Refuses the database of `server` if it lacks one of `tables`: a later import would take the missing rows for deleted data.
+    pub(super) fn require_tables(&self, server: &str, tables: &[&str]) -> Result<(), OpenError> {
+        let Some(table) = tables.iter().find(|table| !self.has_table(table)) else { return Ok(()) };
+        let problem = format!(
+            "is {server}'s database, but lacks the table `{table}`. Check that the dump is not truncated and \
+             has all tables, or add the table from {server}'s schema"
+        );
+        Err(unknown(&self.name, &problem))
+    }
+
+    /// Reads the rows of a query that is mainly about `table`. A missing table has none.
+    ///
+    /// `values` are `$1`, `$2` and so on, and are first used in this order.
+    /// A row for which `read` fails is reported, with its column `id` if it has one. `read` may make further queries.
     pub(super) fn each_row(
         &self,
         out: &mut Output<'_>,
@@ -125,6 +142,9 @@ impl Database {
         values: &[&str],
         mut read: impl FnMut(&mut Output<'_>, &Row) -> Outcome,
     ) -> Outcome {
+        if !self.has_table(table) {
+            return Ok(());
+        }
         let before = std::mem::replace(&mut out.origin.position, Position::Table(table));
         self.visit(query, values, &mut |row| {
             let id = row.as_ref().ok().and_then(|row| row.optional("id")?.parse().ok());
@@ -162,6 +182,9 @@ impl Database {
 
     /// The number of rows in a table. One that cannot be read, or whose name has capital letters, counts as one row.
     pub(super) fn count_table(&self, table: &str) -> Outcome<u64> {
+        if !self.has_table(table) {
+            return Ok(0);
+        }
         let quoted = quote(table);
         let readable = "SELECT count(*) FROM pg_class WHERE oid = to_regclass($1::text) AND has_table_privilege(oid, 'SELECT')";
         if matches!(self.engine, Engine::Postgres(_)) && self.count(readable, &[&quoted])? == 0 {

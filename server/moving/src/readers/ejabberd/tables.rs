@@ -14,7 +14,7 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::name;
 
 use super::uploads::UploadFolder;
-use super::{RosterRow, SERVICE_NODES, TEMPORARY_ARCHIVES};
+use super::{RosterRow, SERVICE_NODES, Subscribers, TEMPORARY_ARCHIVES};
 use crate::model::{Coverage, OpenError, Position, Record, Setting, Sink, Source, Stopped};
 use crate::readers::elements::{self, EncodedKeys, into_client};
 use crate::readers::index::{Entry, Index, Spelling, normal_address};
@@ -35,17 +35,20 @@ const USER_TABLES: &[&str] = &[
 ];
 /// The tables with that column whose rows only add to those of other tables.
 const DETAIL_TABLES: &[&str] = &["rostergroups", "privacy_default_list"];
-/// The other tables that are imported.
-const OTHER_TABLES: &[&str] = &[
-    "privacy_list_data",
-    "pubsub_node",
-    "pubsub_node_option",
-    "pubsub_state",
-    "pubsub_item",
-    "muc_room",
-    "sr_group",
-    "sr_user",
+/// The tables that every version has.
+const REQUIRED_TABLES: &[&str] =
+    &["users", "rosterusers", "rostergroups", "spool", "vcard", "private_storage"];
+/// The other imported tables, by module. An old version can lack a module, but not a part of one.
+const MODULE_TABLES: &[&[&str]] = &[
+    &["archive"],
+    &["archive_prefs"],
+    &["muc_room"],
+    &["privacy_list", "privacy_list_data", "privacy_default_list"],
+    &["pubsub_node", "pubsub_node_option", "pubsub_state", "pubsub_item"],
+    &["sr_group", "sr_user"],
 ];
+/// The subscribers of rooms (MucSub). Older versions have them in the options of each room.
+const SUBSCRIBERS: &str = "muc_room_subscribers";
 /// Tables without data of users, under their names in SQL.
 const UNNEEDED_TABLES: &[&str] = &[
     "bosh",
@@ -80,13 +83,11 @@ fn entries_in<'a>(owner: &'a [Entry], table: &'a str) -> impl Iterator<Item = &'
 
 impl Tables {
     pub(in crate::readers) fn new(database: Database, options: &Options) -> Result<Self, OpenError> {
-        let mut tables = USER_TABLES.iter().chain(DETAIL_TABLES).chain(OTHER_TABLES);
-        if let Some(table) = tables.find(|table| !database.has_table(table)) {
-            let problem = format!(
-                "is ejabberd's database, but lacks the table `{table}`. Add it from ejabberd's schema, \
-                 or check that the dump is complete"
-            );
-            return Err(unknown(database.name(), &problem));
+        database.require_tables("ejabberd", REQUIRED_TABLES)?;
+        for tables in
+            MODULE_TABLES.iter().filter(|tables| tables.iter().any(|table| database.has_table(table)))
+        {
+            database.require_tables("ejabberd", tables)?;
         }
         let no_domain =
             || unknown(database.name(), "does not name the domain of its accounts. Specify it with --domain");
@@ -96,6 +97,11 @@ impl Tables {
         };
         Ok(Tables { database, domain, uploads: UploadFolder::open(options)? })
     }
+
+    /// The first table of each module that the database lacks.
+    fn missing_tables(&self) -> Vec<&'static str> {
+        MODULE_TABLES.iter().map(|tables| tables[0]).filter(|table| !self.database.has_table(table)).collect()
+    }
 }
 
 impl Source for Tables {
@@ -104,10 +110,19 @@ impl Source for Tables {
     }
 
     fn coverage(&self) -> Coverage {
-        Coverage { has_upload_folder: true, ..Coverage::of_database("ejabberd sql") }
+        // The tables may also have been left out of a dump.
+        let has_whole_accounts = self.missing_tables().is_empty();
+        Coverage { has_whole_accounts, has_upload_folder: true, ..Coverage::of_database("ejabberd sql") }
     }
 
     fn read(&mut self, sink: &mut dyn Sink) -> Result<(), Stopped> {
+        if let missing @ [_, ..] = self.missing_tables().as_slice() {
+            sink.warn(&format!(
+                "the database lacks these tables, as old versions do: {}. Contacts and other data that it no \
+                 longer has are not removed by a repeated import",
+                missing.join(", ")
+            ));
+        }
         let mut out = Output::new(sink, self.database.name());
         let reader = Reader { database: &self.database, domain: self.domain.as_deref() };
         let outcome = reader.read_all(&mut self.uploads, &mut out);
@@ -199,7 +214,10 @@ impl Reader<'_> {
     /// Reports the rows that belong to no imported owner. `nodes` is the number of PEP nodes that were read.
     fn report_rest(&self, nodes: u64, out: &mut Output<'_>) -> Outcome {
         out.origin.position = Position::Table("pubsub_node");
-        let personal = self.database.count("SELECT count(*) FROM pubsub_node WHERE host LIKE '%@%'", &[])?;
+        let personal = match self.database.has_table("pubsub_node") {
+            true => self.database.count("SELECT count(*) FROM pubsub_node WHERE host LIKE '%@%'", &[])?,
+            false => 0,
+        };
         out.skip_many(
             personal.saturating_sub(nodes),
             "PEP nodes of users without any other data are not imported",
@@ -209,7 +227,15 @@ impl Reader<'_> {
             out.origin.position = Position::Table(table);
             out.omit_many(self.database.count_table(table)?, super::unneeded(table))?;
         }
-        let known = [USER_TABLES, DETAIL_TABLES, OTHER_TABLES, UNNEEDED_TABLES];
+        if self.database.has_table(SUBSCRIBERS) && self.database.has_table("muc_room") {
+            let query = format!(
+                "SELECT count(*) FROM {SUBSCRIBERS} s WHERE NOT EXISTS \
+                 (SELECT 1 FROM muc_room r WHERE r.name = s.room AND r.host = s.host)"
+            );
+            out.origin.position = Position::Table(SUBSCRIBERS);
+            out.omit_many(self.database.count(&query, &[])?, "subscribers of deleted rooms are not needed")?;
+        }
+        let known = [&[REQUIRED_TABLES, UNNEEDED_TABLES, &[SUBSCRIBERS]], MODULE_TABLES].concat();
         self.database.skip_other_tables(out, |table| known.iter().any(|tables| tables.contains(&table)))
     }
 
@@ -395,9 +421,12 @@ impl Reader<'_> {
     /// The id that clients know is the time in microseconds.
     fn read_messages(&self, owner: &Entry, is_room: bool, start: &str, out: &mut Output<'_>) -> Outcome {
         let name = if is_room { owner.spelling.address() } else { owner.spelling.name.clone() };
-        let query = "SELECT id, timestamp, bare_peer, nick, xml FROM archive \
-                     WHERE username = $1 AND timestamp >= $2 {host} ORDER BY timestamp, id";
-        let (query, values) = self.within(&owner.server_host, query, &[name.as_str(), start]);
+        let query = format!(
+            "SELECT id, timestamp, bare_peer, {} AS nick, xml FROM archive \
+             WHERE username = $1 AND timestamp >= $2 {{host}} ORDER BY timestamp, id",
+            self.database.column_or_null("archive", "nick", "text")
+        );
+        let (query, values) = self.within(&owner.server_host, &query, &[name.as_str(), start]);
         let mut previous = None;
         self.database.each_row(out, "archive", &query, &values, |out, row| {
             let micros = row.integer("timestamp")?;
@@ -427,7 +456,13 @@ impl Reader<'_> {
         self.database.each_row(out, "muc_room", &query, &values, |out, row| {
             let named = |problem| format!("the room {:?}: {problem}", entry.spelling.address());
             let options = parse(row.text("opts")?).map_err(named)?;
-            match super::read_room(name, host, &options, out)? {
+            let mut subscribers = Subscribers::new();
+            let query = format!("SELECT jid, nick FROM {SUBSCRIBERS} WHERE room = $1 AND host = $2");
+            self.database.each_row(out, SUBSCRIBERS, &query, &[name, host], |_, row| {
+                super::add_subscriber(&mut subscribers, row.text("jid")?, row.optional("nick"));
+                Ok(())
+            })?;
+            match super::read_room(name, host, &options, subscribers, out)? {
                 true => self.read_archive(room, true, out),
                 false => self.skip_archive(room, out),
             }

@@ -87,14 +87,15 @@ impl Openfire {
         // The indexes are only used if each alternative names a column.
         let or_is_receiver =
             if self.database.has_column(ARCHIVE, "ispmforjid") { "OR a.ispmforjid = $2" } else { "" };
+        let id = self.database.column_or_null(ARCHIVE, "messageid", "bigint");
         // A private message in a room can have a second row, as a message between the real addresses.
         let query = format!(
             "WITH own AS (SELECT a.*, {receiver} AS receiver FROM {ARCHIVE} a \
                  WHERE ({receiver} IS NOT NULL OR NOT {is_to_room}) \
                  AND (a.fromjid = $2 OR a.tojid = $2 {or_is_receiver}) AND a.sentdate >= $3) \
-             SELECT *, messageid AS id FROM own m WHERE receiver IS NULL OR NOT EXISTS (SELECT 1 FROM own twin \
+             SELECT *, {id} AS id FROM own m WHERE receiver IS NULL OR NOT EXISTS (SELECT 1 FROM own twin \
                  WHERE twin.sentdate = m.sentdate AND twin.fromjid = m.fromjid AND twin.tojid = m.receiver) \
-             ORDER BY sentdate, messageid"
+             ORDER BY sentdate, id"
         );
         self.database.each_row(out, ARCHIVE, &query, &[&self.domain, owner, start], |out, row| {
             let message = user_message(row, owner)?;
@@ -118,9 +119,11 @@ impl Openfire {
         let (log_start, archive_start) =
             (format!("{:015}", start.as_millis()), start.max(created).as_millis().to_string());
         let mut values = vec![id, log_start.as_str()];
+        let column = |table, name, type_name| self.database.column_or_null(table, name, type_name);
+        let (number, stanza) = (column(LOG, "messageid", "bigint"), column(LOG, "stanza", "text"));
         let mut query = format!(
-            "SELECT CAST(messageid AS bigint) AS id, CAST(logtime AS bigint) AS sentdate, \
-             sender, nickname, subject, body, stanza FROM {LOG} WHERE roomid = $1 AND logtime >= $2"
+            "SELECT CAST({number} AS bigint) AS id, CAST(logtime AS bigint) AS sentdate, sender, nickname, \
+             subject, body, {stanza} AS stanza FROM {LOG} WHERE roomid = $1 AND logtime >= $2"
         );
         if self.database.has_table(ARCHIVE) {
             let receiver = self.private_receiver();
@@ -130,12 +133,15 @@ impl Openfire {
                     format!("printf('%015d', a.sentdate {sign} {SAME_MESSAGE_MS})"),
                 )
             };
+            let (number, stanza) =
+                (column(ARCHIVE, "messageid", "bigint"), column(ARCHIVE, "stanza", "text"));
+            let nick = column(ARCHIVE, "tojidresource", "text");
             values.extend([jid, archive_start.as_str()]);
             query += &format!(
-                " UNION ALL SELECT messageid, sentdate, fromjid, tojidresource, NULL, body, stanza FROM {ARCHIVE} a \
+                " UNION ALL SELECT {number}, sentdate, fromjid, {nick}, NULL, body, {stanza} FROM {ARCHIVE} a \
                  WHERE a.tojid = $3 AND a.sentdate >= $4 AND {receiver} IS NULL AND NOT EXISTS \
                  (SELECT 1 FROM {LOG} l WHERE l.roomid = $1 AND l.logtime BETWEEN {} AND {} \
-                  AND l.nickname = a.tojidresource AND l.body = a.body LIMIT 1 OFFSET 0)",
+                  AND l.nickname = coalesce({nick}, l.nickname) AND l.body = a.body LIMIT 1 OFFSET 0)",
                 bound('-'),
                 bound('+')
             );

@@ -9,6 +9,8 @@ mod pep;
 mod rooms;
 mod users;
 
+use std::path::Path;
+
 use althing_proto::time::Timestamp;
 
 use super::output::{Outcome, Output};
@@ -19,40 +21,44 @@ use crate::model::{Coverage, OpenError, Position, Sink, Source, Stopped};
 /// The table by which the database is recognized.
 pub(super) const USERS: &str = "ofuser";
 
-/// The tables that are imported.
-const IMPORTED: &[&str] = &[
+/// The file of the embedded database, in the folder `embedded-db`.
+pub(super) const SCRIPT: &str = "openfire.script";
+/// What to do about changes that HSQLDB has only logged. It moves them into the script when it starts or stops.
+pub(super) const NEWER_LOG: &str = "openfire.log has changes that are not in openfire.script yet. Stop Openfire \
+     (after a crash, start it first), and import its new openfire.script";
+
+/// The tables that are always read. Every version since 3.6 has them.
+const REQUIRED: &[&str] = &[
     "ofgroup",
     "ofgroupprop",
-    "ofgroupuser",
-    "ofmessagearchive",
-    "ofmucaffiliation",
     "ofmucconversationlog",
-    "ofmucmember",
     "ofmucroom",
+    "ofmucservice",
     "ofoffline",
+    "ofpresence",
     "ofprivacylist",
-    "ofprivate",
-    "ofpubsubaffiliation",
-    "ofpubsubitem",
+    "ofproperty",
     "ofpubsubnode",
-    "ofpubsubnodegroups",
-    "ofpubsubsubscription",
     "ofroster",
     "ofrostergroups",
     "ofuser",
     "ofuserflag",
-    "ofuserscram",
     "ofvcard",
 ];
+/// Tables that are only needed if another one has rows.
+const DETAILS: &[(&str, &[&str])] = &[
+    ("ofgroup", &["ofgroupuser"]),
+    ("ofmucroom", &["ofmucaffiliation", "ofmucmember"]),
+    ("ofpubsubnode", &["ofpubsubaffiliation", "ofpubsubitem", "ofpubsubnodegroups", "ofpubsubsubscription"]),
+];
+/// The imported tables of some versions and of the plugin.
+const OPTIONAL: &[&str] = &["ofmessagearchive", "ofprivate", "ofuserscram"];
 /// The tables with the server's own settings, counters and statistics.
 const NOT_NEEDED: &[&str] = &[
     "ofconparticipant",
     "ofconversation",
     "ofid",
-    "ofmucservice",
     "ofmucserviceprop",
-    "ofpresence",
-    "ofproperty",
     "ofpubsubdefaultconf",
     "ofpubsubnodejids",
     "ofrrds",
@@ -71,6 +77,17 @@ fn property(database: &Database, name: &str) -> Outcome<Option<String>> {
     Ok(row.and_then(|row| row.optional("propvalue")).map(str::to_owned))
 }
 
+/// Whether a file that begins with this text is the log of the embedded database, which begins with the number of a connection.
+pub(super) fn is_log(start: &[u8]) -> bool {
+    matches!(start, [b'/', b'*', b'C', b'0'..=b'9', ..])
+}
+
+/// Whether `path` is the script of an embedded database that is open, or was not closed. Closing it removes the log.
+pub(super) fn has_newer_log(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "script")
+        && path.with_extension("log").metadata().is_ok_and(|log| log.len() > 0)
+}
+
 fn time(row: &Row, column: &str) -> Outcome<Timestamp> {
     Ok(Timestamp::from_millis(row.integer(column)?.max(0).cast_unsigned()))
 }
@@ -78,6 +95,12 @@ fn time(row: &Row, column: &str) -> Outcome<Timestamp> {
 impl Openfire {
     /// `domain` is used if the database names none.
     pub(super) fn open(database: Database, domain: Option<&str>) -> Result<Self, OpenError> {
+        database.require_tables("Openfire", REQUIRED)?;
+        for (table, details) in DETAILS {
+            if !matches!(database.count_table(table), Ok(0)) {
+                database.require_tables("Openfire", details)?;
+            }
+        }
         let Ok(named) = property(&database, "xmpp.domain") else {
             return Err(unknown(
                 database.name(),
@@ -106,7 +129,12 @@ impl Openfire {
     }
 
     fn skip_other_tables(&self, out: &mut Output<'_>) -> Outcome {
-        self.database.skip_other_tables(out, |table| IMPORTED.contains(&table) || NOT_NEEDED.contains(&table))
+        if has_newer_log(self.database.name()) {
+            out.skip(NEWER_LOG)?;
+        }
+        let details = DETAILS.iter().map(|(_, details)| *details);
+        let known: Vec<&[&str]> = details.chain([REQUIRED, OPTIONAL, NOT_NEEDED]).collect();
+        self.database.skip_other_tables(out, |table| known.iter().any(|tables| tables.contains(&table)))
     }
 }
 

@@ -40,9 +40,7 @@ impl Openfire {
 
     pub(super) fn read_users(&self, out: &mut Output<'_>) -> Outcome {
         let (database, mut users) = (&self.database, Index::new()?);
-        for table in
-            USER_TABLES.into_iter().chain(DETAIL_TABLES.into_iter().filter(|it| database.has_table(it)))
-        {
+        for table in USER_TABLES.into_iter().chain(DETAIL_TABLES) {
             // `ofVCard` also has the vCards of rooms, under their addresses.
             let query = format!("SELECT DISTINCT username FROM {table} WHERE username NOT LIKE '%@%'");
             database.each_row(out, table, &query, &[], |_, row| {
@@ -173,9 +171,6 @@ impl Openfire {
 
     /// From version 29 of the schema, private XML is in PEP nodes.
     fn read_private(&self, user: &str, out: &mut Output<'_>) -> Outcome {
-        if !self.database.has_table("ofprivate") {
-            return Ok(());
-        }
         let query = "SELECT privatedata FROM ofprivate WHERE username = $1 ORDER BY namespace, name";
         self.database.each_row(out, "ofprivate", query, &[user], |out, row| {
             out.put(Record::Private(row.element("privatedata")?))

@@ -53,7 +53,7 @@ impl Prosody {
         Ok(Prosody { path: path.to_owned(), files: Files::None, database: Some(Database::open(path)?) })
     }
 
-    /// `connection` has the tables of the MySQL dump at `path`.
+    /// `connection` has the tables of the SQL dump at `path`.
     pub(super) fn of_dump(path: &Path, connection: Connection) -> Result<Self, OpenError> {
         let database = Some(Database::of_connection(path, connection)?);
         Ok(Prosody { path: path.to_owned(), files: Files::None, database })

@@ -1,23 +1,26 @@
-//! Loads a dump of MySQL or MariaDB into a temporary SQLite database, on which the SQL readers then run.
+//! Loads an SQL dump into a temporary SQLite database, on which the SQL readers then run.
 //!
 //! The whole dump is checked before anything is imported. SQLite keeps a few MiB in memory, and deletes its file immediately after
 //! creating it.
 
-use std::collections::HashMap;
+use std::borrow::Cow;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io::{BufReader, Read, Seek};
 use std::path::Path;
 
-use althing_proto::foreign::mysql::{self, Column, Dump, Item};
+use althing_proto::foreign::sql::{Column, Dialect, Dump, Item, TableName, decode_bytea};
 
 use flate2::read::MultiGzDecoder;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params_from_iter};
 
 use super::index::failed;
+use super::lobs::{self, Lobs};
 use super::output::{Failure, Outcome};
 use super::sql::quote;
-use super::{unknown, unreadable};
+use super::{START_BYTES, unknown, unreadable};
 use crate::model::OpenError;
 
 const GZIP_START: &[u8] = b"\x1F\x8B";
@@ -26,7 +29,25 @@ const BUFFER_BYTES: usize = 64 << 10;
 const PROGRESS_ITEMS: u64 = 256;
 /// A database with one of these tables belongs to Prosody, ejabberd or Openfire.
 const SERVER_TABLES: [&str; 3] = ["prosody", "rosterusers", "ofuser"];
-const NUMBER_TYPES: [&str; 7] = ["tinyint", "smallint", "mediumint", "int", "integer", "bigint", "decimal"];
+/// Maximum number of schemas with tables in one database. Each has an SQLite cache in memory.
+const MAX_SCHEMAS: usize = 256;
+/// Maximum number of columns in all tables of one database, because their definitions are in memory.
+const MAX_COLUMNS: usize = 500_000;
+const NUMBER_TYPES: &[&str] = &[
+    "tinyint",
+    "smallint",
+    "mediumint",
+    "int",
+    "integer",
+    "bigint",
+    "decimal",
+    "numeric",
+    "int2",
+    "int4",
+    "int8",
+    "serial",
+    "bigserial",
+];
 /// The characters that MySQL's `latin1` has for the bytes 0x80 to 0x9F.
 const LATIN1_EXTRAS: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8D}Ž\u{8F}\u{90}‘’“”•–—˜™š›œ\u{9D}žŸ";
 
@@ -40,6 +61,7 @@ const INDEXES: &[(&[&str], &[&str])] = &[
     (&["host"], &["pubsub_node"]),
     (&["nodeid"], &["pubsub_node_option", "pubsub_state", "pubsub_item"]),
     (&["name"], &["muc_room"]),
+    (&["room", "host"], &["muc_room_subscribers"]),
     (&["grp"], &["sr_user"]),
     (&["username"], &["ofuser", "ofuserscram", "ofuserflag", "ofroster", "ofvcard", "ofoffline"]),
     (&["username"], &["ofprivacylist", "ofprivate"]),
@@ -54,29 +76,30 @@ const INDEXES: &[(&[&str], &[&str])] = &[
     (&["ispmforjid"], &["ofmessagearchive"]),
 ];
 
-/// Whether the file is a dump, possibly gzipped. `start` has its first bytes.
-pub(super) fn is_dump(start: &[u8]) -> bool {
+/// The dialect of the file, if it is a dump, possibly gzipped. `start` has its first bytes.
+pub(super) fn dialect(start: &[u8]) -> Option<Dialect> {
     if !start.starts_with(GZIP_START) {
-        return mysql::is_dump(start);
+        return Dialect::of(start);
     }
     // The decoder fails at the end of `start`, so it is asked for single bytes.
     let (mut decoder, mut text, mut byte) = (MultiGzDecoder::new(start), Vec::new(), [0_u8]);
-    while text.len() < 64 && decoder.read_exact(&mut byte).is_ok() {
+    while (text.len() as u64) < START_BYTES && decoder.read_exact(&mut byte).is_ok() {
         text.push(byte[0]);
     }
-    mysql::is_dump(&text)
+    Dialect::of(&text)
 }
 
 /// Returns the server's database. `start` has the first bytes of the file. `progress` gets the bytes that are read, and their total.
 pub(super) fn load(
     path: &Path,
     start: &[u8],
+    dialect: Dialect,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Connection, OpenError> {
     let file = File::open(path).map_err(unreadable(path))?;
     let loaded = match start.starts_with(GZIP_START) {
-        true => load_server(MultiGzDecoder::new(&file), &file, progress),
-        false => load_server(&file, &file, progress),
+        true => load_server(MultiGzDecoder::new(&file), &file, path, dialect, progress),
+        false => load_server(&file, &file, path, dialect, progress),
     };
     loaded.map_err(|failure| match failure {
         Failure::Damaged(damage) => unknown(path, &format!("cannot be imported: {damage}")),
@@ -88,19 +111,39 @@ pub(super) fn load(
 }
 
 /// `input` reads from `file`. With `--all-databases`, a dump also has databases of other programs.
-fn load_server(input: impl Read, mut file: &File, progress: &mut dyn FnMut(u64, u64)) -> Outcome<Connection> {
+fn load_server(
+    input: impl Read,
+    mut file: &File,
+    path: &Path,
+    dialect: Dialect,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Outcome<Connection> {
     let total = file.metadata()?.len();
-    let mut dump = Dump::new(BufReader::with_capacity(BUFFER_BYTES, input));
-    let (mut current, mut found) = (Schema::new(String::new())?, None);
-    let (mut charset, mut items) = (None, 0_u64);
+    let mut dump = Dump::new(BufReader::with_capacity(BUFFER_BYTES, input), dialect);
+    let mut current = Database { name: String::new(), dialect, schemas: BTreeMap::new(), columns: 0 };
+    let (mut charset, mut target, mut found, mut items) = (None, TableName::default(), None, 0_u64);
+    let mut lobs = Lobs::of_script(path);
     while let Some(item) = dump.next_item()? {
         match item {
             Item::Charset(name) => charset = Some(name),
+            Item::LobBlockBytes(bytes) => lobs.block_bytes = bytes,
             Item::Database(name) if name == current.name => {}
-            Item::Database(name) => std::mem::replace(&mut current, Schema::new(name)?).finish(&mut found)?,
-            Item::Table { name, columns } => current.create(name, columns, charset.as_deref())?,
-            Item::Insert { table, columns } => current.begin_rows(&table, &columns),
-            Item::Row(values) => current.insert(&values, dump.line())?,
+            Item::Database(name) => {
+                current.finish(&mut found)?;
+                current.name = name;
+            }
+            Item::Table { name, columns } => {
+                current.count_columns(columns.len())?;
+                current.schema(&name.schema)?.create(name.table, columns, charset.as_deref())?;
+            }
+            Item::Insert { name, columns } => {
+                current.schema(&name.schema)?.begin_rows(&name.table, &columns);
+                target = name;
+            }
+            Item::Row(values) if dialect == Dialect::Hsqldb && target.schema == lobs::SCHEMA => {
+                lobs.add_row(&target.table, &values)?;
+            }
+            Item::Row(values) => current.schema(&target.schema)?.insert(&values, &lobs, dump.line())?,
         }
         items += 1;
         if items.is_multiple_of(PROGRESS_ITEMS) {
@@ -113,10 +156,56 @@ fn load_server(input: impl Read, mut file: &File, progress: &mut dyn FnMut(u64, 
     Ok(schema.connection)
 }
 
-/// One database of the dump.
-struct Schema {
+/// The database that the dump has reached.
+struct Database {
     /// Empty unless the dump names its databases.
     name: String,
+    dialect: Dialect,
+    schemas: BTreeMap<String, Schema>,
+    /// The number of columns in all its tables.
+    columns: usize,
+}
+
+impl Database {
+    fn schema(&mut self, name: &str) -> Outcome<&mut Schema> {
+        let is_full = self.schemas.len() >= MAX_SCHEMAS;
+        match self.schemas.entry(name.to_owned()) {
+            Entry::Occupied(entry) => Ok(entry.into_mut()),
+            Entry::Vacant(_) if is_full => Err(format!(
+                "a database has more than {MAX_SCHEMAS} schemas. Dump only the XMPP server's schema"
+            )
+            .into()),
+            Entry::Vacant(entry) => {
+                let parts = [self.name.as_str(), if self.dialect == Dialect::Postgres { name } else { "" }];
+                let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+                Ok(entry.insert(Schema::new(parts.join("."), self.dialect)?))
+            }
+        }
+    }
+
+    fn count_columns(&mut self, count: usize) -> Outcome {
+        self.columns += count;
+        if self.columns > MAX_COLUMNS {
+            return Err(format!(
+                "a database has more than {MAX_COLUMNS} columns. Dump only the XMPP server's tables"
+            )
+            .into());
+        }
+        Ok(())
+    }
+
+    /// Moves the server's schema to `found`, and drops the others.
+    fn finish(&mut self, found: &mut Option<Schema>) -> Outcome {
+        self.columns = 0;
+        std::mem::take(&mut self.schemas).into_values().try_for_each(|schema| schema.finish(found))
+    }
+}
+
+/// The tables of one schema. In MySQL, that is a whole database.
+struct Schema {
+    /// Its name in messages.
+    name: String,
+    dialect: Dialect,
     connection: Connection,
     tables: HashMap<String, Vec<Column>>,
     is_of_server: bool,
@@ -138,11 +227,12 @@ struct Target {
 }
 
 impl Schema {
-    fn new(name: String) -> Outcome<Self> {
+    fn new(name: String, dialect: Dialect) -> Outcome<Self> {
         let connection = Connection::open("").map_err(failed)?;
         connection.execute_batch("PRAGMA journal_mode = OFF; BEGIN").map_err(failed)?;
         Ok(Schema {
             name,
+            dialect,
             connection,
             tables: HashMap::new(),
             is_of_server: false,
@@ -191,8 +281,10 @@ impl Schema {
             _ => names.iter().map(|name| all.iter().find(|column| column.name == *name).cloned()).collect(),
         });
         let Some(columns) = columns else {
+            let option = if self.dialect == Dialect::Postgres { "--data-only" } else { "--no-create-info" };
             self.refuse(format!(
-                "the dump does not define the columns of the table {table:?}. Dump the database again without --no-create-info"
+                "the dump does not define the columns of the table {table:?}. Dump the database again with the \
+                 structure of its tables, without {option}"
             ));
             return;
         };
@@ -202,14 +294,17 @@ impl Schema {
         self.target = Target { table: table.to_owned(), columns, statement };
     }
 
-    fn insert(&mut self, values: &[Option<Vec<u8>>], line: u64) -> Outcome {
+    fn insert(&mut self, values: &[Option<Vec<u8>>], lobs: &Lobs, line: u64) -> Outcome {
         if self.problem.is_some() {
             return Ok(());
         }
-        if let Err(problem) = self.inspect(values) {
-            self.refuse(format!("line {line}, table {:?}: {problem}", self.target.table));
-            return Ok(());
-        }
+        let values = match self.inspect(values).and_then(|()| decode(values, &self.target.columns, lobs)) {
+            Ok(values) => values,
+            Err(problem) => {
+                self.refuse(format!("line {line}, table {:?}: {problem}", self.target.table));
+                return Ok(());
+            }
+        };
         // Binary values are stored as text too, so that they equal the text in a query. Number columns convert it.
         let values = values.iter().map(|value| value.as_deref().map_or(ValueRef::Null, ValueRef::Text));
         let mut statement = self.connection.prepare_cached(&self.target.statement).map_err(failed)?;
@@ -233,14 +328,14 @@ impl Schema {
                     self.double_encoded_values += u64::from(is_double_encoded(text));
                 }
                 Ok(_) => {}
-                // MySQL accepts surrogates as UTF-8, so another dump would have them too. The reader reports the row.
+                // MySQL and Java accept surrogates, so another dump would have them too. The reader reports the row.
                 Err(error)
                     if matches!(bytes[error.valid_up_to()..], [0xED, 0xA0..=0xBF, 0x80..=0xBF, ..]) => {}
                 Err(_) => {
                     return Err(format!(
-                        "the column {:?} is not UTF-8. Dump the database again with \
-                         --default-character-set=utf8mb4, and do not convert the file",
-                        column.name
+                        "the column {:?} is not UTF-8. {}, and do not convert the file",
+                        column.name,
+                        self.dialect.advice()
                     ));
                 }
             }
@@ -248,14 +343,14 @@ impl Schema {
         Ok(())
     }
 
-    /// Moves the database to `found` if it is the server's.
+    /// Moves the schema to `found` if it is the server's.
     fn finish(self, found: &mut Option<Schema>) -> Outcome {
         if !self.is_of_server {
             return Ok(());
         }
         if let Some(first) = found {
             return Err(format!(
-                "the databases {:?} and {:?} both belong to an XMPP server. Dump and import them separately",
+                "{:?} and {:?} both belong to an XMPP server. Dump and import them separately",
                 first.name, self.name
             )
             .into());
@@ -290,6 +385,24 @@ impl Schema {
     }
 }
 
+/// Replaces the text form of PostgreSQL's binary values, and the numbers of HSQLDB's large objects.
+fn decode<'a>(
+    values: &'a [Option<Vec<u8>>],
+    columns: &[Column],
+    lobs: &Lobs,
+) -> Result<Vec<Option<Cow<'a, [u8]>>>, String> {
+    let decoded = values.iter().zip(columns).map(|(value, column)| match value.as_deref() {
+        Some(text) if column.type_name == "bytea" => {
+            let bytes = decode_bytea(text)
+                .ok_or_else(|| format!("the column {:?} is not valid bytea", column.name))?;
+            Ok(Some(Cow::Owned(bytes)))
+        }
+        Some(id) if column.type_name == "clob" => Ok(Some(Cow::Owned(lobs.read(id)?))),
+        value => Ok(value.map(Cow::Borrowed)),
+    });
+    decoded.collect()
+}
+
 fn sqlite_type(table: &str, column: &Column) -> &'static str {
     match (table, column.name.as_str()) {
         // Prosody's reader sorts by the rowid, and the dump need not be sorted.
@@ -300,7 +413,7 @@ fn sqlite_type(table: &str, column: &Column) -> &'static str {
 }
 
 fn is_text(column: &Column) -> bool {
-    column.type_name.ends_with("char") || column.type_name.ends_with("text")
+    ["char", "character", "text"].iter().any(|end| column.type_name.ends_with(end))
 }
 
 /// Whether a dump in the character set `written` lacks characters that a column in `stored` can have.

@@ -43,6 +43,10 @@ mod stand_ins {
         pub fn event_kinds(&self) -> EventKinds {
             match *self {}
         }
+
+        pub fn is_hook(&self) -> bool {
+            match *self {}
+        }
     }
 
     #[derive(Default)]

@@ -1,8 +1,9 @@
 """Users of Debian's Prosody and ejabberd move to Althing, and find their data. Needs root.
 
-    run.py [--fixtures] [internal | sql | ejabberd | pg | pg.new | lite | mysql | mysql.new | prosody-mysql]...
+    run.py [--fixtures] [internal | sql | ejabberd | pg | pg.new | lite | mysql | mysql.new | prosody-mysql | stock]...
 
 The words select old servers: Prosody's two stores, ejabberd's Mnesia, five of its SQL schemas, and Prosody on MariaDB.
+`stock` replaces both servers with their stock configurations.
 With --fixtures, the data of the old servers replaces data/, which tests/integration/python/test_readers.py imports.
 """
 
@@ -17,6 +18,7 @@ import sys
 
 import ejabberd_tables
 import old_mariadb
+import stock
 from harness import lab
 from harness.node import Node
 from harness.postgres import PORT, SUPERUSER, Postgres
@@ -168,7 +170,7 @@ def move_from_mariadb(old: str) -> None:
 
 def main() -> None:
     keeps_fixtures, chosen = "--fixtures" in sys.argv, [word for word in sys.argv[1:] if word != "--fixtures"]
-    if not set(chosen) <= {*OLD_SERVERS, *ON_MARIADB}:
+    if not set(chosen) <= {*OLD_SERVERS, *ON_MARIADB, "stock"}:
         sys.exit(__doc__)
     lab.PACKAGES["lua-dbi-sqlite3"] = "usr/lib/*/lua/*/dbd/sqlite3.so"
     lab.PACKAGES["erlang-p1-pgsql"] = "usr/lib/erlang/lib/p1_pgsql-*"
@@ -181,8 +183,11 @@ def main() -> None:
     lab.enter_namespaces()
     # The tasks of closed clients would each be reported at the end.
     logging.getLogger("asyncio").setLevel(logging.CRITICAL)
-    for old in chosen or (*OLD_SERVERS, *ON_MARIADB):
-        if old in OLD_SERVERS:
+    for old in chosen or (*OLD_SERVERS, *ON_MARIADB, "stock"):
+        if old == "stock":
+            for server in stock.CONFIGS:
+                stock.replace(server)
+        elif old in OLD_SERVERS:
             (move if old in OLD_SERVERS[:3] else move_from_sql)(old, keeps_fixtures)
         elif not keeps_fixtures:
             move_from_mariadb(old)

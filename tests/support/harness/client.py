@@ -187,6 +187,7 @@ class Client(Stream):
         domain: str | None = None,
         source: str | None = None,
         proxied: str | None = None,
+        path: str = "/xmpp-websocket",
     ) -> None:
         super().__init__(domain or endpoint.domain)
         self.transport = transport
@@ -203,11 +204,11 @@ class Client(Stream):
         if transport in ("tls", "starttls", "websocket"):
             self.socket = endpoint.secure(self.socket)
         if transport == "websocket":
-            self._upgrade()
+            self._upgrade(path)
 
-    def _upgrade(self) -> None:
+    def _upgrade(self, path: str) -> None:
         self.socket.sendall(
-            f"GET /xmpp-websocket HTTP/1.1\r\nHost: {self.domain}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+            f"GET {path} HTTP/1.1\r\nHost: {self.domain}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
             f"Sec-WebSocket-Key: {xmpp.b64(bytes(16))}\r\nSec-WebSocket-Version: 13\r\n"
             "Sec-WebSocket-Protocol: xmpp\r\n\r\n".encode()
         )

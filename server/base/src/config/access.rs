@@ -1,6 +1,11 @@
 //! Sections `[auth]`, `[registration]` and `[search]`: login, creation of accounts, and user search.
 
+use althing_proto::jid::BareJid;
+
+use super::Config;
 use super::section::section;
+use super::validate::{Finding, finding};
+use crate::rules::wildcard;
 
 /// SASL mechanisms that can be switched on, strongest first.
 pub const MECHANISMS: &[&str] = &[
@@ -84,6 +89,50 @@ section! {
         /// and tests.
         unlimited_on_loopback: bool = false;
     }
+    added {
+        /// Account names that only administrators can give out, such as `postmaster`, or `info@example.org` for one domain. In a name,
+        /// `*` stands for any text and `?` for one character. Existing accounts are not affected.
+        reserved_names: Vec<String> = Vec::new();
+    }
+}
+
+impl Config {
+    /// Whether `registration.reserved_names` has this account.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reserves_name(&self, user: &BareJid) -> bool {
+        let domain = user.domain().as_str();
+        let Some(name) = user.node().filter(|_| self.serves(domain)) else { return false };
+        let mut patterns = self
+            .extensions()
+            .registration
+            .reserved_names
+            .iter()
+            .filter_map(|entry| name_pattern(entry, domain));
+        patterns.any(|pattern| {
+            pattern.domain() == user.domain()
+                && pattern.node().is_some_and(|own| wildcard::matches(own.as_str(), name.as_str()))
+        })
+    }
+
+    pub(super) fn check_reserved_names(&self, found: &mut Vec<Finding>) {
+        let entries = self.extensions().registration.reserved_names.iter();
+        for entry in entries.filter(|entry| name_pattern(entry, "example.org").is_none()) {
+            let what = format!("\"{entry}\" is not an account name");
+            found.push(finding(
+                "registration.reserved_names",
+                what,
+                "names such as postmaster, support* or info@example.org",
+            ));
+        }
+    }
+}
+
+/// An entry of `registration.reserved_names` in its prepared form, so that `Admin` reserves `admin`.
+fn name_pattern(entry: &str, domain: &str) -> Option<BareJid> {
+    let address =
+        if entry.contains('@') { BareJid::new(entry) } else { BareJid::new(&format!("{entry}@{domain}")) };
+    address.ok().filter(|address| address.node().is_some())
 }
 
 section! {

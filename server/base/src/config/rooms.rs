@@ -48,6 +48,24 @@ section! {
         /// Maximum number of members that one message can mention. Those who are not in the room are notified; 0 for none.
         mentions_per_message: usize = 10, in 0..=50;
     }
+    added {
+        /// Whether a new room stays when it is empty. Owners can change this and the following defaults.
+        default_persistent: bool = false;
+        /// Whether a new room is in the list of public rooms.
+        default_public: bool = true;
+        /// Whether only members can enter a new room.
+        default_members_only: bool = false;
+        /// Whether members can invite others to a new members-only room.
+        default_members_invite: bool = false;
+        /// Whether non-members need permission to post in a new room.
+        default_moderated: bool = false;
+        /// Whether all occupants of a new room see real addresses.
+        default_non_anonymous: bool = false;
+        /// Whether a new room's messages are archived.
+        default_archived: bool = true;
+        /// Whether participants can change a new room's subject.
+        default_change_subject: bool = false;
+    }
 }
 
 impl Config {

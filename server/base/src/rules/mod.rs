@@ -16,3 +16,5 @@ pub mod queues;
 pub mod removed_messages;
 pub mod room_events;
 pub mod shared_stanza;
+#[doc(hidden)]
+pub mod wildcard;

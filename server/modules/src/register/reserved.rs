@@ -28,6 +28,7 @@ pub fn reserve_for_plugins(node: &NodeContext, addresses: HashSet<BareJid>) {
 pub fn is_reserved_address(node: &NodeContext, address: &BareJid) -> bool {
     node.is_any_admin(address)
         || node.config().has_console_role(address)
+        || node.config().reserves_name(address)
         || configured_addresses(&node.config()).any(|configured| configured == *address)
         || node.state::<PluginAddresses>().0.load().contains(address)
         || is_bot(node, address)

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use althing_base::config::Config;
 use althing_proto::form::{Field, FieldKind, Form};
 use althing_proto::muc::Role;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
@@ -94,6 +95,22 @@ impl Default for Options {
 }
 
 impl Options {
+    /// The configuration of a new room.
+    pub(super) fn initial(config: &Config) -> Self {
+        let rooms = &config.extensions().rooms;
+        Options {
+            is_persistent: rooms.default_persistent,
+            is_public: rooms.default_public,
+            is_members_only: rooms.default_members_only,
+            members_invite: rooms.default_members_invite,
+            is_moderated: rooms.default_moderated,
+            is_non_anonymous: rooms.default_non_anonymous,
+            is_archived: rooms.default_archived,
+            participants_change_subject: rooms.default_change_subject,
+            ..Options::default()
+        }
+    }
+
     /// The configuration of a persistent room that only its members can find and enter. They see each other's addresses.
     pub(super) fn private_group() -> Self {
         Options {

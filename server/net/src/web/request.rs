@@ -17,6 +17,8 @@ use super::host_meta;
 
 /// The path for WebSockets.
 pub(crate) const WEBSOCKET_PATH: &str = "/xmpp-websocket";
+/// The paths for WebSockets in clients that were set up for ejabberd.
+const OTHER_WEBSOCKET_PATHS: [&str; 3] = ["/ws", "/websocket", "/xmpp"];
 /// The path for BOSH.
 pub(crate) const BOSH_PATH: &str = "/http-bind";
 /// The path for BOSH in clients that were set up for ejabberd.
@@ -79,7 +81,7 @@ pub(crate) fn answer<B>(config: &Config, request: &Request<B>) -> Answer {
         return refusal(WebAnswer::Refused, StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &[]);
     }
     match request.uri().path() {
-        WEBSOCKET_PATH if request.version() >= Version::HTTP_11 => {
+        path if is_for_websocket(path) && request.version() >= Version::HTTP_11 => {
             websocket(config, request).map_or_else(|refused| refused, accept)
         }
         path @ (HOST_META | HOST_META_JSON) => {
@@ -212,6 +214,11 @@ fn websocket<'a, B>(config: &Config, request: &'a Request<B>) -> Result<&'a str,
         return Err(refusal(WebAnswer::Origin, StatusCode::FORBIDDEN, &[]));
     }
     Ok(key)
+}
+
+fn is_for_websocket(path: &str) -> bool {
+    let path = path.strip_suffix('/').unwrap_or(path);
+    path == WEBSOCKET_PATH || OTHER_WEBSOCKET_PATHS.contains(&path)
 }
 
 /// Whether a path is the one for BOSH. Many settings of clients have a slash at its end.

@@ -2,6 +2,7 @@
 
 mod next_steps;
 mod plan;
+mod previous;
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, BufRead, IsTerminal, Read, Write};
@@ -23,6 +24,7 @@ use super::restore::Verified;
 use super::user::read_password;
 use super::{ConfigFile, calls, check_config};
 use plan::Plan;
+use previous::Previous;
 
 /// Maximum length of the answer to a question, in bytes.
 const ANSWER_BYTES: u64 = 100;
@@ -31,15 +33,19 @@ const ANSWER_BYTES: u64 = 100;
 #[derive(Debug, Args)]
 pub(super) struct InitArgs {
     /// The domain in user addresses: example.org for alice@example.org
-    #[arg(required_unless_present = "restore")]
+    #[arg(required_unless_present_any = ["restore", "from"])]
     domain: Option<String>,
+    /// Translate this ejabberd.yml or prosody.cfg.lua, and list what cannot be carried over. Its certificates are kept, unless
+    /// --certificate or --accept-terms is given
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["domain", "restore"])]
+    from: Option<PathBuf>,
     /// Restore the data, domains, domain settings and administrators from this backup, or from the newest one in a folder or s3://BUCKET/PREFIX
     #[arg(long, value_name = "SOURCE")]
     restore: Option<PathBuf>,
     /// File with the private key from age-keygen, for an encrypted backup
     #[arg(long, value_name = "FILE", requires = "restore")]
     identity: Option<PathBuf>,
-    /// User name of the administrator [default: admin]
+    /// User name of the administrator [default: admin; with --from, those of the old server]
     #[arg(long, value_name = "NAME")]
     admin: Option<String>,
     /// Read the administrator's password from the first line of standard input instead of prompting
@@ -93,13 +99,18 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
         .as_deref()
         .map(|source| Verified::newest(source, args.identity.as_deref()))
         .transpose()?;
-    let plan = Plan::new(args, backup.as_ref().map(|backup| &backup.head))?;
+    let mut previous = args.from.as_deref().map(|file| Previous::read(file, args)).transpose()?;
+    let plan = Plan::new(args, backup.as_ref().map(|backup| &backup.head), previous.as_ref())
+        .map_err(|error| Previous::explain(previous.as_ref(), error))?;
     let draft = Draft::write(file, &plan.configuration()).with_context(|| {
         format!(
             "{} cannot be written: run the command as root, or use --config and --data-dir",
             file.display()
         )
     })?;
+    if let Some(previous) = &mut previous {
+        previous.write(&draft, &plan.configuration(), &plan.admins)?;
+    }
     let config = Config::load(&draft.path).context("these options do not produce a valid configuration")?;
     let options = calls::Options { public_address: args.public_address, ..calls::Options::default() };
     let calls = args.calls.then(|| calls::Setup::prepare(&options, &config, &draft.path)).transpose()?;
@@ -110,7 +121,7 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
     let warnings = check_config::check(&draft.path)?;
     check_config::check_as_node_user(&draft.path)?;
     if config.acme.enabled && !args.accept_terms {
-        ask_for_terms(&config.acme.directory)?;
+        ask_for_terms(&config.acme.directory).map_err(|error| Previous::explain(previous.as_ref(), error))?;
     }
     let accounts = match backup {
         Some(mut backup) => {
@@ -124,6 +135,11 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
                 "restored; administrators: {admins}\nBackups contain no settings other than those of the domains: add yours to the configuration before you start the server."
             )
         }
+        // The import would skip an account that exists.
+        None if plan.admins.is_empty() => match config.xmpp.admins.join(", ").as_str() {
+            "" => "administrators: none; set xmpp.admins".to_owned(),
+            admins => format!("administrators: {admins}; the import creates their accounts"),
+        },
         None => {
             let admin = plan.admins.first().context("there is no administrator")?;
             let is_new = add_administrator(&config, admin, args.password_stdin)?;
@@ -139,6 +155,7 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
         print_line(format_args!("{}: the previous configuration", keep_copy(file)?.display()))?;
     }
     fs::rename(&draft.path, file).with_context(|| format!("{} cannot be written", file.display()))?;
+    previous.iter_mut().for_each(Previous::keep_files);
     print_line(format_args!("{}: written", file.display()))?;
     print_line(accounts)?;
     if let Some(folder) = &config.backup.destination {
@@ -152,7 +169,10 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
     }
     // The server works without coturn, so its next steps are printed in any case.
     let restarted = calls.as_ref().map_or(Ok(()), calls::Setup::restart_coturn);
-    print_line(next_steps::text(&plan, &config, file, exists, args.calls))?;
+    print_line(match &previous {
+        Some(previous) => next_steps::after_translation(previous, &config, file, exists),
+        None => next_steps::text(&plan, &config, file, exists, args.calls),
+    })?;
     restarted
 }
 

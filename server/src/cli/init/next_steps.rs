@@ -7,6 +7,7 @@ use althing_base::config::Config;
 use althing_net::servers::targets::is_public;
 
 use super::plan::Plan;
+use super::previous::Previous;
 use crate::cli::node_user::NodeUser;
 use crate::cli::{DEFAULT_CONFIG, calls};
 
@@ -35,6 +36,33 @@ pub(super) fn text(plan: &Plan, config: &Config, file: &Path, is_replaced: bool,
         columns(&service_records(name, config)),
         columns(&ports(config)),
         commands(config, file, is_replaced).join("\n     "),
+    )
+}
+
+/// The instructions for replacing the previous server, whose DNS records and firewall rules stay.
+pub(super) fn after_translation(
+    previous: &Previous,
+    config: &Config,
+    file: &Path,
+    is_replaced: bool,
+) -> String {
+    let (unit, option) = (previous.unit(), config_option(file));
+    let (export, source) = match unit {
+        "ejabberd" => {
+            ("ejabberdctl dump /var/lib/ejabberd/ejabberd.dump\n     ", "/var/lib/ejabberd/ejabberd.dump")
+        }
+        _ => ("", "/var/lib/prosody"),
+    };
+    let mut commands = commands(config, file, is_replaced);
+    // The users have accounts, so nobody needs an invitation.
+    commands.pop();
+    format!(
+        "\n{}\n1. Stop {unit}, and import its data. For SQL databases and uploaded files, see docs/operators/moving.md.\n\n     \
+         {export}systemctl disable --now {unit}\n     althing import {source}{option}\n\n\
+         2. Start the server, and check it:\n\n     {}\n\n   It uses these TCP ports:\n\n{}",
+        previous.notes(),
+        commands.join("\n     "),
+        columns(&ports(config)).trim_end(),
     )
 }
 
@@ -79,8 +107,11 @@ fn ports(config: &Config) -> Vec<[String; 2]> {
         (acme.listen.iter().filter(|_| acme.enabled).collect::<Vec<_>>(), "the certificate authority"),
         (listen.web_tls.iter().collect(), "pictures and files, invitations, web clients"),
         (listen.c2s.iter().chain(&listen.c2s_tls).collect(), "clients"),
-        (federation.listen.iter().chain(&federation.listen_tls).collect(), "other servers"),
-        (proxy65.listen.iter().collect(), "large files between clients"),
+        (
+            federation.listen.iter().chain(&federation.listen_tls).filter(|_| federation.enabled).collect(),
+            "other servers",
+        ),
+        (proxy65.listen.iter().filter(|_| proxy65.enabled).collect(), "large files between clients"),
     ];
     let row = |(addresses, purpose): (Vec<&SocketAddr>, &str)| {
         let ports: Vec<String> = addresses.iter().map(|address| address.port().to_string()).collect();

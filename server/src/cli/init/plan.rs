@@ -12,6 +12,7 @@ use althing_proto::jid;
 use althing_services::backup::file::Head;
 
 use super::InitArgs;
+use super::previous::Previous;
 
 /// The lost server may have had higher limits, so the defaults could delete restored messages at the first start.
 /// The first key continues the section `[rooms]`.
@@ -30,7 +31,7 @@ audit_retention_days = 36500
 /// The settings of the new server.
 #[derive(Debug)]
 pub(super) struct Plan {
-    /// The domains in their prepared form (RFC 7622 §3.2). Only a backup can bring several.
+    /// The domains in their prepared form (RFC 7622 §3.2). Only a backup or a previous server can bring several.
     domains: Vec<String>,
     /// The domain as DNS has it.
     pub(super) dns_name: String,
@@ -53,11 +54,16 @@ impl Plan {
     ///
     /// # Errors
     /// The domain, the administrator or a path cannot be used.
-    pub(super) fn new(args: &InitArgs, backup: Option<&Head>) -> anyhow::Result<Self> {
+    pub(super) fn new(
+        args: &InitArgs,
+        backup: Option<&Head>,
+        previous: Option<&Previous>,
+    ) -> anyhow::Result<Self> {
         let name = args
             .domain
             .as_ref()
             .or(backup.and_then(|head| head.domains.first()))
+            .or(previous.and_then(|previous| previous.domains().first()))
             .context("the backup has no domain")?;
         let no_domain = || format!("{name:?} is not a domain; give a name such as example.org");
         let address = jid::parse(name).with_context(no_domain)?;
@@ -67,7 +73,8 @@ impl Plan {
         let dns_name = idna::domain_to_ascii_cow(domain.as_bytes(), AsciiDenyList::STD3);
         let dns_name = dns_name.ok().with_context(no_domain)?.into_owned();
 
-        let mut domains = vec![domain.clone()];
+        let mut domains =
+            previous.map_or_else(|| vec![domain.clone()], |previous| previous.domains().to_vec());
         if let Some(head) = backup {
             ensure!(
                 head.domains.contains(&domain),
@@ -81,6 +88,7 @@ impl Plan {
             (None, Some(head)) => {
                 head.admins.iter().filter(|admin| account_address(admin, &domains).is_ok()).cloned().collect()
             }
+            (None, None) if previous.is_some() => Vec::new(),
             (name, _) => {
                 let name = name.unwrap_or("admin");
                 let admin = if name.contains('@') { name.to_owned() } else { format!("{name}@{domain}") };
@@ -94,6 +102,7 @@ impl Plan {
                 quoted_path(certificate)?,
                 quoted_path(key)?
             ),
+            None if previous.is_some_and(Previous::has_certificate) => String::new(),
             None => {
                 ensure!(
                     dns_name.contains('.'),
@@ -145,6 +154,10 @@ account_bytes_per_second = 131072
 [backup]
 destination = {backups}
 keep = 3
+
+# On a terminal, commands such as `althing user delete` ask first, unless --yes is given.
+[commands]
+confirm = true
 
 # Pictures and files.
 [upload]

@@ -17,7 +17,7 @@ pub const LONG_FILES: &[(&str, &str)] = &[];
 
 /// The crates with several layers. Each layer lists its modules, and can use those before it. Between crates, cargo checks that.
 pub const LAYERS: &[(&str, &[&[&str]])] = &[
-    ("server/base/src/", &[&["config"], &["metrics"], &["runtime"], &["tls"], &["rules"]]),
+    ("server/base/src/", &[&["rules::wildcard"], &["config"], &["metrics"], &["runtime"], &["tls"], &["rules"]]),
     (
         "server/engine/src/",
         &[
@@ -187,6 +187,7 @@ pub const DIRECT_READS: &[(&str, &str, &str)] = &[
     ("server/services/src/clock/saved.rs", "", "the node's own state"),
     ("server/services/src/database/claim.rs", "", "the node's own state"),
     ("server/services/src/identity.rs", "", "the node's own state"),
+    ("server/src/cli/destruction.rs", "", "the terminal"),
     ("server/services/src/state_file.rs", "", "the node's own state"),
     ("server/src/cli/announce.rs", "stdin()", "decoded in the next line"),
     ("server/src/cli/calls/mod.rs", "draft.path()", "tests a permission"),

@@ -195,8 +195,8 @@ impl Room {
     /// Gives the room the settings of a new, locked one.
     fn begin(&mut self, creator: Option<BareJid>) -> Handled {
         let secret = self.facts.random.ok_or(StanzaCondition::InternalServerError)?;
-        self.settings =
-            Settings { phase: Phase::Locked(self.facts.now), creator, secret, ..Settings::default() };
+        let (phase, options) = (Phase::Locked(self.facts.now), Options::initial(&self.facts.config));
+        self.settings = Settings { phase, creator, secret, options, ..Settings::default() };
         self.tombstone = None;
         self.draft.has_new_settings = true;
         Ok(())
@@ -343,7 +343,8 @@ impl Room {
         match change {
             Change::Create { owner, options } => {
                 require(!exists, StanzaCondition::Conflict, "the room already exists")?;
-                let options = with_options(&Options { is_persistent: true, ..Options::default() }, options)?;
+                let initial = Options { is_persistent: true, ..Options::initial(&self.facts.config) };
+                let options = with_options(&initial, options)?;
                 self.check_persistence(&options)?;
                 self.create(&owner, false)?;
                 self.configure(options);

@@ -1,0 +1,163 @@
+//! PURE: summarizes ejabberd's access rules and ACLs.
+
+use super::tree::{Node, Scope};
+
+/// Maximum number of patterns in a rule. A rule can name a long ACL many times.
+const MAX_PATTERNS: usize = 100_000;
+
+/// An entry of an ACL, such as `user: alice@example.org`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Pattern<'a> {
+    pub(super) kind: &'a str,
+    pub(super) value: &'a str,
+    /// The domain in the old form `user: {alice: example.org}`.
+    pub(super) host: Option<&'a str>,
+}
+
+/// A condition that has no summary.
+const OTHER: Pattern<'static> = Pattern { kind: "", value: "", host: None };
+const ALL: Pattern<'static> = Pattern { kind: "all", ..OTHER };
+
+/// The effect of a rule.
+#[derive(Debug, Default)]
+pub(super) struct Access<'a> {
+    /// Whether it allows everybody who is not denied.
+    pub(super) is_open: bool,
+    pub(super) allowed: Vec<Pattern<'a>>,
+    pub(super) denied: Vec<Pattern<'a>>,
+}
+
+impl<'a> Access<'a> {
+    /// Evaluates the value of an option such as `access`; without it, everybody is allowed. If the subjects are the users of `host`, a
+    /// condition that all of them meet counts as `all`.
+    pub(super) fn of(option: Option<&'a Node>, scope: &Scope<'a>, host: Option<&str>) -> Self {
+        let Some(option) = option else { return Access { is_open: true, ..Access::default() } };
+        match option.settle().as_text() {
+            Some(name) if !matches!(name, "all" | "allow") => Access::named(name, scope, host),
+            _ => Access::of_rule(option, scope, host),
+        }
+    }
+
+    /// An undefined rule denies everybody.
+    pub(super) fn named(name: &str, scope: &Scope<'a>, host: Option<&str>) -> Self {
+        let sections = [scope.all("access_rules"), scope.all("access")].concat();
+        let rule = sections.iter().find_map(|rules| rules.settle().get(name));
+        rule.map(|rule| Access::of_rule(rule, scope, host)).unwrap_or_default()
+    }
+
+    fn of_rule(rule: &'a Node, scope: &Scope<'a>, host: Option<&str>) -> Self {
+        let mut access = Access::default();
+        let steps = rule.items().iter().flat_map(|item| match item.as_text() {
+            Some(_) => std::slice::from_ref(item),
+            None => item.children(),
+        });
+        for step in steps {
+            let name = if std::ptr::eq(step, rule) { "" } else { step.name.as_str() };
+            let (verdict, patterns) = match (name, step.as_text()) {
+                (verdict @ ("allow" | "deny"), _) => (verdict, condition(step, scope)),
+                ("", verdict) => (verdict.unwrap_or_default(), vec![ALL]),
+                // Before 16.06, a step was `acl: verdict`.
+                (name, verdict) => (verdict.unwrap_or_default(), acl(name, scope)),
+            };
+            let is_allowed = matches!(verdict, "allow" | "all");
+            if patterns.iter().any(|pattern| pattern.matches_all(host)) {
+                access.is_open = is_allowed;
+                break;
+            }
+            if access.allowed.len() + access.denied.len() + patterns.len() > MAX_PATTERNS {
+                access.denied.push(OTHER);
+                break;
+            }
+            match is_allowed {
+                true => {
+                    access.allowed.extend(patterns.into_iter().filter(|new| !access.denied.contains(new)))
+                }
+                false => access.denied.extend(patterns),
+            }
+        }
+        access
+    }
+
+    pub(super) fn is_unrestricted(&self) -> bool {
+        self.is_open && self.denied.is_empty()
+    }
+}
+
+/// The alternatives of a step's condition.
+fn condition<'a>(step: &'a Node, scope: &Scope<'a>) -> Vec<Pattern<'a>> {
+    let of_term = |term: &'a Node| match term.as_text() {
+        Some(name) if matches!(term.name.as_str(), "" | "acl" | "allow" | "deny") => acl(name, scope),
+        _ if term.name == "acl" => vec![OTHER],
+        _ => patterns(term),
+    };
+    let terms: Vec<&Node> = match step.items() {
+        [only] if only.as_text().is_some() => vec![only],
+        items if items.iter().any(|item| item.as_text().is_some()) => Vec::new(),
+        _ => step.entries().collect(),
+    };
+    // Several terms must all match.
+    if let [only] = terms[..] { of_term(only) } else { vec![OTHER] }
+}
+
+/// The entries of an ACL. An undefined one matches nobody.
+pub(super) fn acl<'a>(name: &str, scope: &Scope<'a>) -> Vec<Pattern<'a>> {
+    if name == "all" {
+        return vec![ALL];
+    }
+    let sections = scope.all("acl");
+    let definitions = sections.iter().flat_map(|acls| acls.settle().entries()).filter(|acl| acl.name == name);
+    let of_definition = |acl: &'a Node| match acl.as_text() {
+        Some("all") => vec![ALL],
+        _ => acl.entries().flat_map(patterns).collect(),
+    };
+    definitions.flat_map(of_definition).collect()
+}
+
+fn patterns(entry: &Node) -> Vec<Pattern<'_>> {
+    let kind = entry.name.as_str();
+    let mut found = Vec::new();
+    for item in entry.items() {
+        found.extend(item.as_text().map(|value| Pattern { kind, value, host: None }));
+        found.extend(item.entries().map(|pair| Pattern { kind, value: &pair.name, host: pair.as_text() }));
+    }
+    found
+}
+
+impl Pattern<'_> {
+    fn matches_all(&self, host: Option<&str>) -> bool {
+        match (self.kind, self.value) {
+            ("all", _) => true,
+            ("user_regexp", "" | ".*") | ("user_glob", "*") => host.is_some() && self.host.is_none(),
+            ("server", server) => host == Some(server),
+            _ => false,
+        }
+    }
+
+    /// The entries of `registration.reserved_names` that match the same accounts.
+    pub(super) fn names(&self) -> Option<Vec<String>> {
+        let names = match self.kind {
+            "user" | "user_glob" if !self.value.contains(['[', '\\']) => vec![self.value.to_owned()],
+            "user_regexp" => wildcards(self.value)?,
+            _ => return None,
+        };
+        let host = self.host.map(|host| format!("@{host}")).unwrap_or_default();
+        Some(names.into_iter().filter(|name| !name.is_empty()).map(|name| name + &host).collect())
+    }
+}
+
+/// Converts a regular expression of the forms `^admin`, `^..?$` and `^(root|www.*)$`.
+fn wildcards(expression: &str) -> Option<Vec<String>> {
+    let (start, rest) = expression.strip_prefix('^').map_or(("*", expression), |rest| ("", rest));
+    let (end, rest) = rest.strip_suffix('$').map_or(("*", rest), |rest| ("", rest));
+    let alternatives = match rest.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')) {
+        Some(group) => group.split('|').collect(),
+        None if rest == "..?" => vec![".", ".."],
+        None => vec![rest],
+    };
+    let convert = |text: &str| {
+        let is_plain = |letter: char| letter.is_alphanumeric() || "-_.".contains(letter);
+        let is_simple = text.replace(".*", "").chars().all(is_plain);
+        is_simple.then(|| format!("{start}{}{end}", text.replace(".*", "*").replace('.', "?")))
+    };
+    alternatives.into_iter().map(convert).collect()
+}

@@ -1,0 +1,503 @@
+//! The meaning of `ejabberd.yml`. Defaults are those of ejabberd 23.01.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
+
+use super::access::{self, Access, Pattern};
+use super::translation::{Translation, domain};
+use super::tree::{Budget, Node, Scope, Unreadable, Value};
+use super::{Loader, advice, yaml};
+
+/// Modules whose function is always present.
+const BUILT_IN: &str = "mod_adhoc mod_admin_extra mod_announce mod_avatar mod_blocking mod_bosh mod_caps mod_carboncopy \
+    mod_client_state mod_configure mod_disco mod_fail2ban mod_host_meta mod_http_bind mod_last mod_muc_admin mod_muc_occupantid \
+    mod_multicast mod_ping mod_privacy mod_private mod_push mod_push_keepalive mod_roster mod_shared_roster mod_stream_mgmt \
+    mod_time mod_vcard_xupdate mod_version";
+
+/// The keys for a listener's module, without and with `tls`.
+const LISTENERS: [(&str, [&str; 2]); 4] = [
+    ("ejabberd_c2s", ["listen.c2s", "listen.c2s_tls"]),
+    ("ejabberd_s2s_in", ["federation.listen", "federation.listen_tls"]),
+    ("ejabberd_service", ["components.listen", "components.listen_tls"]),
+    ("ejabberd_http", ["listen.web", "listen.web_tls"]),
+];
+
+/// The request handlers that Althing replaces, with the paths at which it does. The URL of uploads is checked separately.
+const HANDLERS: [(&str, &[&str]); 5] = [
+    ("mod_bosh", &["bosh", "http-bind"]),
+    ("mod_http_bind", &["bosh", "http-bind"]),
+    ("ejabberd_http_ws", &["ws", "websocket", "xmpp", "xmpp-websocket"]),
+    ("mod_host_meta", &[]),
+    ("mod_http_upload", &[]),
+];
+
+/// The flags of `default_room_options`, with their keys and defaults.
+const ROOM_FLAGS: [(&str, &str, bool); 6] = [
+    ("persistent", "rooms.default_persistent", false),
+    ("public", "rooms.default_public", true),
+    ("members_only", "rooms.default_members_only", false),
+    ("mam", "rooms.default_archived", false),
+    ("allow_user_invites", "rooms.default_members_invite", false),
+    ("allow_change_subj", "rooms.default_change_subject", true),
+];
+
+pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Result<Translation, Unreadable> {
+    let (mut out, file) = (Translation::new("ejabberd"), loader.place(path));
+    let mut root = Node::new(file.clone(), Value::Table(load(text, path, 0, loader, &mut out)?));
+    let definitions = ["define_macro", "define_keyword"].into_iter().filter_map(|name| root.get(name));
+    let macros = definitions
+        .flat_map(|all| all.settle().entries())
+        .map(|one| (one.name.clone(), one.clone()))
+        .collect();
+    expand(&mut root, &macros, &mut loader.budget, 0)?;
+
+    let unread: String = out.notes.iter().map(|note| format!("; {} was not found", note.subject)).collect();
+    let required = |name| {
+        let option =
+            root.get(name).filter(|option| option.as_text() != Some("") && !option.items().is_empty());
+        option.ok_or_else(|| {
+            file.error(format!(
+                "`{name}` is missing: the file is truncated, or not ejabberd's main configuration{unread}"
+            ))
+        })
+    };
+    let (hosts, listeners) = (required("hosts")?, required("listen")?);
+    let global = Scope(vec![&root]);
+    let mut scopes = Vec::new();
+    for name in hosts.items() {
+        let host = out.add_domain(name)?;
+        let own = |section| {
+            let mut entries = root.get(section)?.entries();
+            entries.find(|entry| domain(&entry.name).as_ref() == Some(&host)).map(Node::read)
+        };
+        let (appended, replaced) = (own("append_host_config"), own("host_config"));
+        let scope = Scope([appended, replaced, Some(&root)].into_iter().flatten().collect());
+        // `host_config` replaces the modules, and `append_host_config` adds to them.
+        let base = Scope(replaced.into_iter().chain([&root]).collect()).get("modules");
+        let modules = Scope(appended.and_then(|own| own.get("modules")).into_iter().chain(base).collect());
+        scopes.push(Host { name: host, scope, modules });
+    }
+    if scopes.iter().all(|host| host.modules.0.is_empty()) {
+        required("modules")?;
+    }
+    for listener in listeners.items() {
+        add_listener(listener, &global, &mut out);
+    }
+    add_admins(&global, None, &mut out);
+    for host in &scopes {
+        add_admins(&host.scope, Some(&host.name), &mut out);
+        host.translate(&mut out);
+    }
+    for name in ["certfiles", "c2s_certfile", "s2s_certfile", "domain_certfile"] {
+        out.certificates.extend(scopes.iter().flat_map(|host| host.scope.texts(name)).map(Into::into));
+    }
+    out.certificates = out.certificates.iter().map(|file| loader.directory.join(file)).collect();
+    if let Some(proxies) = root.get("trusted_proxies") {
+        match proxies.as_text() {
+            Some("all") => {
+                out.note(proxies, "List the addresses of your reverse proxies in web.trusted_proxies.")
+            }
+            _ => out.set("web.trusted_proxies", proxies.texts()),
+        }
+    }
+    if let Some(origins) = root.get("websocket_origin").filter(|origins| origins.as_text() != Some("ignore"))
+    {
+        out.set("web.allowed_origins", origins.texts());
+    }
+    out.note_unread(&root, "");
+    Ok(out)
+}
+
+/// The options of a file and of those that it includes. Lists and maps with the same name are joined.
+fn load(
+    text: &str,
+    path: &Path,
+    depth: usize,
+    loader: &mut Loader<'_>,
+    out: &mut Translation,
+) -> Result<Vec<Node>, Unreadable> {
+    let root = yaml::parse(text, &loader.place(path), &mut loader.budget)?;
+    if root.as_text().is_some() {
+        return Err(root.place.error("expected options of the form `name: value`"));
+    }
+    let (includes, own): (Vec<&Node>, _) =
+        root.entries().partition(|option| option.name == "include_config_file");
+    let mut found: Vec<Node> = own.into_iter().cloned().collect();
+    for include in includes {
+        let plain = include.items().iter().filter_map(|item| Some((item.as_text()?, item)));
+        for (name, filters) in plain.chain(include.entries().map(|entry| (entry.name.as_str(), entry))) {
+            let lists = |filter, name: &str| filters.get(filter).map(|names| names.texts().contains(&name));
+            for file in loader.include(&path.with_file_name("").join(name), &filters.place, depth, out)? {
+                let mut options = load(&file.text, &file.path, depth + 1, loader, out)?;
+                options.retain(|option| {
+                    lists("disallow", &option.name) != Some(true)
+                        && lists("allow_only", &option.name) != Some(false)
+                });
+                found.extend(options);
+            }
+        }
+    }
+    let (mut joined, mut positions) = (Vec::<Node>::new(), HashMap::new());
+    for option in found {
+        let position = *positions.entry(option.name.clone()).or_insert(joined.len());
+        match (joined.get_mut(position), option) {
+            (Some(Node { value: Value::Table(old), .. }), Node { value: Value::Table(new), .. }) => {
+                old.extend(new)
+            }
+            (Some(old), option) => *old = option,
+            (None, option) => joined.push(option),
+        }
+    }
+    Ok(joined)
+}
+
+/// Replaces each value that is the name of a macro, and `@NAME@` inside strings.
+fn expand(
+    node: &mut Node,
+    macros: &HashMap<String, Node>,
+    budget: &mut Budget,
+    depth: usize,
+) -> Result<(), Unreadable> {
+    if let Some(definition) = node.as_text().and_then(|text| macros.get(text)) {
+        let is_itself = definition.value == node.value;
+        budget
+            .spend(definition, depth)
+            .map_err(|_| node.place.error("macros are too large, or refer to each other"))?;
+        node.value = definition.value.clone();
+        return if is_itself { Ok(()) } else { expand(node, macros, budget, depth + 1) };
+    }
+    match &mut node.value {
+        Value::Table(children) => {
+            children.iter_mut().try_for_each(|child| expand(child, macros, budget, depth + 1))
+        }
+        Value::Text(text) => {
+            let names: Vec<String> = text.split('@').skip(1).map(str::to_owned).collect();
+            // In a module's options, `@HOST@` is the virtual host, even if a macro has that name.
+            for definition in names.iter().filter(|name| *name != "HOST").filter_map(|name| macros.get(name))
+            {
+                budget.spend(definition, depth)?;
+                if let Some(value) = definition.as_text() {
+                    *text = text.replacen(&format!("@{}@", definition.name), value, 1);
+                }
+            }
+            Ok(())
+        }
+        Value::Code => Ok(()),
+    }
+}
+
+fn add_listener<'a>(listener: &'a Node, global: &Scope<'a>, out: &mut Translation) {
+    let options = Scope(vec![listener]);
+    let (module, port) = (options.text("module").unwrap_or_default(), options.parse::<u16>("port"));
+    let name = format!("{module} on port {} ({})", port.unwrap_or_default(), listener.place);
+    let Some((_, keys)) = LISTENERS.iter().find(|(known, _)| *known == module) else {
+        listener.settle();
+        return out.note_on(&name, advice::about(module));
+    };
+    let ip = options.get("ip").map_or(Some(IpAddr::from(Ipv4Addr::UNSPECIFIED)), Node::parse);
+    let Some(address) = ip.zip(port).map(SocketAddr::from) else {
+        listener.settle();
+        return out.note_on(&name, advice::INVALID);
+    };
+    let has_tls = options.flag("tls", false);
+    out.certificates.extend(options.text("certfile").map(Into::into));
+    match module {
+        "ejabberd_c2s" => {
+            if !(has_tls | options.flag("starttls_required", false) | options.flag("starttls", false)) {
+                out.note_on(&name, advice::NEEDS_TLS);
+            }
+            let rule = options.get("access");
+            if let Some(rule) = rule.filter(|_| {
+                !Access::of(rule, global, out.domains.first().map(String::as_str)).is_unrestricted()
+            }) {
+                out.note(rule, "This rule keeps some users from logging in. After the import, use `althing user disable` or `althing ban`.");
+            }
+            // Lower limits than Althing's would only reject stanzas that work here.
+            if let Some(bytes) = options.parse::<i64>("max_stanza_size").filter(|bytes| *bytes > 262_144) {
+                out.set("limits.stanza_bytes", bytes);
+            }
+        }
+        "ejabberd_service" => {
+            let (shared, hosts) =
+                (options.text("password"), options.get("hosts").or_else(|| options.get("host")));
+            for host in hosts.into_iter().flat_map(Node::entries) {
+                out.add_component(host.read(), &host.name, host.get("password").map_or(shared, Node::text));
+            }
+            for host in hosts.into_iter().flat_map(Node::items).filter(|host| host.as_text().is_some()) {
+                out.add_component(host, host.as_text().unwrap_or_default(), shared);
+            }
+            if hosts.is_none() {
+                out.note_on(&name, "List each component's domain and secret in components.external.");
+            }
+        }
+        "ejabberd_http" if !serves_clients(&options, out) => return,
+        _ => {}
+    }
+    out.listen(keys[usize::from(has_tls)], address);
+}
+
+/// Whether an HTTP listener has a handler that Althing replaces. Reports the others.
+fn serves_clients(options: &Scope<'_>, out: &mut Translation) -> bool {
+    let mut is_needed = options.flag("http_bind", false);
+    for handler in options.get("request_handlers").into_iter().flat_map(Node::entries) {
+        let module = handler.read().text().unwrap_or_default();
+        let Some((_, paths)) = HANDLERS.iter().find(|(known, _)| *known == module) else {
+            out.note(handler, advice::about(module));
+            continue;
+        };
+        is_needed = true;
+        if !paths.is_empty() && !paths.contains(&handler.name.trim_matches('/')) {
+            out.note(handler, advice::WEB_PATH);
+        }
+    }
+    is_needed
+}
+
+/// Administrators are the users that the rule `configure` allows, or else those in the ACL `admin`.
+fn add_admins(scope: &Scope<'_>, host: Option<&str>, out: &mut Translation) {
+    let mut patterns = Access::named("configure", scope, None).allowed;
+    if patterns.is_empty() {
+        patterns = access::acl("admin", scope);
+    }
+    // Debian's package writes an empty name.
+    for Pattern { kind, value, host: own } in
+        patterns.into_iter().filter(|pattern| (pattern.kind, pattern.value) != ("user", ""))
+    {
+        let addresses: Vec<String> = match own.or(host) {
+            _ if value.contains('@') => vec![value.to_owned()],
+            Some(domain) => vec![format!("{value}@{domain}")],
+            None => out.domains.iter().map(|domain| format!("{value}@{domain}")).collect(),
+        };
+        for address in addresses {
+            // A domain's scope also has the administrators of the server.
+            if !(kind == "user" && out.add_admin(&address, host)) && host.is_none() {
+                out.note_on(
+                    &format!("acl admin: {kind} {value}"),
+                    "Only accounts of this server can be listed in xmpp.admins.",
+                );
+            }
+        }
+    }
+}
+
+/// A virtual host.
+struct Host<'a> {
+    name: String,
+    scope: Scope<'a>,
+    modules: Scope<'a>,
+}
+
+impl<'a> Host<'a> {
+    fn module(&self, name: &str) -> Option<Scope<'a>> {
+        self.modules.get(name).map(|module| Scope(vec![module]))
+    }
+
+    fn access(&self, module: &Scope<'a>, option: &str) -> Access<'a> {
+        Access::of(module.get(option), &self.scope, Some(&self.name))
+    }
+
+    fn with_host(&self, text: &str) -> String {
+        text.replace("@HOST@", &self.name)
+    }
+
+    fn translate(&self, out: &mut Translation) {
+        for name in BUILT_IN.split(' ') {
+            self.module(name);
+        }
+        self.registration(out);
+        self.federation(out);
+        self.rooms(out);
+        self.upload(out);
+        let archive = self.module("mod_mam");
+        out.set("archive.enabled", archive.is_some());
+        if let Some(archive) = archive {
+            out.set("archive.default", archive.text("default").unwrap_or("never"));
+        }
+        out.set("offline.enabled", self.module("mod_offline").is_some());
+        out.set("search.enabled", self.module("mod_vcard").is_some_and(|vcard| vcard.flag("search", false)));
+        if let Some(pubsub) = self.service("mod_pubsub", "pubsub", "pubsub.service", out) {
+            out.set_creators("pubsub.creators", self.access(&pubsub, "access_createnode").is_unrestricted());
+            pubsub.get("plugins").map(Node::settle);
+        }
+        if let Some(proxy) = self.module("mod_proxy65") {
+            let is_open = self.access(&proxy, "access").is_unrestricted();
+            out.set("proxy65.enabled", is_open);
+            if let Some(rule) = proxy.get("access").filter(|_| !is_open) {
+                out.note(
+                    rule,
+                    "Althing cannot restrict the proxy to some users, so it is off. See proxy65.enabled.",
+                );
+            }
+            let (ip, port) = (proxy.parse("ip").unwrap_or(IpAddr::from([0_u16; 8])), proxy.parse("port"));
+            out.listen("proxy65.listen", SocketAddr::new(ip, port.unwrap_or(7777)));
+            proxy.text("hostname").into_iter().for_each(|name| out.set("proxy65.host", self.with_host(name)));
+        }
+        let contacts = self.module("mod_disco").and_then(|disco| disco.get("server_info"));
+        for entry in contacts.into_iter().flat_map(Node::items) {
+            let fields = Scope(vec![entry]);
+            let role = fields.text("name").unwrap_or_default().trim_end_matches("-addresses");
+            match out.add_contacts(role, fields.texts("urls")) {
+                true => drop(entry.settle()),
+                false => out.note(entry, advice::INVALID),
+            }
+        }
+        self.calls(out);
+    }
+
+    /// A module with its own address, if it is enabled. Sets that address, and the flag `key`.
+    fn service(&self, module: &str, service: &str, key: &str, out: &mut Translation) -> Option<Scope<'a>> {
+        let module = self.module(module);
+        out.set(key, module.is_some());
+        let module = module?;
+        let default = format!("{}.{}", if service == "rooms" { "conference" } else { service }, self.name);
+        let names = module.get("hosts").or_else(|| module.get("host"));
+        for name in names.into_iter().flat_map(Node::items) {
+            let address = name.convert(|text| domain(&self.with_host(text)));
+            if !out.set_service(&self.name, service, address.as_ref().unwrap_or(&default)) {
+                out.note(name, "A domain has only one address for this service, the first one.");
+            }
+        }
+        Some(module)
+    }
+
+    fn registration(&self, out: &mut Translation) {
+        let methods = self.scope.get("auth_method");
+        let methods_named = methods.map_or(vec!["mnesia"], Node::texts);
+        let is_own = |method: &&str| ["mnesia", "internal", "sql", "odbc"].contains(method);
+        if let Some(option) = methods.filter(|_| methods_named.iter().any(|method| !is_own(method))) {
+            match methods_named == ["anonymous"] {
+                true => out.add("auth.anonymous_hosts", self.name.as_str()),
+                false if methods_named.contains(&"anonymous") => {
+                    out.note(
+                        option,
+                        "To keep anonymous logins beside accounts, add the domain to auth.anonymous_hosts.",
+                    );
+                }
+                false => out.note(option, advice::EXTERNAL_ACCOUNTS),
+            }
+        }
+        let module = self.module("mod_register");
+        out.set("registration.password_change", module.is_some());
+        let may_remove =
+            module.as_ref().is_some_and(|module| self.access(module, "access_remove").is_unrestricted());
+        out.set("registration.removal", may_remove);
+        let Some(module) = module else { return out.set("registration.enabled", false) };
+
+        let access = self.access(&module, "access");
+        let names: Vec<Option<Vec<String>>> = access.denied.iter().map(Pattern::names).collect();
+        let is_partial = if access.is_open { names.contains(&None) } else { !access.allowed.is_empty() };
+        let restrictions = [
+            module.get("access").filter(|_| is_partial),
+            module
+                .get("ip_access")
+                .filter(|rule| !Access::of(Some(rule), &self.scope, None).is_unrestricted()),
+            module.get("captcha_protected").filter(|option| option.flag() != Some(false)),
+            module.get("redirect_url"),
+            module
+                .get("allow_modules")
+                .filter(|allowed| !allowed.texts().iter().any(|name| ["all", "mod_register"].contains(name))),
+        ];
+        let is_open = access.is_open && methods_named.iter().all(is_own);
+        out.set("registration.enabled", is_open && restrictions.iter().all(Option::is_none));
+        restrictions.into_iter().flatten().for_each(|option| out.note(option, advice::CLOSED_REGISTRATION));
+        names.into_iter().flatten().flatten().for_each(|name| out.add("registration.reserved_names", name));
+    }
+
+    fn federation(&self, out: &mut Translation) {
+        let rule = self.scope.get("s2s_access");
+        let mut access = Access::of(rule, &self.scope, None);
+        // The rule is matched against domains. Sites share one ACL of blocked users and servers.
+        access.denied.retain(|pattern| pattern.kind != "user");
+        let server = |pattern: &Pattern<'_>| domain(pattern.value).filter(|_| pattern.kind == "server");
+        let denied: Option<Vec<String>> = access.denied.iter().map(server).collect();
+        let allowed: Vec<String> =
+            access.allowed.iter().filter(|_| !access.is_open).filter_map(server).collect();
+        let is_listening =
+            ["federation.listen", "federation.listen_tls"].iter().any(|key| !out.listeners(key).is_empty());
+        out.set(
+            "federation.enabled",
+            is_listening && denied.is_some() && (access.is_open || !allowed.is_empty()),
+        );
+        out.set("federation.dialback", self.module("mod_s2s_dialback").is_some());
+        if is_listening && self.module("mod_s2s_dialback").is_none() {
+            out.note_on("federation.dialback", "It is off, since mod_s2s_dialback is not listed. Turn it on if ejabberd is older than 17.03.");
+        }
+        if let Some(rule) = rule.filter(|_| {
+            denied.is_none() || !access.is_open && allowed.is_empty() && !access.allowed.is_empty()
+        }) {
+            out.note(rule, advice::CLOSED_FEDERATION);
+        }
+        out.restrict_federation(allowed, denied.unwrap_or_default());
+    }
+
+    fn rooms(&self, out: &mut Translation) {
+        let Some(module) = self.service("mod_muc", "rooms", "rooms.service", out) else { return };
+        out.set_creators("rooms.creators", self.access(&module, "access_create").is_unrestricted());
+        for name in ["access", "access_persistent", "access_mam"] {
+            let access = self.access(&module, name);
+            module
+                .get(name)
+                .filter(|_| !access.is_unrestricted())
+                .into_iter()
+                .for_each(|rule| out.note(rule, advice::about(name)));
+        }
+        if !Access::of(module.get("access"), &self.scope, None).is_open {
+            out.set("rooms.remote_domains", 0);
+        }
+        module.parse::<i64>("history_size").into_iter().for_each(|count| out.set("rooms.history", count));
+        let defaults = Scope(module.get("default_room_options").into_iter().collect());
+        for (name, key, default) in ROOM_FLAGS {
+            out.set(key, defaults.flag(name, default));
+        }
+        out.set("rooms.default_non_anonymous", !defaults.flag("anonymous", true));
+        // With `members_by_default`, everybody has voice even in a moderated room.
+        out.set(
+            "rooms.default_moderated",
+            defaults.flag("moderated", true) & !defaults.flag("members_by_default", true),
+        );
+    }
+
+    fn upload(&self, out: &mut Translation) {
+        let Some(module) = self.service("mod_http_upload", "upload", "upload.enabled", out) else { return };
+        let access = self.access(&module, "access");
+        module
+            .get("access")
+            .filter(|_| !access.is_unrestricted())
+            .into_iter()
+            .for_each(|rule| out.note(rule, advice::about("access")));
+        let put = module.get("put_url");
+        let option = module.get("get_url").or(put);
+        let url = option.and_then(Node::text).unwrap_or("https://@HOST@:5443/upload");
+        out.set_upload_url(&self.with_host(url), option.unwrap_or(module.0[0]));
+        let unlimited_or = |unlimited: i64| {
+            move |text: &str| if text == "infinity" { Some(unlimited) } else { text.parse().ok() }
+        };
+        if let Some(bytes) =
+            module.get("max_size").and_then(|size| size.convert(unlimited_or(1_000_000_000_000)))
+        {
+            out.set("upload.max_file_bytes", bytes);
+        }
+        let days = self
+            .module("mod_http_upload_quota")
+            .and_then(|quota| quota.get("max_days")?.convert(unlimited_or(0)));
+        out.set("upload.expiry_days", days.unwrap_or(0));
+    }
+
+    /// With a secret, the services are those of a separate TURN server. Without one, they are ejabberd's own.
+    fn calls(&self, out: &mut Translation) {
+        let Some(module) = self.module("mod_stun_disco") else { return };
+        let Some((secret, services)) = module.text("secret").zip(module.get("services")) else {
+            return out.note(module.0[0], advice::CALLS);
+        };
+        for service in services.items() {
+            let fields = Scope(vec![service.settle()]);
+            let kind = fields.text("type").unwrap_or("stun");
+            let (port, transport) = if kind.ends_with('s') { (5349, "tcp") } else { (3478, "udp") };
+            let host = self.with_host(fields.text("host").unwrap_or("@HOST@"));
+            let (port, transport) =
+                (fields.parse("port").unwrap_or(port), fields.text("transport").unwrap_or(transport));
+            out.add_call_service(kind, &host, port, transport, secret);
+        }
+    }
+}

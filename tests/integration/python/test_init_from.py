@@ -1,0 +1,208 @@
+"""`althing init --from`, and the settings that it needs: reserved names and the defaults of rooms.
+
+tests/interop/moving/stock.py replaces real servers.
+"""
+
+import stat
+import tomllib
+
+import pytest
+
+from harness.bosh import BoshClient
+from harness.client import Client
+from harness.endpoint import Account
+from harness.node import Node
+
+SECRET = "a secret of the gateway"
+EJABBERD = """
+hosts: [localhost]
+define_macro: {{ADDRESS: "{address}"}}
+certfiles: [certs/server.*]
+include_config_file: {{more.yml: {{disallow: [hosts]}}}}
+listen:
+  - {{port: 15222, ip: ADDRESS, module: ejabberd_c2s, starttls_required: true}}
+  - {{port: 5223, ip: ADDRESS, module: ejabberd_c2s, tls: true}}
+  - {{port: 5347, ip: ADDRESS, module: ejabberd_service, hosts: {{irc.localhost: {{password: {secret}}}}}}}
+  - port: 5443
+    ip: ADDRESS
+    module: ejabberd_http
+    tls: true
+    request_handlers: {{/bosh: mod_bosh, /ws: ejabberd_http_ws, /upload: mod_http_upload}}
+  - {{port: 1883, module: mod_mqtt}}
+sql_password: hush-hush
+acl:
+  admin: {{user: [Ann]}}
+  taken: {{user: [Postmaster, info@other.test], user_regexp: ["^(www.*|..)$"]}}
+access_rules:
+  register: {{deny: taken, allow: all}}
+modules:
+  mod_register: {{access: register}}
+  mod_http_upload: {{put_url: "https://@HOST@:5443/upload"}}
+"""
+MORE = """
+hosts: [other.test]
+modules:
+  mod_mam: {}
+  mod_muc:
+    host: rooms.@HOST@
+    default_room_options: {persistent: true, public: false, members_only: true, anonymous: false}
+"""
+SMALL = "hosts: [a.test]\nlisten: [{port: 5269, module: ejabberd_s2s_in}]\n"
+OPEN = "modules_enabled = { 'register', 'mam' }\nallow_registration = true\n"
+HOST = "\nVirtualHost 'a.test'\n"
+
+
+def init(node, name, text, *words, **options):
+    (node.directory / name).write_bytes(text if isinstance(text, bytes) else text.encode())
+    node.config_file.unlink(missing_ok=True)
+    return node.run("init", "--from", node.directory / name, "--data-dir", node.directory / "data", *words, **options)
+
+
+def translated(tmp_path, name, text):
+    """The settings by `section.key`, and the output."""
+    node = Node(tmp_path)
+    printed = init(node, name, text, "--certificate", node.certificate, "--key", node.key)
+    sections = tomllib.loads(node.config_file.read_text())
+    return {f"{section}.{key}": value for section, keys in sections.items() for key, value in keys.items()}, printed
+
+
+def test_clients_of_ejabberd_keep_their_ports_paths_and_rules(tmp_path):
+    node = Node(tmp_path)
+    (tmp_path / "more.yml").write_text(MORE)
+    printed = init(node, "ejabberd.yml", EJABBERD.format(address=node.address, secret=SECRET))
+    assert "mod_mqtt on port 1883 (ejabberd.yml:15)" in printed and "sql_password (ejabberd.yml:16)" in printed
+    text = node.config_file.read_text()
+    assert all(secret not in printed + text for secret in (SECRET, "hush-hush"))
+    assert not (tmp_path / "irc.localhost.secret").stat().st_mode & stat.S_IROTH
+    config = tomllib.loads(text)
+    assert (config["xmpp"]["domains"], config["xmpp"]["admins"]) == (["localhost"], ["ann@localhost"])
+    assert config["archive"]["retention_days"] == config["upload"]["expiry_days"] == 0
+    assert config["upload"]["url"] == "https://localhost:5443" and not config["federation"]["enabled"]
+
+    node.c2s, node.web_tls = 15222, 5443
+    node.environment = {
+        "ALTHING__LISTEN__HTTP": f"{node.address}:{node.http}",
+        "ALTHING__LISTEN__API": f"{node.address}:5285",
+        "ALTHING__REGISTRATION__UNLIMITED_ON_LOOPBACK": "true",
+    }
+    with node:
+        for name in ("postmaster", "www", "www2", "xy"):
+            assert Client(node).open().register(Account(f"{name}@localhost", "secret")) == "conflict"
+        node.add_user(Account("postmaster@localhost", "secret"))
+        user = Account("info@localhost", "secret")
+        assert Client(node).open().register(user) == "result"
+        Client(node, "component", "irc.localhost").handshake(SECRET)
+        Client(node, "websocket", path="/ws").open().authenticate(user)
+        BoshClient([node], path="/bosh").open().log_in(user)
+        client = Client(node, "starttls").open().log_in(user)
+        # A reserved name is not reserved for rooms.
+        client.send("<presence to='www@rooms.localhost/me'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
+        info = client.ask("get", "<query xmlns='http://jabber.org/protocol/disco#info'/>", "www@rooms.localhost")
+        features = {feature.get("var") for feature in info.iterfind(".//{*}feature")}
+        assert features >= {"muc_persistent", "muc_hidden", "muc_membersonly", "muc_nonanonymous", "muc_unmoderated"}
+
+
+def test_certificates_are_chosen_by_their_names_validity_and_chain(tmp_path):
+    node = Node(tmp_path)
+    node.ca.issue(["a.test", "b.test"], "expired", days=(-9, -1))
+    for domain in ("a.test", "b.test"):
+        node.ca.issue([domain], "issued")
+        (live := tmp_path / "certs" / domain).mkdir()
+        leaf = (tmp_path / "certs/issued.pem").rename(live / "cert.pem").read_text()
+        (tmp_path / "certs/issued.key").rename(live / "privkey.pem")
+        (live / "fullchain.pem").write_text(leaf + node.ca.path.read_text())
+    printed = init(node, "prosody.cfg.lua", "VirtualHost 'b.test'" + HOST)
+    assert "expired.pem\n      It is not used: it is only valid from" in printed
+    tls = tomllib.loads(node.config_file.read_text())["tls"]
+    chosen = [pair["certificate"] for pair in (tls, *tls["certificates"])]
+    assert chosen == [f"{tmp_path}/certs/{domain}/fullchain.pem" for domain in ("b.test", "a.test")]
+
+
+def test_prosody_is_read_without_running_it(tmp_path):
+    (tmp_path / "conf.d").mkdir()
+    (tmp_path / "conf.d/a.cfg.lua").write_text("""local domain = "a" .. ".test"
+        VirtualHost (domain)
+        Component ("muc." .. domain) "muc"
+            modules_enabled = { "muc_mam" }; muc_log_expires_after = "4w"; restrict_room_creation = true
+        Component "share.a.test" "http_file_share"
+            http_file_share_expires_after = 2 * 86400; http_file_share_size_limit = 2^40
+        Component "irc.a.test" { component_secret = "short" }
+        """)
+    main = f"""{OPEN} c2s_direct_tls_ports = {{ 443 }} --[[ c2s_ports = {{ 1 }} ]]
+        motd_text = os.execute("touch {tmp_path}/ran")
+        Include "conf.d/*.cfg.lua"
+        """
+    config, printed = translated(tmp_path, "prosody.cfg.lua", main)
+    assert "motd_text (prosody.cfg.lua:4)" in printed and not (tmp_path / "ran").exists()
+    assert len((tmp_path / "irc.a.test.secret").read_text()) > 16 and "irc.a.test.secret" in printed
+    expected = {
+        "xmpp.hosts": [{"domain": "a.test", "rooms": "muc.a.test", "upload": "share.a.test"}],
+        "listen.c2s": ["[::]:5222"],
+        "listen.c2s_tls": ["[::]:443"],
+        "listen.web": ["127.0.0.1:5280"],
+        "listen.http": "127.0.0.1:5290",
+        "upload.url": "https://share.a.test:5281",
+        "upload.expiry_days": 2,
+        "upload.max_file_bytes": 10**12,
+        "archive.retention_days": 28,
+        "rooms.creators": "admins",
+        "rooms.default_public": False,
+        "registration.enabled": True,
+        "federation.enabled": True,
+    }
+    assert {key: config[key] for key in expected} == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "closed"),
+    [
+        ("a.yml", SMALL + "modules: {mod_ping: {}}", "registration"),
+        ("a.yml", SMALL + "modules: {mod_register: {access: undefined}}", "registration"),
+        ("a.yml", SMALL + "modules: {mod_register: {ip_access: {allow: {ip: 10.0.0.0/8}}}}", "registration"),
+        ("a.yml", SMALL + "modules: {mod_register: {captcha_protected: true}}", "registration"),
+        (
+            "a.yml",
+            SMALL + "modules: {mod_register: {access: {deny: {user_regexp: '[0-9]'}, allow: all}}}",
+            "registration",
+        ),
+        ("a.yml", SMALL + "auth_method: ldap\nmodules: {mod_register: {}}", "registration"),
+        ("a.yml", SMALL + "s2s_access: {deny: {user: root}, allow: all}\nmodules: {mod_register: {}}", ""),
+        ("a.yml", SMALL + "s2s_access: none\nmodules: {mod_register: {}}", "federation"),
+        (
+            "a.yml",
+            SMALL + "s2s_access: {deny: {server_glob: '*.x'}, allow: all}\nmodules: {mod_register: {}}",
+            "federation",
+        ),
+        ("a.yml", SMALL + "include_config_file: missing.yml\nmodules: {mod_register: {}}", "registration federation"),
+        ("a.lua", OPEN + HOST + "modules_enabled = { 'invites_register' }", "registration"),
+        ("a.lua", OPEN + "allowlist_registration_only = true" + HOST, "registration"),
+        ("a.lua", OPEN + HOST + "VirtualHost 'b.test' allow_registration = false", "registration"),
+        ("a.lua", OPEN + "modules_disabled = { 's2s' }" + HOST, "federation"),
+        ("a.lua", OPEN + "modules_disabled = { ENV_OFF }" + HOST, "registration federation"),
+        ("a.lua", OPEN + "if x then s2s_ports = {} end" + HOST, "registration federation"),
+    ],
+    ids=lambda value: value[-40:],
+)
+def test_what_was_restricted_does_not_open(tmp_path, name, text, closed):
+    config, _ = translated(tmp_path, name, text)
+    assert [key for key in ("registration", "federation") if not config[f"{key}.enabled"]] == closed.split()
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "cause"),
+    [
+        ("a.yml", SMALL[:-5], "a.yml:2: the file is truncated"),
+        ("a.yml", SMALL, "`modules` is missing: the file is truncated"),
+        ("a.yml", SMALL.encode("utf-16"), "UTF-16"),
+        ("a.lua", OPEN[:30], "a.lua:1: the file is truncated"),
+        ("a.lua", "\n-- Köln".encode("latin-1"), "line 2 is not UTF-8"),
+        ("a.lua", "VirtualHost (os.getenv('DOMAIN'))", "a.lua:1: the host's name is Lua code"),
+        ("a.lua", " " * 2**21, "larger than 1 MiB"),
+        ("a.lua", "certificates = 'none'" + HOST, "No usable certificate of prosody"),
+    ],
+    ids=lambda value: value[-20:],
+)
+def test_an_unusable_file_is_explained_and_nothing_is_written(tmp_path, name, text, cause):
+    node = Node(tmp_path)
+    assert cause in init(node, name, text, fails=True)
+    assert not node.config_file.exists()

@@ -161,9 +161,8 @@ service:
   loadBalancerSourceRanges: []
   # Fixed node ports for xmpp-client, xmpps-client, xmpp-web, xmpp-server, xmpps-server, acme and proxy65. Example: { xmpp-client: 30222 }
   nodePorts: {}
-  # For NodePort: whether clients are told the node ports. `false` if your load balancer forwards the standard ports to them.
-  # `null`: true, but `helm upgrade` keeps what the release has been doing.
-  advertiseNodePorts: null
+  # For NodePort: tell clients the node ports. Set it unless your load balancer forwards the standard ports to them.
+  advertiseNodePorts: false
 
 proxyProtocol:
   # The load balancer's source networks. Every connection from them must start with a PROXY header.

@@ -131,19 +131,9 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- .Values.service.type | default (ternary "ClusterIP" "LoadBalancer" .Values.singleNode) -}}
 {{- end }}
 
-{{/*
-Not empty if clients connect to the node ports. Otherwise something forwards the standard ports to them, which is also assumed
-for a release that has been advertising those.
-*/}}
+{{/* Not empty if clients connect to the node ports. Otherwise something forwards the standard ports to them. */}}
 {{- define "althing.advertisesNodePorts" -}}
-{{- if eq (include "althing.serviceType" .) "NodePort" -}}
-{{- $choice := .Values.service.advertiseNodePorts -}}
-{{- if kindIs "invalid" $choice -}}
-{{- $running := lookup "v1" "Service" .Release.Namespace (include "althing.fullname" .) -}}
-{{- $choice = or (ne (dig "spec" "type" "" $running) "NodePort") (dig "metadata" "annotations" "althing/advertises-node-ports" "" $running) -}}
-{{- end -}}
-{{- if $choice }}true{{ end -}}
-{{- end -}}
+{{- if and (eq (include "althing.serviceType" .) "NodePort") .Values.service.advertiseNodePorts }}true{{ end -}}
 {{- end }}
 
 {{/*

@@ -30,9 +30,7 @@ metadata:
   labels:
     {{- $labels := merge (include "althing.ownLabels" . | fromYaml) (.Values.service.labels | default dict) (.Values.commonLabels | default dict) }}
     {{- include "althing.textLabels" $labels | trim | nindent 4 }}
-  {{- $annotations := deepCopy (.Values.service.annotations | default dict) }}
-  {{- if $advertisesNodePorts }}{{ $_ := set $annotations "althing/advertises-node-ports" "true" }}{{ end }}
-  {{- with $annotations }}
+  {{- with .Values.service.annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}

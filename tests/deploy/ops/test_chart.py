@@ -343,7 +343,8 @@ def advertised_urls(objects):
 @pytest.mark.parametrize("kind", ["ClusterIP", "NodePort", "LoadBalancer"])
 def test_clients_are_told_the_published_ports(kind, has_ingress):
     ingress = {"enabled": has_ingress, "host": "chat.example.org"}
-    objects = render({"service": {"type": kind}, "ingress": ingress, "proxy65": {"host": "files.example.org"}})
+    service = {"type": kind} | ({"advertiseNodePorts": True} if kind == "NodePort" else {})
+    objects = render({"service": service, "ingress": ingress, "proxy65": {"host": "files.example.org"}})
     field = "nodePort" if kind == "NodePort" else "port"
     (proxy,) = objects["Service", f"{NAME}-proxy65"]["spec"]["ports"]
     assert configuration(objects)["proxy65"].get("port", 7777) == proxy[field]
@@ -352,15 +353,14 @@ def test_clients_are_told_the_published_ports(kind, has_ingress):
     assert {url.split("/")[2] for url in advertised_urls(objects)} == {authority}
 
 
-def test_an_upgrade_keeps_the_advertised_ports():
-    def upgrade(objects, **service):
-        return render_in(objects.values(), {"service": {"type": "NodePort"} | service}, "--is-upgrade")
-
+def test_node_ports_are_advertised_only_on_request_and_survive_an_upgrade():
     service = {"type": "NodePort", "nodePorts": {"xmpp-web": 30281}}
-    direct, forwarded = (render({"service": service | {"advertiseNodePorts": choice}}) for choice in (None, False))
-    assert "https://example.org:30281" in advertised_urls(upgrade(direct))
-    assert set(advertised_urls(upgrade(forwarded))) == {"https://example.org:5281"}
-    assert configuration(upgrade(forwarded, advertiseNodePorts=True)) == configuration(direct)
+    forwarded = render({"service": service})
+    assert set(advertised_urls(forwarded)) == {"https://example.org:5281"}
+    direct = render_in(
+        forwarded.values(), {"service": {"type": "NodePort", "advertiseNodePorts": True}}, "--is-upgrade"
+    )
+    assert "https://example.org:30281" in advertised_urls(direct)
 
 
 def test_an_ingress_and_a_gateway_publish_the_same():

@@ -50,6 +50,18 @@ modules:
 SMALL = "hosts: [a.test]\nlisten: [{port: 5269, module: ejabberd_s2s_in}]\n"
 OPEN = "modules_enabled = { 'register', 'mam' }\nallow_registration = true\n"
 HOST = "\nVirtualHost 'a.test'\n"
+MUC = "modules_enabled = { 'mam' }" + HOST + "Component 'one.a.test' 'muc'\n"
+SHARE = HOST + "Component 'one.a.test' 'http_file_share'\n"
+PING = "modules: {mod_ping: {}}\n"
+ADMIN = SMALL + PING + "acl: {admin: {user: ann}}\n"
+WEB = """hosts: [a.test, b.test]
+modules: {mod_http_upload: {}}
+listen:
+  - {port: 5222, ip: 10.0.0.1, module: ejabberd_c2s, starttls: true, access: c2s}
+  - {port: 5443, module: ejabberd_http, tls: true, request_handlers: {/upload: mod_http_upload}}
+access_rules: {c2s: {deny: blocked, allow: all}}
+"""
+DENIALS = SMALL + "modules: {mod_register: {access: [" + "{deny: taken}, " * 3000 + "allow]}}\n"
 
 
 def init(node, name, text, *words, **options):
@@ -167,6 +179,8 @@ def test_prosody_is_read_without_running_it(tmp_path):
         ),
         ("a.yml", SMALL + "auth_method: ldap\nmodules: {mod_register: {}}", "registration"),
         ("a.yml", SMALL + "s2s_access: {deny: {user: root}, allow: all}\nmodules: {mod_register: {}}", ""),
+        ("a.yml", SMALL + "s2s_default_policy: deny\nmodules: {mod_register: {}}", "federation"),
+        ("a.yml", SMALL + "s2s_default_policy: allow\nmodules: {mod_register: {}}", ""),
         ("a.yml", SMALL + "s2s_access: none\nmodules: {mod_register: {}}", "federation"),
         (
             "a.yml",
@@ -186,6 +200,58 @@ def test_prosody_is_read_without_running_it(tmp_path):
 def test_what_was_restricted_does_not_open(tmp_path, name, text, closed):
     config, _ = translated(tmp_path, name, text)
     assert [key for key in ("registration", "federation") if not config[f"{key}.enabled"]] == closed.split()
+
+
+CASES = {
+    "second room service": (
+        MUC + "Component 'two.a.test' 'muc' modules_enabled = { 'muc_mam' } muc_log_expires_after = 'never'",
+        {"archive.retention_days": 0},
+        "only one service",
+    ),
+    "second upload service": (
+        SHARE + "Component 'two.a.test' 'http_file_share' http_file_share_expires_after = 'never'",
+        {"upload.expiry_days": 0},
+        "only one service",
+    ),
+    "mam_muc": (MUC + "modules_enabled = { 'mam_muc' }", {"archive.retention_days": 0}, "mod_mam_muc"),
+    "muc_log": (MUC + "modules_enabled = { 'muc_log' }", {"archive.retention_days": 0}, "mod_muc_log"),
+    "public uploads": (SHARE, {"listen.web_tls": ["[::]:5281"]}, "now also accepts logins"),
+    "uploads beside a VPN": (
+        "c2s_interfaces = { '10.0.0.1' }" + SHARE,
+        {"listen.web_tls": ["10.0.0.1:5281"], "listen.web": ["127.0.0.1:5280"]},
+        "listens only on the addresses",
+    ),
+    "uploads of ejabberd": (WEB, {"listen.web_tls": ["10.0.0.1:5443"]}, "now also accepts logins"),
+    "public BOSH": (WEB.replace("/upload:", "/bosh: mod_bosh, /upload:"), {"listen.web_tls": ["0.0.0.0:5443"]}, ""),
+    "blocked on one host": (WEB + "host_config: {b.test: {acl: {blocked: {user: bob}}}}", {}, "from logging in"),
+    "host without c2s": (HOST + "modules_disabled = { 'c2s' }", {}, "mod_c2s is disabled on a.test"),
+    "nobody may configure": (ADMIN + "access_rules: {configure: {deny: all}}", {"xmpp.admins": []}, "names no admin"),
+    "undefined configure": (ADMIN, {"xmpp.admins": ["ann@a.test"]}, "no rule `configure`"),
+    "unread code": (
+        HOST + "authentication = 'anonymous' if x then enabled = false end",
+        {"auth.anonymous_hosts": None},
+        "Check all listeners",
+    ),
+    "invalid origin": (WEB + "websocket_origin: chat.a.test", {"web.allowed_origins": []}, "It is []"),
+    "invalid policy": (SMALL + "modules: {mod_mam: {default: some}}", {"archive.default": "never"}, "archive.default"),
+    "proxy without a port": (
+        "modules_enabled = { 'proxy65' } proxy65_ports = {}" + HOST,
+        {"proxy65.enabled": False},
+        "proxy65.listen",
+    ),
+    "repeated name": (DENIALS + "acl: {taken: {user: root}}", {"registration.reserved_names": ["root"]}, ""),
+    "long name": (
+        DENIALS + f"acl: {{taken: {{user: {'x' * 100_000}}}}}",
+        {"registration.enabled": False, "registration.reserved_names": None},
+        "cannot apply this restriction",
+    ),
+}
+
+
+@pytest.mark.parametrize(("text", "expected", "note"), CASES.values(), ids=CASES)
+def test_nothing_opens_expires_or_is_dropped_without_a_note(tmp_path, text, expected, note):
+    config, printed = translated(tmp_path, "a.lua" if "VirtualHost" in text else "a.yml", text)
+    assert {key: config.get(key) for key in expected} == expected and note in printed
 
 
 @pytest.mark.parametrize(

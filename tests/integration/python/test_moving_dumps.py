@@ -162,8 +162,8 @@ def test_mongooseim_is_named(stopped, tmp_path):
     assert "MongooseIM" in refusal(stopped, write(tmp_path, dump))
 
 
-@pytest.mark.parametrize("kind", ["sql", "mnesia"])
-def test_subscribers_become_members_and_keep_a_temporary_room(kind, tmp_path):
+@pytest.mark.parametrize(("kind", "is_open"), [("sql", True), ("mnesia", True), ("sql", False)])
+def test_subscribers_become_members_of_an_open_room_and_keep_a_temporary_one(kind, is_open, tmp_path):
     """Alice is the owner, Carol is banned, and Dan has no affiliation."""
     names = ("alice", "carol", "Dan")
     if kind == "sql":
@@ -173,8 +173,13 @@ def test_subscribers_become_members_and_keep_a_temporary_room(kind, tmp_path):
     else:
         terms = (f'{{{{jid,<<"{it}">>,<<"{DOMAIN}">>,<<>>,<<>>,<<>>,<<>>}},<<"{it}">>,[]}}' for it in names)
         text = (DATA / "ejabberd.dump").read_text().replace("{subscribers,[]}", f"{{subscribers,[{','.join(terms)}]}}")
+    text = text.replace("{persistent,true}", "{persistent,false}")
+    if is_open:
+        text = text.replace("{members_only,true}", "{members_only,false}")
     with Node(tmp_path / "node", KEEP_ALL, DOMAIN) as node:
-        report_of(node, write(tmp_path, text.replace("{persistent,true}", "{persistent,false}")))
+        report = report_of(node, write(tmp_path, text), code=0 if is_open else LEFT_BEHIND)
+        assert ("subscribers of a members-only room" in str(report)) != is_open
         listed = [line.split() for line in node.run("room", "show", ROOM).splitlines()]
         for name, affiliation in (("alice", "owner"), ("carol", "outcast"), ("dan", "member")):
-            assert any({f"{name}@{DOMAIN}", affiliation} <= set(words) for words in listed), listed
+            is_listed = any({f"{name}@{DOMAIN}", affiliation} <= set(words) for words in listed)
+            assert is_listed == (is_open or name != "dan"), listed

@@ -1,12 +1,16 @@
 //! PURE: summarizes ejabberd's access rules and ACLs.
 
+use std::collections::HashSet;
+
 use super::tree::{Node, Scope};
 
 /// Maximum number of patterns in a rule. A rule can name a long ACL many times.
 const MAX_PATTERNS: usize = 100_000;
+/// Maximum length of a pattern: that of a part of an address (RFC 7622 §3.1).
+const MAX_PATTERN_BYTES: usize = 1_023;
 
 /// An entry of an ACL, such as `user: alice@example.org`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Pattern<'a> {
     pub(super) kind: &'a str,
     pub(super) value: &'a str,
@@ -40,13 +44,11 @@ impl<'a> Access<'a> {
 
     /// An undefined rule denies everybody.
     pub(super) fn named(name: &str, scope: &Scope<'a>, host: Option<&str>) -> Self {
-        let sections = [scope.all("access_rules"), scope.all("access")].concat();
-        let rule = sections.iter().find_map(|rules| rules.settle().get(name));
-        rule.map(|rule| Access::of_rule(rule, scope, host)).unwrap_or_default()
+        rule(name, scope).map(|rule| Access::of_rule(rule, scope, host)).unwrap_or_default()
     }
 
     fn of_rule(rule: &'a Node, scope: &Scope<'a>, host: Option<&str>) -> Self {
-        let mut access = Access::default();
+        let (mut access, mut seen, mut count) = (Access::default(), HashSet::new(), 0);
         let steps = rule.items().iter().flat_map(|item| match item.as_text() {
             Some(_) => std::slice::from_ref(item),
             None => item.children(),
@@ -64,16 +66,16 @@ impl<'a> Access<'a> {
                 access.is_open = is_allowed;
                 break;
             }
-            if access.allowed.len() + access.denied.len() + patterns.len() > MAX_PATTERNS {
+            count += patterns.len();
+            if count > MAX_PATTERNS {
                 access.denied.push(OTHER);
                 break;
             }
-            match is_allowed {
-                true => {
-                    access.allowed.extend(patterns.into_iter().filter(|new| !access.denied.contains(new)))
-                }
-                false => access.denied.extend(patterns),
-            }
+            // An earlier denial wins, and a repetition adds nothing.
+            let is_new =
+                |new: &Pattern<'a>| !seen.contains(&(false, *new)) && seen.insert((is_allowed, *new));
+            let list = if is_allowed { &mut access.allowed } else { &mut access.denied };
+            list.extend(patterns.into_iter().filter(is_new));
         }
         access
     }
@@ -81,6 +83,12 @@ impl<'a> Access<'a> {
     pub(super) fn is_unrestricted(&self) -> bool {
         self.is_open && self.denied.is_empty()
     }
+}
+
+/// The definition of a rule.
+pub(super) fn rule<'a>(name: &str, scope: &Scope<'a>) -> Option<&'a Node> {
+    let sections = [scope.all("access_rules"), scope.all("access")].concat();
+    sections.iter().find_map(|rules| rules.settle().get(name))
 }
 
 /// The alternatives of a step's condition.
@@ -120,7 +128,12 @@ fn patterns(entry: &Node) -> Vec<Pattern<'_>> {
         found.extend(item.as_text().map(|value| Pattern { kind, value, host: None }));
         found.extend(item.entries().map(|pair| Pattern { kind, value: &pair.name, host: pair.as_text() }));
     }
+    let length =
+        |pattern: &Pattern<'_>| kind.len().max(pattern.value.len() + pattern.host.map_or(0, str::len));
     found
+        .into_iter()
+        .map(|pattern| if length(&pattern) > MAX_PATTERN_BYTES { OTHER } else { pattern })
+        .collect()
 }
 
 impl Pattern<'_> {

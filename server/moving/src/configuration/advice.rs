@@ -3,6 +3,8 @@
 pub(super) const CODE: &str = "This is Lua code, which is never run. Replace it with plain values in a copy, and repeat the command with --replace.";
 pub(super) const INVALID: &str = "The value cannot be used. Set the corresponding key yourself.";
 pub(super) const NEEDS_TLS: &str = "Althing requires TLS. Clients that connect without it must turn it on.";
+pub(super) const OPEN_LOGIN: &str =
+    "This keeps some users from logging in. After the import, use `althing user disable` or `althing ban`.";
 pub(super) const CLOSED_REGISTRATION: &str = "Althing cannot apply this restriction, so registration is off. Use `althing invite`, or set registration.enabled.";
 pub(super) const CLOSED_FEDERATION: &str = "Althing cannot apply this restriction, so federation is off. Set federation.allow or federation.block, and federation.enabled.";
 pub(super) const EXTERNAL_ACCOUNTS: &str = "Users cannot log in until you configure their account source in [sources]: see docs/operators/directories.md.";

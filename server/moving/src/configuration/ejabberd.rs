@@ -82,7 +82,7 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
         required("modules")?;
     }
     for listener in listeners.items() {
-        add_listener(listener, &global, &mut out);
+        add_listener(listener, &scopes, &mut out);
     }
     add_admins(&global, None, &mut out);
     for host in &scopes {
@@ -187,7 +187,7 @@ fn expand(
     }
 }
 
-fn add_listener<'a>(listener: &'a Node, global: &Scope<'a>, out: &mut Translation) {
+fn add_listener<'a>(listener: &'a Node, domains: &[Host<'a>], out: &mut Translation) {
     let options = Scope(vec![listener]);
     let (module, port) = (options.text("module").unwrap_or_default(), options.parse::<u16>("port"));
     let name = format!("{module} on port {} ({})", port.unwrap_or_default(), listener.place);
@@ -208,10 +208,9 @@ fn add_listener<'a>(listener: &'a Node, global: &Scope<'a>, out: &mut Translatio
                 out.note_on(&name, advice::NEEDS_TLS);
             }
             let rule = options.get("access");
-            if let Some(rule) = rule.filter(|_| {
-                !Access::of(rule, global, out.domains.first().map(String::as_str)).is_unrestricted()
-            }) {
-                out.note(rule, "This rule keeps some users from logging in. After the import, use `althing user disable` or `althing ban`.");
+            let is_restricted = |host: &Host<'a>| !host.access(&options, "access").is_unrestricted();
+            if let Some(rule) = rule.filter(|_| domains.iter().any(is_restricted)) {
+                out.note(rule, advice::OPEN_LOGIN);
             }
             // Lower limits than Althing's would only reject stanzas that work here.
             if let Some(bytes) = options.parse::<i64>("max_stanza_size").filter(|bytes| *bytes > 262_144) {
@@ -231,15 +230,15 @@ fn add_listener<'a>(listener: &'a Node, global: &Scope<'a>, out: &mut Translatio
                 out.note_on(&name, "List each component's domain and secret in components.external.");
             }
         }
-        "ejabberd_http" if !serves_clients(&options, out) => return,
+        "ejabberd_http" if !serves_clients(&options, address, out) => return,
         _ => {}
     }
     out.listen(keys[usize::from(has_tls)], address);
 }
 
 /// Whether an HTTP listener has a handler that Althing replaces. Reports the others.
-fn serves_clients(options: &Scope<'_>, out: &mut Translation) -> bool {
-    let mut is_needed = options.flag("http_bind", false);
+fn serves_clients(options: &Scope<'_>, address: SocketAddr, out: &mut Translation) -> bool {
+    let (mut is_needed, mut has_logins) = (false, options.flag("http_bind", false));
     for handler in options.get("request_handlers").into_iter().flat_map(Node::entries) {
         let module = handler.read().text().unwrap_or_default();
         let Some((_, paths)) = HANDLERS.iter().find(|(known, _)| *known == module) else {
@@ -247,23 +246,35 @@ fn serves_clients(options: &Scope<'_>, out: &mut Translation) -> bool {
             continue;
         };
         is_needed = true;
+        has_logins |= !paths.is_empty();
         if !paths.is_empty() && !paths.contains(&handler.name.trim_matches('/')) {
             out.note(handler, advice::WEB_PATH);
         }
     }
-    is_needed
+    out.web_logins.extend(has_logins.then_some(address));
+    is_needed || has_logins
 }
 
-/// Administrators are the users that the rule `configure` allows, or else those in the ACL `admin`.
+/// Administrators are the users that the rule `configure` allows or, if it is undefined, those in the ACL `admin`.
 fn add_admins(scope: &Scope<'_>, host: Option<&str>, out: &mut Translation) {
-    let mut patterns = Access::named("configure", scope, None).allowed;
-    if patterns.is_empty() {
-        patterns = access::acl("admin", scope);
-    }
     // Debian's package writes an empty name.
-    for Pattern { kind, value, host: own } in
-        patterns.into_iter().filter(|pattern| (pattern.kind, pattern.value) != ("user", ""))
-    {
+    let is_named = |pattern: &Pattern<'_>| (pattern.kind, pattern.value) != ("user", "");
+    let (mut patterns, listed) =
+        (Access::named("configure", scope, None).allowed, access::acl("admin", scope));
+    if patterns.is_empty() && listed.iter().any(is_named) {
+        match access::rule("configure", scope) {
+            Some(rule) => out
+                .note(rule, "It names no administrators, so the ACL `admin` is not used. Check xmpp.admins."),
+            None => {
+                out.note_on(
+                    "acl admin",
+                    "There is no rule `configure`, so its users became administrators. Check xmpp.admins.",
+                );
+                patterns = listed;
+            }
+        }
+    }
+    for Pattern { kind, value, host: own } in patterns.into_iter().filter(is_named) {
         let addresses: Vec<String> = match own.or(host) {
             _ if value.contains('@') => vec![value.to_owned()],
             Some(domain) => vec![format!("{value}@{domain}")],
@@ -415,9 +426,12 @@ impl<'a> Host<'a> {
             access.allowed.iter().filter(|_| !access.is_open).filter_map(server).collect();
         let is_listening =
             ["federation.listen", "federation.listen_tls"].iter().any(|key| !out.listeners(key).is_empty());
+        // Old versions have this option, with exceptions for single domains.
+        let policy = self.scope.get("s2s_default_policy").filter(|policy| policy.as_text() != Some("allow"));
+        policy.into_iter().for_each(|policy| out.note(policy, advice::CLOSED_FEDERATION));
         out.set(
             "federation.enabled",
-            is_listening && denied.is_some() && (access.is_open || !allowed.is_empty()),
+            is_listening && policy.is_none() && denied.is_some() && (access.is_open || !allowed.is_empty()),
         );
         out.set("federation.dialback", self.module("mod_s2s_dialback").is_some());
         if is_listening && self.module("mod_s2s_dialback").is_none() {

@@ -314,6 +314,9 @@ impl Host<'_> {
 
     fn translate(&self, server: &Scope<'_>, out: &mut Translation) {
         let scope = &self.scope;
+        if !self.has("c2s") {
+            out.note_on(&format!("mod_c2s is disabled on {}", self.name), advice::OPEN_LOGIN);
+        }
         listen(server, "c2s", Some(5222), false, "listen.c2s", out);
         listen(server, "c2s_direct_tls", None, false, "listen.c2s_tls", out);
         listen(server, "legacy_ssl", None, false, "listen.c2s_tls", out);
@@ -324,6 +327,7 @@ impl Host<'_> {
         }
         if self.has("bosh") || self.has("websocket") {
             listen_for_web(server, out);
+            out.web_logins = [out.listeners("listen.web"), out.listeners("listen.web_tls")].concat();
             let paths = scope.get("http_paths").into_iter().flat_map(Node::entries);
             paths
                 .filter(|path| ["bosh", "websocket"].contains(&path.name.as_str()))
@@ -489,6 +493,18 @@ fn add_component(section: &Section, scope: &Scope<'_>, hosts: &[Host<'_>], out: 
             return out.note(name, advice::about(module));
         }
     };
+    // The data of a service that is left out can still be imported, so its retention counts.
+    if module == "muc" && modules.iter().any(|name| ["mam_muc", "muc_log"].contains(name)) {
+        // These older modules keep everything.
+        out.set("archive.retention_days", 0);
+    } else if module == "muc" {
+        let days = retention_days(scope, "muc_log_expires_after", 7);
+        if modules.contains(&"muc_mam") {
+            out.set("archive.retention_days", days);
+        }
+    } else if module == "http_file_share" {
+        out.set("upload.expiry_days", retention_days(scope, "http_file_share_expires_after", 7));
+    }
     if !out.set_service(&host.name, service, &address) {
         section.options.settle();
         return out.note(
@@ -510,10 +526,6 @@ fn add_component(section: &Section, scope: &Scope<'_>, hosts: &[Host<'_>], out: 
             }
             let is_archived = scope.flag("muc_log_by_default", true) | scope.flag("muc_log_all_rooms", false);
             out.set("rooms.default_archived", is_archived && modules.contains(&"muc_mam"));
-            let days = retention_days(scope, "muc_log_expires_after", 7);
-            if modules.contains(&"muc_mam") {
-                out.set("archive.retention_days", days);
-            }
         }
         "pubsub" => {
             out.set("pubsub.service", true);
@@ -552,6 +564,8 @@ fn add_upload(name: &str, scope: &Scope<'_>, out: &mut Translation) {
 
 fn add_proxy(scope: &Scope<'_>, out: &mut Translation) {
     out.set("proxy65.enabled", true);
+    // Without any port or interface, the default address must not apply.
+    out.set("proxy65.listen", Vec::<String>::new());
     listen(&Scope(scope.0[1..].to_vec()), "proxy65", Some(5000), false, "proxy65.listen", out);
     scope.text("proxy65_address").into_iter().for_each(|host| out.set("proxy65.host", host));
 }

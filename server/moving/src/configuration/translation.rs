@@ -1,7 +1,7 @@
 //! PURE: the settings that correspond to another server's configuration, and the options that have no counterpart.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use toml::{Table, Value};
@@ -39,6 +39,8 @@ const TRUE_WINS: [&str; 7] = [
 ];
 /// Retention periods, in which 0 means forever.
 const RETENTIONS: [&str; 2] = ["archive.retention_days", "upload.expiry_days"];
+const GAP_CLOSES: &str =
+    "It is off, because the parts that could not be read may restrict it. Check them, and turn it on.";
 /// The minimum length of a component's secret.
 const LEAST_SECRET: usize = 16;
 const MAX_DOMAINS: usize = 1_000;
@@ -67,6 +69,8 @@ pub struct Translation {
     pub secrets: BTreeMap<String, Option<String>>,
     /// What was not carried over.
     pub notes: Vec<Note>,
+    /// The web listeners that had BOSH or WebSocket.
+    pub(super) web_logins: Vec<SocketAddr>,
     /// The tables of `xmpp.hosts`.
     hosts: BTreeMap<String, Table>,
     /// Whether a part of the configuration is unknown.
@@ -302,9 +306,13 @@ impl Translation {
         if self.has_gaps {
             for key in ["registration.enabled", "federation.enabled"] {
                 if self.settings.insert(key.to_owned(), false.into()) == Some(true.into()) {
-                    self.note_on(key, "It is off, because the parts that could not be read may restrict it. Check them, and turn it on.");
+                    self.note_on(key, GAP_CLOSES);
                 }
             }
+            if self.settings.remove("auth.anonymous_hosts").is_some() {
+                self.note_on("auth.anonymous_hosts", GAP_CLOSES);
+            }
+            self.note_on("[listen]", "The parts that could not be read may restrict addresses and ports. Check all listeners before the first start.");
             self.settings.retain(|key, _| !RETENTIONS.contains(&key.as_str()));
         }
         // Packages define `localhost`, and the first domain is the default.
@@ -335,7 +343,38 @@ impl Translation {
         }
     }
 
+    /// Every web listener accepts logins here. One that did not is limited to the addresses that did.
+    fn confine_web_listeners(&mut self) {
+        let logins =
+            [self.listeners("listen.c2s"), self.listeners("listen.c2s_tls"), self.web_logins.clone()];
+        let mut permitted: Vec<IpAddr> = logins.iter().flatten().map(SocketAddr::ip).collect();
+        if permitted.is_empty() {
+            permitted.push(Ipv4Addr::LOCALHOST.into());
+        }
+        let is_public = permitted.iter().any(IpAddr::is_unspecified);
+        for key in ["listen.web", "listen.web_tls"] {
+            let listeners = self.listeners(key);
+            self.settings.remove(key);
+            for address in listeners {
+                let (subject, ip) = (format!("{key} {address}"), address.ip());
+                if is_public || ip.is_loopback() || permitted.contains(&ip) {
+                    self.listen(key, address);
+                } else {
+                    permitted.iter().for_each(|ip| self.listen(key, SocketAddr::new(*ip, address.port())));
+                    self.note_on(&subject, "It now listens only on the addresses where clients could log in, so links to files work only there.");
+                }
+                if !self.web_logins.contains(&address) {
+                    self.note_on(
+                        &subject,
+                        "It had no BOSH or WebSocket, but now also accepts logins by both.",
+                    );
+                }
+            }
+        }
+    }
+
     fn finish_listeners(&mut self) {
+        self.confine_web_listeners();
         let plain = self.listeners("listen.web");
         if !plain.is_empty() {
             self.settings.entry("web.trusted_proxies".to_owned()).or_insert(vec!["127.0.0.1", "::1"].into());

@@ -441,7 +441,7 @@ fn read_room(
     Ok(true)
 }
 
-/// Subscribers without an affiliation become members, unless their domain is banned.
+/// Subscribers without an affiliation become members, unless their domain is banned or the room is members-only.
 fn read_affiliations(options: &Term, mut subscribers: Subscribers, out: &mut Output<'_>) -> Outcome {
     let mut banned = HashSet::new();
     out.each(options.get("affiliations").parts(), |out, pair| {
@@ -462,6 +462,10 @@ fn read_affiliations(options: &Term, mut subscribers: Subscribers, out: &mut Out
     out.each(subscribers, |out, (jid, nick)| {
         if jid.split_once('@').is_some_and(|(_, host)| banned.contains(host)) {
             return out.omit("subscribers from a banned domain do not become members of the room");
+        }
+        if is_true(options.get("members_only")) {
+            return out
+                .skip("subscribers of a members-only room who have no affiliation do not become members");
         }
         out.put(Record::RoomAffiliation { jid, affiliation: "member".to_owned(), nick })
     })

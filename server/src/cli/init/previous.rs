@@ -24,9 +24,10 @@ use crate::cli::node_user::{NodeUser, directory_of, share};
 const MAX_PATHS: usize = 1_000;
 
 /// Settings that restrict a feature, and the flag that turns the feature off if they cannot be used.
-const RESTRICTIONS: [(&str, &str); 3] = [
+const RESTRICTIONS: [(&str, &str); 4] = [
     ("federation.allow", "federation.enabled"),
     ("federation.block", "federation.enabled"),
+    ("proxy65.listen", "proxy65.enabled"),
     ("registration.reserved_names", "registration.enabled"),
 ];
 
@@ -233,7 +234,7 @@ impl Previous {
             known.extend(added);
         }
         self.limit_numbers();
-        // Each round removes a setting, so this ends.
+        // Each round removes a setting or closes it, so this ends.
         loop {
             fs::write(&draft.path, self.text(template.clone())?)?;
             let Err(error) = Config::load(&draft.path) else { return Ok(()) };
@@ -244,8 +245,17 @@ impl Previous {
             let Some(problem) = error.problems().iter().find(|problem| is_optional(&problem.key)) else {
                 return Err(error).context("the translation is not a valid configuration");
             };
-            settings.remove(&problem.key);
-            let mut advice = format!("It is left out: {}. Use {}.", problem.what, problem.allowed);
+            // The template or the default may permit more than the old server did.
+            let closed = match settings.remove(&problem.key) {
+                Some(Value::Array(list)) if !list.is_empty() => Some(Value::Array(Vec::new())),
+                Some(old) if problem.key == "archive.default" => {
+                    Some("never".into()).filter(|new| *new != old)
+                }
+                _ => None,
+            };
+            let outcome = closed.as_ref().map_or("left out".to_owned(), Value::to_string);
+            settings.extend(closed.map(|value| (problem.key.clone(), value)));
+            let mut advice = format!("It is {outcome}: {}. Use {}.", problem.what, problem.allowed);
             if let Some((_, flag)) = RESTRICTIONS.iter().find(|(key, _)| *key == problem.key) {
                 settings.insert((*flag).to_owned(), false.into());
                 advice += &format!(" Then set {flag}.");

@@ -17,7 +17,10 @@ pub const LONG_FILES: &[(&str, &str)] = &[];
 
 /// The crates with several layers. Each layer lists its modules, and can use those before it. Between crates, cargo checks that.
 pub const LAYERS: &[(&str, &[&[&str]])] = &[
-    ("server/base/src/", &[&["rules::wildcard"], &["config"], &["metrics"], &["runtime"], &["tls"], &["rules"]]),
+    (
+        "server/base/src/",
+        &[&["rules::wildcard"], &["config"], &["metrics"], &["runtime"], &["tls"], &["rules"]],
+    ),
     (
         "server/engine/src/",
         &[

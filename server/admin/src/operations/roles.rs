@@ -3,6 +3,7 @@
 use althing_base::config::ConsoleRole::{self, Administrator, Auditor, HelpDesk, Moderator};
 use althing_base::config::HeldRole;
 use althing_engine::core::context::NodeContext;
+use althing_engine::routing::bots::is_bot;
 use althing_proto::jid::BareJid;
 
 use super::{Caller, Scope};
@@ -85,7 +86,7 @@ impl Roles {
         Roles { held: vec![HeldRole { role, domain: None }], administered: None }
     }
 
-    /// The roles of `user`, who is in `groups` at the provider. Returns `None` if there are none.
+    /// The roles of `user`, who is in `groups` at the provider. Returns `None` if there are none. A bot has none.
     #[must_use]
     pub fn of_account(node: &NodeContext, user: &BareJid, groups: &[String]) -> Option<Self> {
         let (config, own) = (node.config(), user.domain().as_str());
@@ -95,7 +96,8 @@ impl Roles {
         held.extend(node.is_admin(user).then_some(UNLIMITED));
         held.sort();
         held.dedup();
-        (config.serves(own) && !held.is_empty()).then_some(Roles { held, administered })
+        (config.serves(own) && !held.is_empty() && !is_bot(node, user))
+            .then_some(Roles { held, administered })
     }
 
     /// Each role with its domain.

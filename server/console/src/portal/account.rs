@@ -13,6 +13,7 @@ use althing_base::runtime::rate_limit::Rate;
 use althing_engine::auth::sign_on::device_passwords::{self, IssueError};
 use althing_engine::auth::{devices, sign_on};
 use althing_engine::core::context::NodeContext;
+use althing_engine::routing::bots::is_bot;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::DeviceId;
 use althing_proto::time::Timestamp;
@@ -56,6 +57,7 @@ impl Session {
         };
         Ok(is_accepted
             && has_page(node, &self.user)
+            && !is_bot(node, &self.user)
             && access.is_some_and(|it| it.check(&self.grant).is_ok()))
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use althing_admin::operations::Error;
 use althing_engine::auth::check_password;
 use althing_engine::auth::slowdown::{Attempt, record_login};
+use althing_engine::routing::bots::is_bot;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_proto::sasl::oauth::unverified_claims;
@@ -19,13 +20,17 @@ pub(super) fn wrong() -> Error {
     forbidden("Wrong user name or password.")
 }
 
-/// Verifies the field `password`. Device passwords, tickets and tokens count as wrong.
+/// Verifies the field `password`. Device passwords, tickets, tokens and any password of a bot count as wrong.
 pub(super) async fn verify(exchange: &Exchange, user: &BareJid) -> Result<AccessGrant, Error> {
     let Exchange { node, client, fields, .. } = exchange;
     let throttled = || too_many("There were too many failed logins. Try again later.");
     let password = fields.get("password");
     // `sources.jwt` would accept the token of any application.
     if unverified_claims(password).is_some() {
+        return Err(wrong());
+    }
+    // An import or a restore can give it a password, and its archive has the conversations of all its users.
+    if is_bot(node, user) {
         return Err(wrong());
     }
     let attempt = Attempt::new(node, user, *client, MAX_DELAY);

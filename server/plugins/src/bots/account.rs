@@ -1,5 +1,5 @@
 //! The account of a bot. The plug-in records the account's time of creation, so it owns that account, also after a restore, but not
-//! a later one with the same address.
+//! a later one with the same address. It loses the account if a person gets it while no version has the bot.
 
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use althing_cluster::feature::Feature;
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::auth::{self, life_cycle, sign_on};
 use althing_engine::core::context::NodeContext;
+use althing_engine::routing::bots::is_bot;
 use althing_modules::pubsub::profile::PublishError;
 use althing_modules::{AccountLimitError, permit_account};
 use althing_proto::jid::BareJid;
@@ -83,6 +84,8 @@ pub struct BotChange<'a> {
     before: Vec<BareJid>,
     after: Vec<Declaration<'a>>,
     adopted: &'a [BareJid],
+    /// The accounts of former bots that have been given to people, and that the plug-in still has a record of.
+    reassigned: Vec<BareJid>,
 }
 
 impl<'a> BotChange<'a> {
@@ -92,16 +95,18 @@ impl<'a> BotChange<'a> {
         let installed = registry::installed(node);
         let current = installed.0.iter().filter(|plugin| plugin.head.id == head.id);
         let before = current.flat_map(|plugin| declarations(&plugin.description)).map(|bot| bot.user.clone());
-        BotChange { node, head, before: before.collect(), after: Vec::new(), adopted: &[] }
+        let before = before.collect();
+        BotChange { node, head, before, after: Vec::new(), adopted: &[], reassigned: Vec::new() }
     }
 
-    /// Checks a version before it is stored. The plug-in is limited to `domains`, and gets the existing accounts in `adopted`.
+    /// Checks a version before it replaces `current`. The plug-in is limited to `domains`, and gets the existing accounts in `adopted`.
     ///
     /// # Errors
     /// [`BotError`].
     pub async fn check(
         node: &'a Arc<NodeContext>,
         head: &'a PluginHead,
+        current: Option<&Description>,
         description: &'a Description,
         domains: &[String],
         adopted: &'a [BareJid],
@@ -113,8 +118,9 @@ impl<'a> BotChange<'a> {
                 "a node of the cluster runs a release without bots and commands: upgrade all nodes first";
             return Err(BotError::Conflict(text.to_owned()));
         }
-        let change =
-            BotChange { after: declarations(description).collect(), adopted, ..Self::removal(node, head) };
+        let before = current.into_iter().flat_map(declarations).map(|bot| bot.user.clone()).collect();
+        let after = declarations(description).collect();
+        let mut change = BotChange { node, head, before, after, adopted, reassigned: Vec::new() };
         if let Some(user) = adopted.iter().find(|user| !change.keeps(user)) {
             return Err(BotError::Invalid(format!(
                 "{user} cannot be adopted, because the plug-in has no such bot"
@@ -125,10 +131,24 @@ impl<'a> BotChange<'a> {
             match standing(node, head.id, user).await? {
                 Standing::Missing => drop(permit_account(node, user).await.map_err(limit_error)?),
                 Standing::Foreign(_) => change.check_adoption(user).await?,
+                Standing::Disabled | Standing::Active if change.is_reassigned(user).await? => {
+                    change.check_adoption(user).await?;
+                    change.reassigned.push((*user).clone());
+                }
                 Standing::Disabled | Standing::Active => {}
             }
         }
         Ok(change)
+    }
+
+    /// Whether the account of a returning bot has been enabled or has got a credential since the bot was dropped.
+    async fn is_reassigned(&self, user: &BareJid) -> Result<bool, StorageError> {
+        if self.before.contains(user) {
+            return Ok(false);
+        }
+        let status = self.node.storage.ask(GetAccountStatus { user: user.clone() }).await?;
+        Ok(status.is_some_and(|it| it.disabled.is_none() || !it.account.credentials.is_empty())
+            || sign_on::state_of(self.node, user).await?.is_some())
     }
 
     fn keeps(&self, user: &BareJid) -> bool {
@@ -171,19 +191,46 @@ impl<'a> BotChange<'a> {
         if self.adopted.contains(user) { Ok(()) } else { Err(needs_adoption(user)) }
     }
 
-    /// Changes the accounts, once all nodes have loaded the change. After an error, the operator's request can be retried.
+    /// Makes the changes that must precede storing the version, because a retry would no longer see the old one. Returns the
+    /// accounts that it has disabled.
+    ///
+    /// # Errors
+    /// The error of the store. The operator's request can be retried.
+    pub async fn prepare(&self) -> Result<Vec<BareJid>, StorageError> {
+        // Without its record, the bot stays offline until the adoption is complete.
+        for user in &self.reassigned {
+            self.record(user, None).await?;
+        }
+        let mut disabled = Vec::new();
+        // The data stays. A directory could otherwise let a person with this name in, who would read the bot's conversations.
+        for user in self.before.iter().filter(|user| !self.keeps(user)) {
+            if standing(self.node, self.head.id, user).await? == Standing::Active {
+                auth::disable_account(self.node, user).await?;
+                info!(jid = %user, plugin = self.head.name, "account disabled, because its bot was removed");
+                disabled.push(user.clone());
+            }
+        }
+        Ok(disabled)
+    }
+
+    /// Enables the accounts that [`Self::prepare`] has disabled, after the store has refused the version.
+    ///
+    /// # Errors
+    /// The error of the store.
+    pub async fn cancel(&self, disabled: &[BareJid]) -> Result<(), StorageError> {
+        // A concurrent change may also have dropped the bot.
+        for user in disabled.iter().filter(|user| is_bot(self.node, user)) {
+            auth::enable_account(self.node, user).await?;
+        }
+        Ok(())
+    }
+
+    /// Sets up the accounts, once all nodes have loaded the change. After an error, the operator's request can be retried.
     ///
     /// # Errors
     /// [`BotError`].
     pub async fn apply(self) -> Result<(), BotError> {
         let node = self.node;
-        // The data stays. A directory could otherwise let a person with this name in, who would read the bot's conversations.
-        for user in self.before.iter().filter(|user| !self.keeps(user)) {
-            if standing(node, self.head.id, user).await? == Standing::Active {
-                auth::disable_account(node, user).await?;
-                info!(jid = %user, plugin = self.head.name, "account disabled, because its bot was removed");
-            }
-        }
         for Declaration { user, name, .. } in &self.after {
             match standing(node, self.head.id, user).await? {
                 Standing::Missing => self.create(user).await?,
@@ -208,8 +255,8 @@ impl<'a> BotChange<'a> {
         Ok(())
     }
 
-    async fn record(&self, user: &BareJid, created: Timestamp) -> Result<(), StorageError> {
-        let (owner, value) = (ValueOwner { plugin: self.head.id, user: None }, Some(record_of(created)));
+    async fn record(&self, user: &BareJid, created: Option<Timestamp>) -> Result<(), StorageError> {
+        let (owner, value) = (ValueOwner { plugin: self.head.id, user: None }, created.map(record_of));
         let change = SwapPluginValue { owner, key: record_key(user), expected: None, value, quota: u64::MAX };
         self.node.storage.run(change).await.map(drop)
     }
@@ -218,7 +265,7 @@ impl<'a> BotChange<'a> {
         let (node, created) = (self.node, self.node.now());
         let _permit = permit_account(node, user).await.map_err(limit_error)?;
         // First, so that a crash leaves no account without an owner.
-        self.record(user, created).await?;
+        self.record(user, Some(created)).await?;
         let account = Account { credentials: Credentials::default(), created };
         if !node.storage.run(CreateAccount { user: user.clone(), account }).await? {
             return Err(needs_adoption(user));
@@ -229,12 +276,14 @@ impl<'a> BotChange<'a> {
 
     async fn adopt(&self, user: &BareJid, created: Timestamp) -> Result<(), StorageError> {
         let node = self.node;
+        // Removing the password does not end the reset link of an account that has none.
+        life_cycle::apply(node, user, LifeCycle::CredentialsRevoked).await?;
         node.storage.run(SetCredentials { user: user.clone(), credentials: Credentials::default() }).await?;
         life_cycle::announce(node, user, LifeCycle::PasswordReset, None).await?;
         // These messages were for the previous holder, and may have been answered long ago.
         node.storage.purge_inbox(user, None, Vec::new()).await?;
         auth::enable_account(node, user).await?;
-        self.record(user, created).await?;
+        self.record(user, Some(created)).await?;
         info!(jid = %user, plugin = self.head.name, "account adopted by a bot");
         Ok(())
     }

@@ -132,7 +132,7 @@ impl Operation for RemovePlugin {
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let head = find(call, &self.name).await?;
         // First, because the request cannot be retried once the plug-in is gone.
-        Box::pin(BotChange::removal(call.node, &head).apply()).await?;
+        Box::pin(BotChange::removal(call.node, &head).prepare()).await?;
         let name = head.name;
         let result = call.node.storage.run(althing_storage::RemovePlugin { name }).await;
         // Also if the result is unknown.

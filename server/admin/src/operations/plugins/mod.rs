@@ -14,7 +14,7 @@ use althing_proto::jid::BareJid;
 use althing_services::events;
 use althing_storage::{
     ApiKey, EventKinds, GetPluginVersion, ListPlugins as ListHeads, PluginHead, PluginSecrets, PluginVersion,
-    SwapPlugin, SwitchEvents,
+    StorageError, SwapPlugin, SwitchEvents,
 };
 
 use super::{Call, Entry, Error, ErrorKind};
@@ -64,10 +64,12 @@ impl Content {
         &'a self,
         call: &'a Call<'_>,
         head: &'a PluginHead,
+        current: Option<&Content>,
     ) -> Result<BotChange<'a>, Error> {
         Ok(Box::pin(BotChange::check(
             call.node,
             head,
+            current.map(|current| &current.description),
             &self.description,
             &self.version.domains,
             &self.adopted,
@@ -143,7 +145,14 @@ async fn commit(
     let head = PluginHead { revision: u64::from_be_bytes(random(call)?), ..head };
     // Nothing may keep an operator from disabling a plug-in.
     let is_disabling = !head.is_enabled && before.is_some_and(|before| before.version == head.version);
-    let bots = if is_disabling { None } else { Some(content.check_bots(call, &head).await?) };
+    let bots = match before {
+        _ if is_disabling => None,
+        Some(before) => {
+            let current = Content::read(call, before, before.version).await?;
+            Some(content.check_bots(call, &head, Some(&current)).await?)
+        }
+        None => Some(content.check_bots(call, &head, None).await?),
+    };
     let key = Box::new(ApiKey {
         id: head.id,
         name: format!("{KEY_PREFIX}{}", head.name),
@@ -163,9 +172,19 @@ async fn commit(
         added: (!is_stored).then(|| Box::new((content.version.clone(), content.secrets.clone()))),
         key: head.is_enabled.then_some(key),
     };
+    let disabled = match &bots {
+        Some(bots) => Box::pin(bots.prepare()).await?,
+        None => Vec::new(),
+    };
     let result = call.node.storage.run(change).await;
     // Also if the result is unknown.
     Box::pin(reload_everywhere(call.node)).await;
+    // If the version may yet be stored, the accounts stay disabled. Health reports those that still have a bot.
+    if let Some(bots) = &bots
+        && !matches!(result, Ok(true) | Err(StorageError::Unknown))
+    {
+        Box::pin(bots.cancel(&disabled)).await?;
+    }
     if !result? {
         return Err(changed_meanwhile(&head));
     }

@@ -87,7 +87,7 @@ impl Operation for PutPlugin {
         if (PluginVersion { installed, ..content.version.clone() }) == current.version
             && content.secrets == current.secrets
         {
-            Box::pin(content.check_bots(call, before).await?.apply()).await?;
+            Box::pin(content.check_bots(call, before, Some(&current)).await?.apply()).await?;
             return list::status(call, before.clone()).await;
         }
         let version = before.version.max(before.previous.unwrap_or(0)) + 1;

@@ -3,6 +3,7 @@
 import json
 import secrets
 import signal
+from urllib.parse import urlencode
 
 import pytest
 
@@ -246,6 +247,66 @@ def test_the_account_follows_its_plugin(server):
     assert server.put({"user": bot}).error == "conflict"
     server.install(adopt=[bot])
     assert ann.answer(bot, "adopted") == "re adopted"
+
+
+@pytest.mark.parametrize(("is_enabled", "has_password"), [(True, True), (True, False), (False, True)])
+def test_a_dropped_bot_does_not_take_its_account_back_from_a_person(server, is_enabled, has_password):
+    server.install()
+    bot, account = server.bot, Account(server.bot.split("@")[0], "a long password")
+    assert server.put().status == 200
+    server.node.run("user", "enable", bot)
+    if has_password:
+        assert server.api.request("PUT", f"/v1/users/{bot}", {"password": account.password}).status == 200
+    if not is_enabled:
+        server.node.run("user", "disable", bot)
+    assert f"--adopt {bot}" in server.node.run("plugin", "rollback", "test", fails=True)
+    assert server.put({"user": bot}).error == "conflict"
+    assert server.is_disabled() != is_enabled
+    server.install(adopt=[bot])
+    assert User(server.node).answer(bot, "adopted") == "re adopted"
+    assert server.put().status == 200
+    server.node.run("user", "enable", bot)
+    assert Client(server.node).open().send_password(account).result() == "not-authorized"
+
+
+def test_a_dropped_bot_is_disabled_before_the_update_is_stored(server):
+    server.install()
+    assert server.put().status == 200
+    # A crash between the two must not leave an enabled account without a bot.
+    disabled = f"because its bot was removed jid={server.bot}"
+    until(lambda: "plug-in started" in server.node.log.partition(disabled)[2], "the update starts after that")
+
+
+def test_adoption_ends_the_reset_link_of_an_account_without_a_password(server):
+    server.install()
+    server.node.run("plugin", "remove", "test")
+    server.node.run("user", "enable", server.bot)
+    token = server.api.post(f"/v1/users/{server.bot}/reset-link", {})["url"].rpartition("/")[2]
+    browser = Browser(server.node, None)
+    assert browser.request(f"/invite/{token}").status == 200
+    server.install(adopt=[server.bot])
+    assert browser.request(f"/invite/{token}").status == 404
+
+
+def test_a_restored_password_opens_neither_the_account_page_nor_the_console(tmp_path):
+    config = f"{API}\nweb.chat = true\n"
+    with Node(tmp_path / "node", config) as node:
+        server, account, browser = Server(node), node.add_user(), Browser(node, None)
+        server.bot, form = account.jid, urlencode({"user": account.jid, "password": account.password})
+        node.run("backup", tmp_path / "backup")
+        assert browser.request("/account/login", form).status == 303
+        server.install(adopt=[account.jid])
+        server.api.delete(f"/v1/users/{account.jid}")
+        node.run("restore", "--user", account.jid, tmp_path / "backup")
+        node.configure(f'{config}xmpp.admins = ["{account.jid}"]')
+        node.run("reload")
+        assert "Download my data" not in browser.request("/account").text
+        assert "Wrong user name or password" in browser.request("/account/login", form).text
+        assert browser.request("/console/login", form).status == 403
+
+        node.run("plugin", "remove", "test")
+        node.run("user", "enable", account.jid)
+        assert [browser.request(f"/{page}/login", form).status for page in ("account", "console")] == [303, 303]
 
 
 def test_one_user_cannot_fill_the_inbox(server):

@@ -389,8 +389,8 @@ def test_invitations_of_strangers_are_limited(server):
     ann, ben = User(server.node), User(server.node)
     closed = ann.create(membersonly=1)
     for room, reason in [
-        ("absent@conference.localhost", "not-allowed"),
-        (closed, "registration-required"),
+        ("absent@conference.localhost", f"absent@conference.localhost: {ben.bare} is neither"),
+        (closed, f"{closed}: {ben.bare} is neither"),
         ("lobby@rooms.example.net", "not a room of this server"),
     ]:
         ben.invite_directly(room, server.bot)

@@ -1,6 +1,7 @@
 """The conversations of a bot: order, streamed replies, history, failures and reruns (promise 26)."""
 
 import json
+import pathlib
 import secrets
 import threading
 import time
@@ -294,6 +295,72 @@ def test_the_next_owner_of_a_name_gets_no_history_and_no_replies(server, key):
     server.open(key)
     assert successor.history() == [(ann.account.jid, "history 20")]
     assert len(successor.shown) == 1
+
+
+def test_a_bot_gets_no_history_of_the_previous_owner_of_its_name(server):
+    ann, person = User(server.node), server.node.add_user()
+    ann.chat(person.jid, "private")
+    ann.ask("get", PING)
+    server.api.delete(f"/v1/users/{person.jid}")
+    server.api.put("/v1/plugins/heir", {"source": SOURCE.replace(BOT, person.jid)})
+    ann.bot = person.jid
+    ann.chat(person.jid, "echo new")
+    assert ann.reply() == "new"
+    assert [body for _, body in ann.history(to=person.jid)] == ["echo new", "new", "history 20"]
+    server.api.delete("/v1/plugins/heir")
+
+
+def test_history_keeps_no_parsed_stanzas(server):
+    ann, status = User(server.node), pathlib.Path(f"/proc/{server.node.process.pid}/status")
+    peak_mib = lambda: int(status.read_text().partition("VmHWM:")[2].split()[0]) >> 10
+    ann.say("echo first")
+    assert ann.reply() == "first"
+    filler = f"<store xmlns='urn:xmpp:hints'/><x xmlns='urn:example'>{'<a/>' * 4000}</x>"
+    for _ in range(150):
+        ann.send(f"<message to='{BOT}' type='chat'>{filler}</message>")
+        ann.ask("get", PING)
+    before = peak_mib()
+    assert [body for _, body in ann.history()] == ["echo first", "first", "history 20"]
+    assert peak_mib() - before < 30
+
+
+def test_a_direct_invitation_counts_only_from_an_occupant_a_member_or_the_server(server):
+    ann, ben = User(server.node), User(server.node)
+    room = server.room(ann, is_private=False)
+    invitation = f"<message to='{BOT}'><x xmlns='jabber:x:conference' jid='{room}'/></message>"
+
+    def administer(item):
+        query = f"<query xmlns='http://jabber.org/protocol/muc#admin'><item {item}/></query>"
+        assert outcome(ann.ask("set", query, room)) == "result"
+
+    def until_logged(text, times):
+        lines = lambda: server.api.get("/v1/plugins/bot/log")["lines"]
+        until(lambda: sum(text in line["text"] for line in lines()) == times, text)
+
+    def kick(times):
+        until(lambda: "Helper" in [it["nick"] for it in server.api.items(f"/v1/rooms/{room}/occupants")], "the bot")
+        administer("nick='Helper' role='none'")
+        until_logged(f"stays out of {room}", times)
+
+    kick(1)
+    for times, affiliation in enumerate(["none", "outcast"], 1):
+        administer(f"jid='{ben.account.jid}' affiliation='{affiliation}'")
+        ben.send(invitation)
+        until_logged(f"{room}: {ben.account.jid} is neither", times)
+    administer(f"jid='{ben.account.jid}' affiliation='member'")
+    ben.send(invitation)
+    kick(2)
+    administer(f"jid='{ben.account.jid}' affiliation='none'")
+    ben.send(f"<presence to='{room}/ben'>{JOIN}</presence>")
+    ben.wait_for("{*}subject")
+    ben.send(invitation)
+    kick(3)
+    for to in [room, f"absent{room}"]:
+        xml = f"<x xmlns='jabber:x:conference' jid='{to}'/><store xmlns='urn:xmpp:hints'/>"
+        server.api.post("/v1/messages", {"from": "localhost", "to": BOT, "type": "normal", "xml": xml})
+    # A bot creates no room.
+    server.until_logged(f"absent{room} until it is invited again: it was refused with not-allowed")
+    kick(4)
 
 
 def test_a_long_reply_continues_in_more_messages(server):

@@ -7,9 +7,10 @@ use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
-use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
-use althing_storage::{ArchiveQuery, ArchivedMessage, ReadArchive, ReadRoomArchive, StorageError};
+use althing_storage::{
+    ArchiveQuery, ArchivedMessage, GetAccountStatus, ReadArchive, ReadRoomArchive, StorageError,
+};
 
 use super::chat::CORRECTION;
 use super::question::{Conversation, Question, question_of, readable_body};
@@ -19,6 +20,8 @@ const PAGE_MESSAGES: u32 = 200;
 const MAX_PAGES: usize = 5;
 /// The handlers of all conversations share one heap.
 const MAX_TEXT_BYTES: usize = 256 << 10;
+/// Paging ends after this much text, which includes the versions that corrections replace.
+const MAX_READ_BYTES: usize = 2 * MAX_TEXT_BYTES;
 
 /// A message with its corrections applied.
 #[derive(Serialize)]
@@ -27,17 +30,56 @@ pub(super) struct Line {
     body: String,
     /// The ids by which its sender can correct or retract it.
     #[serde(skip)]
-    names: Vec<String>,
+    names: Vec<Name>,
     /// Its own id, or that of the question that it answers.
     #[serde(skip)]
     turn: StanzaId,
 }
 
-/// An archived message.
+/// The digest of an id, whose length the sender chooses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Name(StanzaId);
+
+impl Name {
+    fn of(id: &str) -> Self {
+        Name(StanzaId::derived(b"history", &[id.as_bytes()]))
+    }
+}
+
+/// What the history needs of an archived message. A parsed stanza can be many times larger than its XML.
 struct Entry {
     id: StanzaId,
     sender: BareJid,
-    stanza: Stanza,
+    names: Vec<Name>,
+    body: Option<String>,
+    retracts: Option<Name>,
+    replaces: Option<Name>,
+    /// The question that the bot answers with it.
+    answers: Option<StanzaId>,
+    is_alert: bool,
+}
+
+impl Entry {
+    /// PURE: `author` is the real sender of a message in a room.
+    fn parse(archived: &ArchivedMessage, author: Option<&BareJid>, bot: &BareJid) -> Option<Self> {
+        let (id, stanza) = (archived.id, own_xml::read_stanza(&archived.xml)?);
+        let sender = author.cloned().or_else(|| Some(stanza.from()?.to_bare()))?;
+        let (message, is_alert) = (stanza.element(), alerts::is_alert(stanza.element()));
+        let name_in = |name, namespace| message.get_child(name, namespace)?.attr("id").map(Name::of);
+        let replaces = name_in("replace", CORRECTION);
+        let names =
+            [stanza.id().map(Name::of), name_in("origin-id", ns::STANZA_ID), Some(Name::of(&id.to_string()))];
+        Some(Entry {
+            id,
+            names: names.into_iter().flatten().collect(),
+            body: readable_body(message).filter(|_| is_alert || replaces.is_some()),
+            retracts: name_in("retract", ns::RETRACTION),
+            replaces,
+            answers: stanza.id().filter(|_| sender == *bot).and_then(question_of),
+            is_alert,
+            sender,
+        })
+    }
 }
 
 /// The last `count` messages, oldest first. The last one is the question.
@@ -50,18 +92,20 @@ pub(super) async fn read(
     let page = |query| read_page(node, bot, &question.conversation, query);
     let query = ArchiveQuery { limit: PAGE_MESSAGES, ..ArchiveQuery::default() };
     // While the question was queued, the bot may have answered earlier ones.
-    let (later, _) = page(ArchiveQuery { after: vec![question.id], ..query.clone() }).await?;
-    let (mut earlier, mut lines, mut before) = (Vec::new(), Vec::new(), question.id);
+    let (mut later, _) = page(ArchiveQuery { after: vec![question.id], ..query.clone() }).await?;
+    later.retain(|entry| entry.retracts.is_some() || entry.replaces.is_some() || entry.answers.is_some());
+    let (mut earlier, mut before) = (Vec::new(), question.id);
     for _ in 0..MAX_PAGES {
         let (entries, next) =
             page(ArchiveQuery { before: vec![before], backwards: true, ..query.clone() }).await?;
         earlier.splice(..0, entries);
-        lines = assemble(&earlier, &later, bot);
+        let bytes: usize = earlier.iter().flat_map(|entry| &entry.body).map(String::len).sum();
         match next {
-            Some(next) if lines.len() < count => before = next,
+            Some(next) if bytes < MAX_READ_BYTES && assemble(&earlier, &later).len() < count => before = next,
             _ => break,
         }
     }
+    let mut lines = assemble(&earlier, &later);
     let (sender, body) = (question.conversation.sender.clone(), question.body.clone().unwrap_or_default());
     let mut bytes = body.len();
     let fitting = lines.iter().rev().take(count.saturating_sub(1)).take_while(|line| {
@@ -80,25 +124,29 @@ async fn read_page(
     Conversation { sender, room }: &Conversation,
     query: ArchiveQuery,
 ) -> Result<(Vec<Entry>, Option<StanzaId>), StorageError> {
-    let entry = |message: &ArchivedMessage, author: Option<&BareJid>| {
-        let stanza = own_xml::read_stanza(&message.xml)?;
-        let sender = author.cloned().or_else(|| Some(stanza.from()?.to_bare()))?;
-        Some(Entry { id: message.id, sender, stanza })
-    };
     let (entries, is_complete, looked) = match room {
         Some(room) => {
             let page = node.storage.ask(ReadRoomArchive { room: room.clone(), query }).await?;
             let page = page.unwrap_or_default();
-            let entries = page.messages.iter().filter_map(|it| entry(&it.archived, it.author.as_ref()));
+            let entries =
+                page.messages.iter().filter_map(|it| Entry::parse(&it.archived, it.author.as_ref(), bot));
             (Vec::from_iter(entries), page.complete, page.looked)
         }
         None => {
             // The bot's archive would give the next owner of a name the conversation of the previous one (promise 15).
             let has_account = node.serves(sender.domain().as_str()) && !is_anonymous(sender);
-            let (user, peer) = if has_account { (sender, bot) } else { (bot, sender) };
-            let query = ArchiveQuery { with: Some(peer.clone().into()), ..query };
+            let (user, peer, start) = if has_account {
+                // Likewise, the sender's archive has the conversation with a previous owner of the bot's name.
+                let Some(status) = node.storage.ask(GetAccountStatus { user: bot.clone() }).await? else {
+                    return Ok((Vec::new(), None));
+                };
+                (sender, bot, Some(status.account.created))
+            } else {
+                (bot, sender, None)
+            };
+            let query = ArchiveQuery { with: Some(peer.clone().into()), start, ..query };
             let page = node.storage.ask(ReadArchive { user: user.clone(), query }).await?.unwrap_or_default();
-            let entries = page.messages.iter().filter_map(|message| entry(message, None));
+            let entries = page.messages.iter().filter_map(|message| Entry::parse(message, None, bot));
             (Vec::from_iter(entries), page.complete, page.looked)
         }
     };
@@ -107,17 +155,13 @@ async fn read_page(
 }
 
 /// PURE: the messages before a question. Those after it count only if they correct, retract or answer one of these.
-fn assemble(earlier: &[Entry], later: &[Entry], bot: &BareJid) -> Vec<Line> {
+fn assemble(earlier: &[Entry], later: &[Entry]) -> Vec<Line> {
     let mut lines: Vec<Line> = Vec::new();
-    for (index, Entry { id, sender, stanza }) in earlier.iter().chain(later).enumerate() {
-        let (message, body) = (stanza.element(), readable_body(stanza.element()));
-        let target = |name, namespace| {
-            let named = message.get_child(name, namespace)?.attr("id")?;
-            lines.iter().rposition(|line| line.sender == *sender && line.names.iter().any(|it| it == named))
-        };
-        let origin = message.get_child("origin-id", ns::STANZA_ID).and_then(|it| it.attr("id"));
-        let names = stanza.id().into_iter().chain(origin).map(str::to_owned).chain([id.to_string()]);
-        match (target("retract", ns::RETRACTION), target("replace", CORRECTION), body) {
+    for (index, entry) in earlier.iter().chain(later).enumerate() {
+        let Entry { id, sender, names, answers, .. } = entry;
+        let target =
+            |named| lines.iter().rposition(|line| line.sender == *sender && line.names.contains(&named));
+        match (entry.retracts.and_then(target), entry.replaces.and_then(target), entry.body.clone()) {
             (Some(retracted), _, _) => drop(lines.remove(retracted)),
             (None, Some(corrected), Some(body)) => {
                 lines[corrected].body = body;
@@ -125,11 +169,10 @@ fn assemble(earlier: &[Entry], later: &[Entry], bot: &BareJid) -> Vec<Line> {
                 lines[corrected].names.extend(names);
             }
             // A correction without its original is no alert. The original may have been retracted.
-            (None, None, Some(body)) if alerts::is_alert(message) => {
-                let asked = stanza.id().filter(|_| sender == bot).and_then(question_of);
-                let place = lines.iter().rposition(|line| Some(line.turn) == asked).map(|last| last + 1);
+            (None, None, Some(body)) if entry.is_alert => {
+                let place = lines.iter().rposition(|line| Some(line.turn) == *answers).map(|last| last + 1);
                 if let Some(place) = place.or((index < earlier.len()).then_some(lines.len())) {
-                    let (sender, names, turn) = (sender.clone(), names.collect(), asked.unwrap_or(*id));
+                    let (sender, names, turn) = (sender.clone(), names.clone(), answers.unwrap_or(*id));
                     lines.insert(place, Line { sender, body, names, turn });
                 }
             }

@@ -8,8 +8,9 @@ use tracing::{debug, warn};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::rights::JOIN_ONLY;
 use althing_engine::routing::rooms::is_room;
+use althing_modules::rooms::operator::{self, RoomError};
 use althing_proto::jid::{BareJid, Jid};
-use althing_proto::muc::Status;
+use althing_proto::muc::{Affiliation, Status};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, PresenceType, Stanza, StanzaCondition};
 use althing_proto::xml::build::BuilderExt;
@@ -73,7 +74,24 @@ async fn memberships(
     Ok(rooms)
 }
 
-/// Accepts or declines an invitation. Returns `false` if the message is not one.
+/// Whether a user is an occupant of a room, or at least a member. This reads the store, so the room need not be running.
+async fn belongs_to(node: &NodeContext, room: &BareJid, user: &BareJid) -> Result<bool, RoomError> {
+    let mut after = None;
+    loop {
+        let page = operator::occupants(node, room, after, usize::MAX).await?;
+        let mut clients = page.entries.iter().flat_map(|occupant| &occupant.clients);
+        if clients.any(|client| client.split('/').next() == Some(user.as_str())) {
+            return Ok(true);
+        }
+        after = page.next;
+        if after.is_none() {
+            let members = operator::all_members(node, room).await?;
+            return Ok(members.iter().any(|it| it.user == *user && it.affiliation >= Affiliation::Member));
+        }
+    }
+}
+
+/// Accepts or declines an invitation. Returns `false` if the message is not one. After an error, it stays in the inbox.
 pub(super) async fn accept_invitation(
     node: &NodeContext,
     bot: &Bot,
@@ -93,13 +111,17 @@ pub(super) async fn accept_invitation(
     if room.node().is_none() || !is_room(node, &room) || !bot.plugin.covers(&node.config(), &room) {
         return decline("it is not a room of this server in one of the plug-in's domains");
     }
+    let (user, service) = (inviter.to_bare(), room.domain().as_str());
+    let is_admin = node.is_admin_of(&user, service);
+    // The API sends direct invitations from the domain that the room belongs to.
+    let is_server = node.serves(user.as_str())
+        && node.config().rooms_service(user.as_str()).is_some_and(|own| own == service);
+    let is_trusted = is_mediated || is_server || node.is_service_admin(&inviter, service);
     // A remote server can make up any number of users.
-    let is_admin = node.is_admin_of(&inviter.to_bare(), room.domain().as_str());
-    let inviter =
-        if node.is_remote(&inviter) { inviter.domain().to_string() } else { inviter.to_bare().to_string() };
+    let inviter = if node.is_remote(&inviter) { inviter.domain().to_string() } else { user.to_string() };
     let rooms = memberships(node, &bot.user).await?;
     if rooms.contains_key(&room) {
-        // Anybody can send a direct invitation, and its wrong password would lock the bot out.
+        // The room has not checked the password of a direct invitation, and a wrong one would lock the bot out.
         if !is_mediated {
             return Ok(true);
         }
@@ -108,6 +130,14 @@ pub(super) async fn accept_invitation(
     } else if !is_admin && rooms.values().filter(|it| it.inviter == inviter).count() >= MAX_ROOMS_PER_INVITER
     {
         return decline(&format!("{inviter} has already invited it to {MAX_ROOMS_PER_INVITER} rooms"));
+    }
+    if !is_trusted {
+        match belongs_to(node, &room, &user).await {
+            Ok(true) => {}
+            Ok(false) => return decline(&format!("{user} is neither an occupant nor a member of the room")),
+            Err(RoomError::Storage(error)) => return Err(error),
+            Err(error) => return decline(&error.to_string()),
+        }
     }
     let value = serde_json::to_vec(&Membership { inviter, password }).unwrap_or_default();
     let row =

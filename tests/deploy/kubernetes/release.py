@@ -35,7 +35,7 @@ def run(*command: str, stdin: str = "") -> str:
     return done.stdout
 
 
-def failure_of(command: Callable[..., str], *arguments: str) -> str:
+def failure_of(command: Callable[..., object], *arguments: str) -> str:
     """The message of a command that must fail."""
     try:
         output = command(*arguments)

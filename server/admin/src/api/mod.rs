@@ -129,8 +129,7 @@ pub async fn read_body(body: Incoming) -> Result<Bytes, Error> {
 }
 
 async fn read_at_most(body: Incoming, limit: usize) -> Result<Bytes, Error> {
-    let too_large =
-        || Error::new(ErrorKind::TooLarge, format!("the request body exceeds {limit} bytes"));
+    let too_large = || Error::new(ErrorKind::TooLarge, format!("the request body exceeds {limit} bytes"));
     if body.size_hint().lower() > limit as u64 {
         return Err(too_large());
     }

@@ -291,7 +291,7 @@ impl<'a> BotChange<'a> {
 
 fn needs_adoption(user: &BareJid) -> BotError {
     BotError::Conflict(format!(
-        "the account {user} exists: choose another address for the bot, or hand the account and its messages to the plug-in with --adopt {user}"
+        "the account {user} exists: choose another address for the bot, or hand the account and its messages to the plug-in with `althing plugin add FILE --adopt {user}`"
     ))
 }
 

@@ -111,7 +111,8 @@ impl Engine {
         runtime.set_max_stack_size(STACK_BYTES / 4);
         let budget = Rc::clone(budget);
         runtime.set_interrupt_handler(Some(Box::new(move || budget.interrupt_if_spent())));
-        let refusal = "api, store, fetch() and locate() can only be used in a handler, not while the plug-in loads";
+        let refusal =
+            "api, store, fetch() and locate() can only be used in a handler, not while the plug-in loads";
         let exchange = Exchange { allowance: Allowance { requests: 0, refusal }, ..Exchange::default() };
         let (exchange, context) =
             (Rc::new(RefCell::new(exchange)), Context::full(&runtime).map_err(internal)?);

@@ -62,11 +62,13 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.send_response(200)
         self.send_header("Transfer-Encoding", "chunked")
         self.end_headers()
-        for chunk in chunks:
-            self.wfile.write(b"%x\r\n%s\r\n" % (len(chunk), chunk))
-        if end == "complete":
-            self.wfile.write(b"0\r\n\r\n")
-        elif end == "endless":
+        # The client may leave after the headers.
+        with contextlib.suppress(OSError):
+            for chunk in chunks:
+                self.wfile.write(b"%x\r\n%s\r\n" % (len(chunk), chunk))
+            if end == "complete":
+                self.wfile.write(b"0\r\n\r\n")
+        if end == "endless":
             self.stall()
         self.close_connection = end != "complete"
 

@@ -320,10 +320,11 @@ async fn occupants_see_the_changes_of_an_operator_on_any_node() {
     stdout_of(other, &["room", "affiliate", ROOM, bob.bare(), "outcast"]);
     join(&mut bob, "Bob", "").await;
     expect_stanza(&mut bob, &["<forbidden"]).await;
-    stdout_of(
-        one,
-        &["room", "destroy", ROOM, "--alternative", "yard@conference.localhost", "--reason", "Moved"],
-    );
+    let destroy =
+        ["room", "destroy", ROOM, "--alternative", "yard@conference.localhost", "--reason", "Moved"];
+    let output = run(one, &destroy);
+    let report = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success() && report.contains("occupants: 1"), "{report}");
     expect_stanza(&mut alice, &["<destroy", "jid='yard@conference.localhost'", "Moved"]).await;
     assert_eq!(stdout_of(other, &["room", "list", "--json"]), "");
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use libfuzzer_sys::fuzz_target;
 
-#[allow(dead_code, unused_imports)]
+#[allow(dead_code, unused_imports, reason = "the target uses only a part of the included module")]
 #[path = "../../../server/moving/src/configuration/mod.rs"]
 mod configuration;
 

@@ -175,7 +175,7 @@ impl Token {
     }
 }
 
-/// What the next item is read from.
+/// The source of the next item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Place {
     Statements,

@@ -83,7 +83,7 @@ pub(crate) enum Problem {
     },
 }
 
-/// What an operator does about a restored plug-in that lacks these secret settings.
+/// The fix for a restored plug-in that lacks these secret settings.
 #[must_use]
 #[doc(hidden)]
 pub fn missing_secrets_fix(plugin: &str, secrets: &[String]) -> String {

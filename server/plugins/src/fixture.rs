@@ -1,4 +1,4 @@
-//! What a test of `althing plugin test` changes for its plug-in: the time, and the responses to `fetch`.
+//! The simulated clock and the stubbed `fetch` responses of a plug-in under `althing plugin test`.
 
 use std::collections::BTreeMap;
 use std::io;

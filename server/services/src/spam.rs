@@ -148,7 +148,7 @@ pub async fn preview(
     run(node, sender, position, Mode::Count).await
 }
 
-/// What happens to the things that are found.
+/// The treatment of the items that are found.
 #[derive(Clone, Copy)]
 enum Mode<'a> {
     Count,

@@ -50,7 +50,7 @@ struct Loss {
     names: Vec<String>,
 }
 
-/// What a command has removed, or would remove.
+/// The data that a command has removed, or would remove.
 #[derive(Default, Serialize)]
 pub(super) struct Losses {
     removed: Vec<Loss>,

@@ -50,7 +50,7 @@ const MAX_DOMAINS: usize = 1_000;
 pub struct Note {
     /// The option and its place. It contains no secret values.
     pub subject: String,
-    /// What to do.
+    /// Advice for the operator.
     pub advice: String,
 }
 
@@ -67,7 +67,7 @@ pub struct Translation {
     pub certificates: Vec<PathBuf>,
     /// The content of the secret files that the settings name. `None` stands for a new random secret.
     pub secrets: BTreeMap<String, Option<String>>,
-    /// What was not carried over.
+    /// The options that were not carried over.
     pub notes: Vec<Note>,
     /// The web listeners that had BOSH or WebSocket.
     pub(super) web_logins: Vec<SocketAddr>,

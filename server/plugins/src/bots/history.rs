@@ -46,7 +46,7 @@ impl Name {
     }
 }
 
-/// What the history needs of an archived message. A parsed stanza can be many times larger than its XML.
+/// The needed parts of an archived message. A parsed stanza can be many times larger than its XML.
 struct Entry {
     id: StanzaId,
     sender: BareJid,

@@ -162,7 +162,7 @@ impl Host<'_> {
                     () = &mut running => sleep(HOST_CHECK_INTERVAL).await,
                     () = self.until(is_replaced, &has_ended) => {
                         stop.send_replace(true);
-                        // What has not stopped by then is dropped.
+                        // Work that is still running then is dropped.
                         drop(timeout(STOP_TIMEOUT, running).await);
                     }
                 }

@@ -35,7 +35,7 @@ const JOIN_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the end of the session is waited for.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a session needs of its bot. It does not keep a replaced version of the plug-in running.
+/// A session's view of its bot. It does not keep a replaced version of the plug-in running.
 pub(super) struct Profile {
     pub(super) user: BareJid,
     pub(super) name: Option<String>,

@@ -128,7 +128,7 @@ struct Status {
     busy_since: Mutex<Option<Instant>>,
 }
 
-/// What each thread of a plug-in starts with.
+/// The initial state of each of a plug-in's threads.
 struct Setup {
     program: Program,
     diagnostics: Arc<Diagnostics>,

@@ -23,7 +23,7 @@ pub(super) const USERS: &str = "ofuser";
 
 /// The file of the embedded database, in the folder `embedded-db`.
 pub(super) const SCRIPT: &str = "openfire.script";
-/// What to do about changes that HSQLDB has only logged. It moves them into the script when it starts or stops.
+/// Advice for changes that HSQLDB has only logged. It moves them into the script when it starts or stops.
 pub(super) const NEWER_LOG: &str = "openfire.log has changes that are not in openfire.script yet. Stop Openfire \
      (after a crash, start it first), and import its new openfire.script";
 

@@ -181,9 +181,10 @@ def test_values_move_to_a_server_that_has_the_plugin(server, tmp_path):
 
         value = "<plugin-value xmlns='urn:althing:export:0' plugin='test' key='bad' %s>%s</plugin-value>"
         bad = value % ("", "{") + value % ("encoding='base64'", "!") + value % ("", json.dumps("x" * 70_000))
+        bad += value.replace("key='bad'", "") % ("", "1")
         file.write_text(file.read_text().replace("<plugin-value", bad + "<plugin-value", 1))
         node.execute("import", file, code=3)
-        assert "bad" not in values(new, ann.jid)
+        assert values(new, ann.jid) == VALUES | {"note": "newer"}
 
 
 def test_a_restored_user_gets_no_values_of_a_removed_plugin(server, tmp_path):

@@ -106,7 +106,9 @@ pub(super) fn read_plugin_value(value: &Element, out: &mut Output<'_>) -> Outcom
         None => Some(text),
         Some(_) => String::from_utf8(STANDARD.decode(text).ok()?).ok(),
     };
-    let key = decode(text(value, "key").unwrap_or_default()).ok_or_else(|| invalid(value, "key"))?;
+    // A key may be empty.
+    let key = text(value, "key").ok_or("<plugin-value> has no `key`")?;
+    let key = decode(key).ok_or_else(|| invalid(value, "key"))?;
     let json =
         decode(value.text()).filter(|json| serde_json::from_str::<serde::de::IgnoredAny>(json).is_ok());
     let json = json.ok_or("<plugin-value> does not contain JSON")?;

@@ -2,6 +2,7 @@
 
 import base64
 import hmac
+import json
 import re
 
 import pytest
@@ -40,7 +41,8 @@ def test_a_running_server_issues_credentials_for_the_secret_that_coturn_gets(tmp
         assert not any((tmp_path / name).stat().st_mode & 0o007 for name in ("turn.secret", "turnserver.conf"))
 
         before = files(node)
-        set_up(node)
+        result = json.loads(set_up(node, "--json"))
+        assert result["reloaded"] and not result["restarted"] and secret not in str(result)
         assert files(node) == before
         (tmp_path / "turn.secret").unlink()
         set_up(node)

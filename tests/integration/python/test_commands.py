@@ -16,8 +16,8 @@ from harness.released import OlderNode, needs_release
 from harness.wait import TIMEOUT_S, eventually
 
 MUC = "http://jabber.org/protocol/muc"
-# These run a server, print a document, or guide a person.
-WITHOUT_JSON = {"run", "dev", "reference", "completion", "man", "init", "calls setup"}
+# These run a server or print a document.
+WITHOUT_JSON = {"run", "dev", "reference", "completion", "man"}
 # The objects of these lists belong to no domain.
 WITHOUT_DOMAIN = {"domain list", "ban list", "webhook list", "backup list"}
 

@@ -3,6 +3,7 @@
 tests/deploy/package follows the manual with the package.
 """
 
+import json
 import os
 import pathlib
 import shutil
@@ -80,6 +81,15 @@ def test_it_prints_records_and_ports_for_the_name_in_dns(tmp_path):
     assert config["search"]["enabled"] and "registration" not in config
     assert config["web"]["chat"] and "https://xn--mnchen-3ya.example/chat/" in made.stdout
     assert althing("check-config", "--config", tmp_path / "althing.toml").stdout.endswith("can be used\n")
+
+
+def test_a_script_gets_the_records_and_ports_as_json(tmp_path):
+    made = json.loads(init(tmp_path, "example.org", "--json", *ACME).stdout)
+    assert made["admins"] == ["admin@example.org"] and {80, 443, 5222, 5269} <= set(made["ports"])
+    record = {"name": "_xmpp-client._tcp.example.org.", "type": "SRV", "value": "5 0 5222 example.org."}
+    assert record in made["dns_records"] and made["previous_file"] is None
+    again = json.loads(init(tmp_path, "example.org", "--json", "--replace", *ACME).stdout)
+    assert again["previous_file"] == f"{made['file']}.old1"
 
 
 def test_a_mistake_leaves_no_configuration(tmp_path):

@@ -3,6 +3,7 @@
 tests/interop/moving/stock.py replaces real servers.
 """
 
+import json
 import stat
 import tomllib
 
@@ -112,6 +113,14 @@ def test_clients_of_ejabberd_keep_their_ports_paths_and_rules(tmp_path):
         info = client.ask("get", "<query xmlns='http://jabber.org/protocol/disco#info'/>", "www@rooms.localhost")
         features = {feature.get("var") for feature in info.iterfind(".//{*}feature")}
         assert features >= {"muc_persistent", "muc_hidden", "muc_membersonly", "muc_nonanonymous", "muc_unmoderated"}
+
+
+def test_json_lists_what_was_not_carried_over(tmp_path):
+    node = Node(tmp_path)
+    own = ["--certificate", node.certificate, "--key", node.key]
+    result = json.loads(init(node, "ejabberd.yml", ADMIN + "sql_password: hush-hush\n", "--json", *own))
+    assert (result["domains"], result["admins"]) == (["a.test"], ["ann@a.test"])
+    assert "sql_password (ejabberd.yml:5)" in [note["option"] for note in result["untranslated"]]
 
 
 def test_certificates_are_chosen_by_their_names_validity_and_chain(tmp_path):

@@ -12,6 +12,7 @@ use std::process::Command;
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use idna::AsciiDenyList;
+use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
 use althing_admin::control::AdminClient;
@@ -19,7 +20,7 @@ use althing_admin::control::protocol::{Answer, Request, SOCKET};
 use althing_base::config::{Config, ExternalService, Hidden, read_text};
 
 use super::backup::number;
-use super::console::print_line;
+use super::console::Format;
 use super::init::keep_copy;
 use super::node_user::{NodeUser, directory_of, share};
 use super::{ConfigFile, block_on, reload};
@@ -41,6 +42,8 @@ pub(super) enum CallsCommand {
         #[command(flatten)]
         options: Options,
         #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
         config: ConfigFile,
     },
 }
@@ -59,31 +62,35 @@ pub(super) struct Options {
     pub(super) coturn_config: Option<PathBuf>,
 }
 
-pub(super) fn calls(CallsCommand::Setup { options, config }: &CallsCommand) -> anyhow::Result<()> {
+pub(super) fn calls(CallsCommand::Setup { options, format, config }: &CallsCommand) -> anyhow::Result<()> {
     let file = &config.path;
     let config = Config::load_for_command(file)?;
     let setup = Setup::prepare(options, &config, file)?;
-    setup.write(&config, file)?;
+    setup.write(&config, file, *format)?;
     if setup.addition.is_some() {
-        print_line(format_args!("{}: STUN and TURN added to services.external", file.display()))?;
+        format.comment(format_args!("{}: STUN and TURN added to services.external", file.display()))?;
     }
-    setup.restart_coturn()?;
-    block_on(async {
+    let is_restarted = setup.restart_coturn(*format)?;
+    let is_reloaded = block_on(async {
         let Some(mut node) = AdminClient::connect_to(&config.node.data_dir.join(SOCKET)).await? else {
-            return Ok(print_line("Althing is not running; it will offer calls when it starts")?);
+            format.comment("Althing is not running; it will offer calls when it starts")?;
+            return Ok(false);
         };
         let context = "Althing has not loaded the settings; correct this, and run `althing reload`";
         let answer = node.ask(&Request::Reload).await.context(context)?;
         expect_answer!(Answer::Reloaded(report) = answer);
-        anyhow::Ok(print_line(format_args!("Althing: reloaded; {}", reload::text(&report).trim_end()))?)
+        format.comment(format_args!("Althing: reloaded; {}", reload::text(&report).trim_end()))?;
+        anyhow::Ok(true)
     })?;
     if config.cluster.enabled && setup.addition.is_some() {
-        print_line(format_args!(
+        format.comment(format_args!(
             "Copy {} and the [[services.external]] tables to the other nodes, and run `althing reload` there.",
             setup.secret_file.display()
         ))?;
     }
-    Ok(print_line(format_args!("\n{}\nThen run `althing check calls`.", firewall_advice()))?)
+    let mut result = setup.to_json(is_restarted);
+    result["reloaded"] = is_reloaded.into();
+    format.confirm(&result, format_args!("\n{}\nThen run `althing check calls`.", firewall_advice()))
 }
 
 /// The ports that calls need.
@@ -143,15 +150,15 @@ impl Setup {
     ///
     /// # Errors
     /// A file cannot be written. The command can then be repeated.
-    pub(super) fn write(&self, config: &Config, file: &Path) -> anyhow::Result<()> {
+    pub(super) fn write(&self, config: &Config, file: &Path, format: Format) -> anyhow::Result<()> {
         let unwritable = |path: &Path| format!("{} cannot be written", path.display());
         if !self.secret_file.exists() {
             self.write_secret(config).with_context(|| unwritable(&self.secret_file))?;
-            print_line(format_args!("{}: written", self.secret_file.display()))?;
+            format.comment(format_args!("{}: written", self.secret_file.display()))?;
         }
         if self.is_packaged {
             let copy = keep_copy(&self.coturn_file)?;
-            print_line(format_args!("{}: coturn's original configuration", copy.display()))?;
+            format.comment(format_args!("{}: coturn's original configuration", copy.display()))?;
         }
         self.write_coturn_file().with_context(|| unwritable(&self.coturn_file))?;
         if let Some(addition) = &self.addition {
@@ -159,14 +166,14 @@ impl Setup {
             let append = |mut out: File| out.write_all(addition.as_bytes()).and_then(|()| out.sync_all());
             OpenOptions::new().append(true).open(file).and_then(append).with_context(|| unwritable(file))?;
         }
-        print_line(format_args!("{}: written", self.coturn_file.display()))?;
+        format.comment(format_args!("{}: written", self.coturn_file.display()))?;
         if let Some(Nat { public, private }) = self.addresses.nat {
-            print_line(format_args!(
+            format.comment(format_args!(
                 "This machine is behind NAT: forward the ports from {public} to {private}. If that is not its \
                  public address, run `althing calls setup --public-address ADDRESS`."
             ))?;
         } else if !self.addresses.has_public_ipv4() {
-            print_line(format_args!(
+            format.comment(format_args!(
                 "warning: neither this machine nor {} has a public IPv4 address, so calls over the internet can \
                  fail. Behind NAT, run `althing calls setup --public-address ADDRESS`",
                 self.host
@@ -200,16 +207,15 @@ impl Setup {
         Ok(())
     }
 
-    /// Restarts Debian's service, which cannot reload. Without systemd, or for another file, it asks the operator to.
+    /// Restarts Debian's service, which cannot reload. Without systemd, or for another file, it asks the operator to,
+    /// and returns `false`.
     ///
     /// # Errors
     /// The service does not start.
-    pub(super) fn restart_coturn(&self) -> anyhow::Result<()> {
+    pub(super) fn restart_coturn(&self, format: Format) -> anyhow::Result<bool> {
         if self.coturn_file != Path::new(DEBIAN_FILE) || !sd_notify::booted().unwrap_or(false) {
-            return Ok(print_line(format_args!(
-                "Start or restart coturn with {}.",
-                self.coturn_file.display()
-            ))?);
+            format.comment(format_args!("Start or restart coturn with {}.", self.coturn_file.display()))?;
+            return Ok(false);
         }
         let status = Command::new("systemctl").args(["restart", "coturn"]).status();
         ensure!(
@@ -217,7 +223,21 @@ impl Setup {
             "the files are written, but coturn has not started. See `journalctl -u coturn`, and then run \
              `althing calls setup`"
         );
-        Ok(print_line("coturn: restarted")?)
+        format.comment("coturn: restarted")?;
+        Ok(true)
+    }
+
+    /// The result for `--json`. It omits the secret.
+    pub(super) fn to_json(&self, is_restarted: bool) -> Value {
+        json!({
+            "host": self.host,
+            "port": PORT,
+            "relay_ports": RELAY_PORTS,
+            "nat": self.addresses.nat.as_ref().map(|nat| json!({ "public": nat.public, "private": nat.private })),
+            "secret_file": self.secret_file.to_string_lossy(),
+            "coturn_file": self.coturn_file.to_string_lossy(),
+            "restarted": is_restarted,
+        })
     }
 }
 

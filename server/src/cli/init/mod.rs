@@ -12,13 +12,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
+use serde_json::json;
 
 use althing_base::config::Config;
 use althing_proto::sasl::Secret;
 
 use super::account_access::AccountAccess;
 use super::connection::Connection;
-use super::console::print_line;
+use super::console::Format;
 use super::node_user::{NodeUser, create_dir, create_shared_dir, directory_of, share};
 use super::restore::Verified;
 use super::user::read_password;
@@ -79,12 +80,14 @@ pub(super) struct InitArgs {
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
     config: ConfigFile,
 }
 
 /// The configuration gets its name last, so the command can be repeated after any failure.
 pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
-    let file = &args.config.path;
+    let (file, format) = (&args.config.path, args.format);
     let exists = fs::symlink_metadata(file).is_ok();
     ensure!(!file.is_dir(), "{} is a directory; --config names the file", file.display());
     // Replacing a device such as /dev/null would break the whole machine.
@@ -149,31 +152,44 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
     };
 
     if let Some(calls) = &calls {
-        calls.write(&config, &draft.path)?;
+        calls.write(&config, &draft.path, format)?;
     }
-    if exists {
-        print_line(format_args!("{}: the previous configuration", keep_copy(file)?.display()))?;
+    let copy = exists.then(|| keep_copy(file)).transpose()?;
+    if let Some(copy) = &copy {
+        format.comment(format_args!("{}: the previous configuration", copy.display()))?;
     }
     fs::rename(&draft.path, file).with_context(|| format!("{} cannot be written", file.display()))?;
     previous.iter_mut().for_each(Previous::keep_files);
-    print_line(format_args!("{}: written", file.display()))?;
-    print_line(accounts)?;
+    format.comment(format_args!("{}: written", file.display()))?;
+    format.comment(accounts)?;
     if let Some(folder) = &config.backup.destination {
-        print_line(format_args!(
+        format.comment(format_args!(
             "{}: daily backups; set backup.destination to keep them off this machine",
             folder.display()
         ))?;
     }
-    for warning in warnings {
-        print_line(format_args!("warning: {warning}"))?;
+    for warning in &warnings {
+        format.comment(format_args!("warning: {warning}"))?;
     }
     // The server works without coturn, so its next steps are printed in any case.
-    let restarted = calls.as_ref().map_or(Ok(()), calls::Setup::restart_coturn);
-    print_line(match &previous {
+    let restarted = calls.as_ref().map_or(Ok(false), |calls| calls.restart_coturn(format));
+    let result = json!({
+        "file": file.to_string_lossy(),
+        "previous_file": copy.as_deref().map(Path::to_string_lossy),
+        "domains": config.xmpp.domains,
+        "admins": config.xmpp.admins,
+        "ports": next_steps::port_numbers(&config),
+        "dns_records": previous.is_none().then(|| next_steps::records_as_json(&plan, &config)),
+        "untranslated": previous.as_ref().map(Previous::notes_as_json),
+        "calls": calls.map(|calls| calls.to_json(matches!(restarted, Ok(true)))),
+        "warnings": warnings,
+    });
+    let steps = match &previous {
         Some(previous) => next_steps::after_translation(previous, &config, file, exists),
         None => next_steps::text(&plan, &config, file, exists, args.calls),
-    })?;
-    restarted
+    };
+    format.confirm(&result, steps)?;
+    restarted.map(drop)
 }
 
 /// A configuration under a temporary name. Dropping it removes the file.

@@ -1,7 +1,10 @@
 //! The operator's steps after `althing init`: DNS records, ports and commands.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+
+use serde_json::{Value, json};
 
 use althing_base::config::Config;
 use althing_net::servers::targets::is_public;
@@ -11,12 +14,11 @@ use super::previous::Previous;
 use crate::cli::node_user::NodeUser;
 use crate::cli::{DEFAULT_CONFIG, calls};
 
+/// Stands in for an address that this machine does not know.
+const UNKNOWN_ADDRESS: &str = "(the public IPv4 address of this machine)";
+
 /// The instructions for the server with the configuration `config` in `file`, which may have replaced another one.
 pub(super) fn text(plan: &Plan, config: &Config, file: &Path, is_replaced: bool, has_calls: bool) -> String {
-    // Without the addresses, the records have placeholders.
-    let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-    let addresses: Vec<IpAddr> =
-        interfaces.iter().map(if_addrs::Interface::ip).filter(|ip| is_public(*ip)).collect();
     let name = &plan.dns_name;
     let (call_ports, call_setup) = match has_calls {
         true => (format!("\n   {}\n", calls::firewall_advice()), String::new()),
@@ -32,7 +34,7 @@ pub(super) fn text(plan: &Plan, config: &Config, file: &Path, is_replaced: bool,
          Users can then chat at https://{name}/chat/ or with any XMPP app.\n\n\
          4. `althing console` prints a web console login link. To open it on another computer, first run this there:\n\n     \
          ssh -L 5285:127.0.0.1:5285 {name}{call_setup}",
-        columns(&address_records(name, &addresses)),
+        columns(&address_records(name, &public_addresses())),
         columns(&service_records(name, config)),
         columns(&ports(config)),
         commands(config, file, is_replaced).join("\n     "),
@@ -66,6 +68,28 @@ pub(super) fn after_translation(
     )
 }
 
+/// The DNS records to add, for `--json`.
+pub(super) fn records_as_json(plan: &Plan, config: &Config) -> Value {
+    let records =
+        [address_records(&plan.dns_name, &public_addresses()), service_records(&plan.dns_name, config)];
+    let to_json = |[name, record]: &[String; 2]| {
+        let (kind, value) = record.split_once(' ').unwrap_or_default();
+        json!({ "name": name, "type": kind, "value": Some(value.trim_start()).filter(|it| *it != UNKNOWN_ADDRESS) })
+    };
+    records.iter().flatten().map(to_json).collect()
+}
+
+/// The TCP ports to open.
+pub(super) fn port_numbers(config: &Config) -> BTreeSet<u16> {
+    listeners(config).into_iter().flat_map(|(addresses, _)| addresses).map(SocketAddr::port).collect()
+}
+
+/// Without these addresses, the records have placeholders.
+fn public_addresses() -> Vec<IpAddr> {
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+    interfaces.iter().map(if_addrs::Interface::ip).filter(|ip| is_public(*ip)).collect()
+}
+
 /// Lines of two columns, indented.
 fn columns(rows: &[[String; 2]]) -> String {
     let width = rows.iter().map(|[first, _]| first.len()).max().unwrap_or_default();
@@ -74,8 +98,7 @@ fn columns(rows: &[[String; 2]]) -> String {
 
 fn address_records(name: &str, addresses: &[IpAddr]) -> Vec<[String; 2]> {
     let first = |is_wanted: fn(&IpAddr) -> bool| addresses.iter().copied().find(is_wanted);
-    let v4 = first(IpAddr::is_ipv4)
-        .map_or("(the public IPv4 address of this machine)".to_owned(), |ip| ip.to_string());
+    let v4 = first(IpAddr::is_ipv4).map_or(UNKNOWN_ADDRESS.to_owned(), |ip| ip.to_string());
     let mut records = vec![[format!("{name}."), format!("A      {v4}")]];
     records.extend(first(IpAddr::is_ipv6).map(|ip| [format!("{name}."), format!("AAAA   {ip}")]));
     records.extend(
@@ -101,9 +124,10 @@ fn service_records(name: &str, config: &Config) -> Vec<[String; 2]> {
     services.into_iter().filter_map(record).collect()
 }
 
-fn ports(config: &Config) -> Vec<[String; 2]> {
+/// The public listeners, with their purposes.
+fn listeners(config: &Config) -> [(Vec<&SocketAddr>, &'static str); 5] {
     let Config { acme, listen, federation, proxy65, .. } = config;
-    let purposes = [
+    [
         (acme.listen.iter().filter(|_| acme.enabled).collect::<Vec<_>>(), "the certificate authority"),
         (listen.web_tls.iter().collect(), "pictures and files, invitations, web clients"),
         (listen.c2s.iter().chain(&listen.c2s_tls).collect(), "clients"),
@@ -112,12 +136,15 @@ fn ports(config: &Config) -> Vec<[String; 2]> {
             "other servers",
         ),
         (proxy65.listen.iter().filter(|_| proxy65.enabled).collect(), "large files between clients"),
-    ];
+    ]
+}
+
+fn ports(config: &Config) -> Vec<[String; 2]> {
     let row = |(addresses, purpose): (Vec<&SocketAddr>, &str)| {
         let ports: Vec<String> = addresses.iter().map(|address| address.port().to_string()).collect();
         (!ports.is_empty()).then(|| [ports.join(", "), purpose.to_owned()])
     };
-    purposes.into_iter().filter_map(row).collect()
+    listeners(config).into_iter().filter_map(row).collect()
 }
 
 /// The systemd unit reads the default file, and can write to the default data directory only.

@@ -7,6 +7,7 @@ use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use ring::rand::SystemRandom;
+use serde_json::json;
 use toml::{Table, Value};
 
 use althing_base::config::{Config, SECTIONS, read_text};
@@ -374,6 +375,15 @@ impl Previous {
         } else {
             format!("Not carried over, or to be checked:\n{groups}")
         }
+    }
+
+    /// What was not carried over, for `--json`.
+    pub(super) fn notes_as_json(&self) -> serde_json::Value {
+        self.translation
+            .notes
+            .iter()
+            .map(|note| json!({ "option": note.subject, "advice": note.advice }))
+            .collect()
     }
 
     /// The name of its systemd unit.

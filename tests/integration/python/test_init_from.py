@@ -4,7 +4,9 @@ tests/interop/moving/stock.py replaces real servers.
 """
 
 import json
+import shlex
 import stat
+import subprocess
 import tomllib
 
 import pytest
@@ -12,7 +14,8 @@ import pytest
 from harness.bosh import BoshClient
 from harness.client import Client
 from harness.endpoint import Account
-from harness.node import Node
+from harness.node import Node, binary
+from harness.wait import TIMEOUT_S
 
 SECRET = "a secret of the gateway"
 EJABBERD = """
@@ -61,6 +64,10 @@ listen:
   - {port: 5222, ip: 10.0.0.1, module: ejabberd_c2s, starttls: true, access: c2s}
   - {port: 5443, module: ejabberd_http, tls: true, request_handlers: {/upload: mod_http_upload}}
 access_rules: {c2s: {deny: blocked, allow: all}}
+"""
+LOGIN = """hosts: [a.test]
+listen: [{port: 5222, module: ejabberd_c2s, starttls: true, access: %s}]
+modules: {mod_register: {}}
 """
 DENIALS = SMALL + "modules: {mod_register: {access: [" + "{deny: taken}, " * 3000 + "allow]}}\n"
 
@@ -121,6 +128,18 @@ def test_json_lists_what_was_not_carried_over(tmp_path):
     result = json.loads(init(node, "ejabberd.yml", ADMIN + "sql_password: hush-hush\n", "--json", *own))
     assert (result["domains"], result["admins"]) == (["a.test"], ["ann@a.test"])
     assert "sql_password (ejabberd.yml:5)" in [note["option"] for note in result["untranslated"]]
+
+
+def test_the_printed_steps_disable_a_blocked_user(tmp_path):
+    node, user = Node(tmp_path), Account("-$(bob);@a.test", "secret")
+    text = LOGIN % "{deny: {user: ['-$(Bob);', eve@remote.test]}, allow: all}"
+    printed = init(node, "a.yml", text, "--certificate", node.certificate, "--key", node.key)
+    [step] = [shlex.split(line, comments=True) for line in printed.splitlines() if "# blocked in" in line]
+    add = [binary(), "user", "add", "--password-stdin", *step[3:]]
+    subprocess.run(add, input=user.password, text=True, check=True, timeout=TIMEOUT_S)
+    subprocess.run([binary(), *step[1:]], check=True, timeout=TIMEOUT_S)
+    assert [(row["jid"], row["disabled"]) for row in node.rows("user", "list", "--long")] == [(user.jid, True)]
+    assert tomllib.loads(node.config_file.read_text())["registration"]["reserved_names"] == ["-$(Bob);"]
 
 
 def test_certificates_are_chosen_by_their_names_validity_and_chain(tmp_path):
@@ -233,6 +252,69 @@ CASES = {
     "uploads of ejabberd": (WEB, {"listen.web_tls": ["10.0.0.1:5443"]}, "now also accepts logins"),
     "public BOSH": (WEB.replace("/upload:", "/bosh: mod_bosh, /upload:"), {"listen.web_tls": ["0.0.0.0:5443"]}, ""),
     "blocked on one host": (WEB + "host_config: {b.test: {acl: {blocked: {user: bob}}}}", {}, "from logging in"),
+    "logins for staff": (LOGIN % "{allow: {user: ann}}", {"registration.enabled": False}, "CAN LOG IN"),
+    "guests from a LAN": (
+        LOGIN % "{allow: {ip: 10.0.0.0/8}}" + "auth_method: anonymous",
+        {"auth.anonymous_hosts": None},
+        "who may log in",
+    ),
+    "blocked remote server": (
+        LOGIN % "{deny: {server: spam.test}, allow: all}",
+        {"registration.enabled": True},
+        "All options were carried over",
+    ),
+    "denied administrator": (
+        SMALL + PING + "access_rules: {configure: {deny: {user: Bob}, allow: {user: [ann, bob@a.test]}}}",
+        {"xmpp.admins": ["ann@a.test"]},
+        "administrator bob@a.test",
+    ),
+    "host configured twice": (
+        SMALL
+        + "modules: {mod_register: {access: {deny: taken, allow: all}}}\n"
+        + "".join(f"append_host_config: {{a.test: {{acl: {{taken: {{user: {name}}}}}}}}}\n" for name in "xy"),
+        {"registration.reserved_names": ["y", "x"]},
+        "",
+    ),
+    "local rooms": (MUC + "modules_disabled = { 's2s' }", {"rooms.remote_domains": 0}, "mod_s2s is disabled on one"),
+    "shared rooms": (
+        SMALL.replace("a.test", "b.test, a.test") + "modules: {mod_muc: {host: muc.a.test}}",
+        {"xmpp.hosts": [{"domain": "a.test", "rooms": "muc.a.test"}]},
+        "cannot share a service",
+    ),
+    "dialback for all": (SMALL + "modules: {mod_s2s_dialback: {}}", {"federation.dialback": True}, ""),
+    "dialback for one": (
+        SMALL + "modules: {mod_s2s_dialback: {access: {allow: {server: old.test}}}}",
+        {"federation.dialback": False},
+        "Dialback is off",
+    ),
+    "trusted servers": (
+        SMALL + "s2s_use_starttls: required_trusted\nmodules: {mod_s2s_dialback: {}}",
+        {"federation.dialback": False},
+        "Dialback is off",
+    ),
+    "secure domains": (
+        "modules_enabled = { 'dialback' } s2s_secure_domains = { 'bank.test' }" + HOST,
+        {"federation.dialback": False},
+        "Dialback is off",
+    ),
+    "partners by pattern": (
+        SMALL + PING + "acl: {partners: {server: x.test, server_glob: '*.y.test'}}\ns2s_access: {allow: partners}",
+        {"federation.allow": ["x.test"]},
+        "Add the domains",
+    ),
+    "one account a day": (
+        OPEN + "min_seconds_between_registrations = 86400" + HOST,
+        {"registration.per_ip_burst": 1, "registration.per_ip_per_hour": 1},
+        "the lowest rate",
+    ),
+    "two accounts an hour": (LOGIN % "all" + "registration_timeout: 1800", {"registration.per_ip_per_hour": 2}, ""),
+    "proxy for one user": (
+        "modules_enabled = { 'proxy65' } proxy65_acl = { 'ann@a.test' }" + HOST,
+        {"proxy65.enabled": False},
+        "cannot restrict the proxy",
+    ),
+    "archive in SQL": (SMALL + "modules: {mod_mam: {db_type: sql}}", {}, "althing import SQL-DUMP"),
+    "Prosody in SQL": ("storage = 'sql' sql = { driver = 'MySQL' }" + HOST, {}, "althing import SQL-DUMP"),
     "host without c2s": (HOST + "modules_disabled = { 'c2s' }", {}, "mod_c2s is disabled on a.test"),
     "nobody may configure": (ADMIN + "access_rules: {configure: {deny: all}}", {"xmpp.admins": []}, "names no admin"),
     "undefined configure": (ADMIN, {"xmpp.admins": ["ann@a.test"]}, "no rule `configure`"),

@@ -183,3 +183,13 @@ def test_subscribers_become_members_of_an_open_room_and_keep_a_temporary_one(kin
         for name, affiliation in (("alice", "owner"), ("carol", "outcast"), ("dan", "member")):
             is_listed = any({f"{name}@{DOMAIN}", affiliation} <= set(words) for words in listed)
             assert is_listed == (is_open or name != "dan"), listed
+
+
+def test_a_muted_occupant_is_reported(stopped, tmp_path):
+    text = (DATA / "ejabberd.dump").read_text().replace("<<>>},moderator}", "<<>>},visitor}")
+    assert "muted occupants" in str(report_of(stopped, write(tmp_path, text), code=LEFT_BEHIND))
+
+
+def test_the_output_of_export2sql_is_named(stopped, tmp_path):
+    text = "-- \n-- Mnesia table: passwd\n--\ndelete from users where username='bob';\n"
+    assert "`ejabberdctl dump`" in refusal(stopped, write(tmp_path, text))

@@ -2,6 +2,9 @@
 
 use std::collections::HashSet;
 
+use althing_proto::jid::BareJid;
+
+use super::translation::domain;
 use super::tree::{Node, Scope};
 
 /// Maximum number of patterns in a rule. A rule can name a long ACL many times.
@@ -144,6 +147,30 @@ impl Pattern<'_> {
             ("server", server) => host == Some(server),
             _ => false,
         }
+    }
+
+    /// The account that a `user` pattern names. A name without a domain stands for the account on `host`.
+    pub(super) fn account(&self, host: &str) -> Option<BareJid> {
+        let address = match self.value.contains('@') {
+            true => self.value.to_owned(),
+            false => format!("{}@{}", self.value, self.host.unwrap_or(host)),
+        };
+        BareJid::new(&address).ok().filter(|_| self.kind == "user")
+    }
+
+    /// Whether it can match a user of `host`. A condition that cannot be evaluated here can.
+    pub(super) fn may_match_on(&self, host: &str) -> bool {
+        match self.kind {
+            "user" => self.account(host).is_some_and(|account| account.domain().as_str() == host),
+            "server" => domain(self.value).as_deref() == Some(host),
+            _ => true,
+        }
+    }
+
+    /// As [`Self::may_match_on`], for one account.
+    pub(super) fn may_match(&self, account: &BareJid) -> bool {
+        let host = account.domain().as_str();
+        self.may_match_on(host) && self.account(host).is_none_or(|named| named == *account)
     }
 
     /// The entries of `registration.reserved_names` that match the same accounts.

@@ -3,11 +3,15 @@
 pub(super) const CODE: &str = "This is Lua code, which is never run. Replace it with plain values in a copy, and repeat the command with --replace.";
 pub(super) const INVALID: &str = "The value cannot be used. Set the corresponding key yourself.";
 pub(super) const NEEDS_TLS: &str = "Althing requires TLS. Clients that connect without it must turn it on.";
-pub(super) const OPEN_LOGIN: &str =
-    "This keeps some users from logging in. After the import, use `althing user disable` or `althing ban`.";
+pub(super) const OPEN_LOGIN: &str = "Althing does not apply this, so the users whom it kept from logging in CAN LOG IN. Use `althing user disable` or `althing ban`.";
+pub(super) const CLOSED_DIALBACK: &str =
+    "Dialback is off, so all remote servers need valid certificates. See federation.dialback.";
+pub(super) const CLOSED_PROXY: &str =
+    "Althing cannot restrict the proxy to some users, so it is off. See proxy65.enabled.";
+pub(super) const ERLANG_TERMS: &str = "convert this format first, with `ejabberdctl convert_to_yaml`";
 pub(super) const CLOSED_REGISTRATION: &str = "Althing cannot apply this restriction, so registration is off. Use `althing invite`, or set registration.enabled.";
 pub(super) const CLOSED_FEDERATION: &str = "Althing cannot apply this restriction, so federation is off. Set federation.allow or federation.block, and federation.enabled.";
-pub(super) const EXTERNAL_ACCOUNTS: &str = "Users cannot log in until you configure their account source in [sources]: see docs/operators/directories.md.";
+pub(super) const EXTERNAL_ACCOUNTS: &str = "Configure this account source in [sources]: see docs/operators/directories.md. Until then, only imported passwords work, even those that the old server ignored.";
 pub(super) const WEB_PATH: &str = "Have a reverse proxy forward this path to /http-bind (BOSH) or /xmpp-websocket, or change it in the clients.";
 pub(super) const CALLS: &str =
     "Run `althing calls setup`, which configures coturn, or list your TURN server in services.external.";

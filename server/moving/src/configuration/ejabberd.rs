@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
+use althing_proto::jid::BareJid;
+
 use super::access::{self, Access, Pattern};
 use super::translation::{Translation, domain};
 use super::tree::{Budget, Node, Scope, Unreadable, Value};
@@ -67,15 +69,19 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
     let mut scopes = Vec::new();
     for name in hosts.items() {
         let host = out.add_domain(name)?;
+        // A host can have several entries, such as one in each included file. The last one takes precedence.
         let own = |section| {
-            let mut entries = root.get(section)?.entries();
-            entries.find(|entry| domain(&entry.name).as_ref() == Some(&host)).map(Node::read)
+            let entries = root.get(section).into_iter().flat_map(Node::entries);
+            let mut own: Vec<_> =
+                entries.filter(|entry| domain(&entry.name).as_ref() == Some(&host)).map(Node::read).collect();
+            own.reverse();
+            own
         };
         let (appended, replaced) = (own("append_host_config"), own("host_config"));
-        let scope = Scope([appended, replaced, Some(&root)].into_iter().flatten().collect());
+        let scope = Scope([&appended[..], &replaced, &[&root]].concat());
         // `host_config` replaces the modules, and `append_host_config` adds to them.
         let base = Scope(replaced.into_iter().chain([&root]).collect()).get("modules");
-        let modules = Scope(appended.and_then(|own| own.get("modules")).into_iter().chain(base).collect());
+        let modules = Scope(Scope(appended).all("modules").into_iter().chain(base).collect());
         scopes.push(Host { name: host, scope, modules });
     }
     if scopes.iter().all(|host| host.modules.0.is_empty()) {
@@ -105,8 +111,19 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
     {
         out.set("web.allowed_origins", origins.texts());
     }
+    out.has_database = uses_sql(&root);
     out.note_unread(&root, "");
     Ok(out)
+}
+
+/// Whether accounts or the data of any module are stored in SQL.
+fn uses_sql(option: &Node) -> bool {
+    match option.name.as_str() {
+        "auth_method" | "default_db" | "db_type" => {
+            option.items().iter().any(|item| matches!(item.as_text(), Some("sql" | "odbc")))
+        }
+        _ => option.children().iter().any(uses_sql),
+    }
 }
 
 /// The options of a file and of those that it includes. Lists and maps with the same name are joined.
@@ -117,6 +134,9 @@ fn load(
     loader: &mut Loader<'_>,
     out: &mut Translation,
 ) -> Result<Vec<Node>, Unreadable> {
+    if depth > 0 && path.extension().is_some_and(|extension| extension == "cfg") {
+        return Err(loader.place(path).error(advice::ERLANG_TERMS));
+    }
     let root = yaml::parse(text, &loader.place(path), &mut loader.budget)?;
     if root.as_text().is_some() {
         return Err(root.place.error("expected options of the form `name: value`"));
@@ -207,10 +227,8 @@ fn add_listener<'a>(listener: &'a Node, domains: &[Host<'a>], out: &mut Translat
             if !(has_tls | options.flag("starttls_required", false) | options.flag("starttls", false)) {
                 out.note_on(&name, advice::NEEDS_TLS);
             }
-            let rule = options.get("access");
-            let is_restricted = |host: &Host<'a>| !host.access(&options, "access").is_unrestricted();
-            if let Some(rule) = rule.filter(|_| domains.iter().any(is_restricted)) {
-                out.note(rule, advice::OPEN_LOGIN);
+            if let Some(rule) = options.get("access") {
+                domains.iter().for_each(|host| host.restrict_logins(rule, out));
             }
             // Lower limits than Althing's would only reject stanzas that work here.
             if let Some(bytes) = options.parse::<i64>("max_stanza_size").filter(|bytes| *bytes > 262_144) {
@@ -259,8 +277,8 @@ fn serves_clients(options: &Scope<'_>, address: SocketAddr, out: &mut Translatio
 fn add_admins(scope: &Scope<'_>, host: Option<&str>, out: &mut Translation) {
     // Debian's package writes an empty name.
     let is_named = |pattern: &Pattern<'_>| (pattern.kind, pattern.value) != ("user", "");
-    let (mut patterns, listed) =
-        (Access::named("configure", scope, None).allowed, access::acl("admin", scope));
+    let Access { allowed: mut patterns, denied, .. } = Access::named("configure", scope, None);
+    let listed = access::acl("admin", scope);
     if patterns.is_empty() && listed.iter().any(is_named) {
         match access::rule("configure", scope) {
             Some(rule) => out
@@ -281,6 +299,14 @@ fn add_admins(scope: &Scope<'_>, host: Option<&str>, out: &mut Translation) {
             None => out.domains.iter().map(|domain| format!("{value}@{domain}")).collect(),
         };
         for address in addresses {
+            if BareJid::new(&address).is_ok_and(|admin| denied.iter().any(|denial| denial.may_match(&admin)))
+            {
+                out.note_on(
+                    &format!("administrator {address}"),
+                    "The rule `configure` has a denial that may apply to this user. Check xmpp.admins.",
+                );
+                continue;
+            }
             // A domain's scope also has the administrators of the server.
             if !(kind == "user" && out.add_admin(&address, host)) && host.is_none() {
                 out.note_on(
@@ -335,10 +361,7 @@ impl<'a> Host<'a> {
             let is_open = self.access(&proxy, "access").is_unrestricted();
             out.set("proxy65.enabled", is_open);
             if let Some(rule) = proxy.get("access").filter(|_| !is_open) {
-                out.note(
-                    rule,
-                    "Althing cannot restrict the proxy to some users, so it is off. See proxy65.enabled.",
-                );
+                out.note(rule, advice::CLOSED_PROXY);
             }
             let (ip, port) = (proxy.parse("ip").unwrap_or(IpAddr::from([0_u16; 8])), proxy.parse("port"));
             out.listen("proxy65.listen", SocketAddr::new(ip, port.unwrap_or(7777)));
@@ -372,6 +395,23 @@ impl<'a> Host<'a> {
         Some(module)
     }
 
+    /// Althing has no rules for logins. Named users can be disabled, and nobody else may get an account that `rule` would refuse.
+    fn restrict_logins(&self, rule: &'a Node, out: &mut Translation) {
+        let mut access = Access::of(Some(rule), &self.scope, Some(&self.name));
+        access.denied.retain(|pattern| pattern.may_match_on(&self.name));
+        if !access.is_unrestricted() {
+            out.note(rule, advice::OPEN_LOGIN);
+        }
+        out.restricts_logins |= !access.is_open;
+        for pattern in &access.denied {
+            out.blocked.extend(pattern.account(&self.name).map(|account| account.to_string()));
+            match pattern.names() {
+                Some(names) => out.set("registration.reserved_names", names),
+                None => out.restricts_logins = true,
+            }
+        }
+    }
+
     fn registration(&self, out: &mut Translation) {
         let methods = self.scope.get("auth_method");
         let methods_named = methods.map_or(vec!["mnesia"], Node::texts);
@@ -395,6 +435,9 @@ impl<'a> Host<'a> {
         out.set("registration.removal", may_remove);
         let Some(module) = module else { return out.set("registration.enabled", false) };
 
+        if let Some(period) = self.scope.get("registration_timeout") {
+            out.limit_registrations(1, period);
+        }
         let access = self.access(&module, "access");
         let names: Vec<Option<Vec<String>>> = access.denied.iter().map(Pattern::names).collect();
         let is_partial = if access.is_open { names.contains(&None) } else { !access.allowed.is_empty() };
@@ -433,16 +476,36 @@ impl<'a> Host<'a> {
             "federation.enabled",
             is_listening && policy.is_none() && denied.is_some() && (access.is_open || !allowed.is_empty()),
         );
-        out.set("federation.dialback", self.module("mod_s2s_dialback").is_some());
-        if is_listening && self.module("mod_s2s_dialback").is_none() {
-            out.note_on("federation.dialback", "It is off, since mod_s2s_dialback is not listed. Turn it on if ejabberd is older than 17.03.");
-        }
+        self.dialback(is_listening, out);
         if let Some(rule) = rule.filter(|_| {
             denied.is_none() || !access.is_open && allowed.is_empty() && !access.allowed.is_empty()
         }) {
             out.note(rule, advice::CLOSED_FEDERATION);
+        } else if let Some(rule) = rule.filter(|_| !access.is_open && allowed.len() < access.allowed.len()) {
+            out.note(
+                rule,
+                "Only its `server` entries are in federation.allow. Add the domains that the others match.",
+            );
         }
         out.restrict_federation(allowed, denied.unwrap_or_default());
+    }
+
+    fn dialback(&self, is_listening: bool, out: &mut Translation) {
+        let Some(module) = self.module("mod_s2s_dialback") else {
+            if is_listening {
+                out.note_on("federation.dialback", "It is off, since mod_s2s_dialback is not listed. Turn it on if ejabberd is older than 17.03.");
+            }
+            return out.set("federation.dialback", false);
+        };
+        let tls = self.scope.get("s2s_use_starttls");
+        if let Some(option) =
+            tls.filter(|tls| !matches!(tls.as_text(), Some("required" | "required_trusted")))
+        {
+            out.note(option, advice::about(&option.name));
+        }
+        let rule =
+            module.get("access").filter(|rule| !Access::of(Some(rule), &self.scope, None).is_unrestricted());
+        out.set_dialback(rule.or(tls.filter(|tls| tls.as_text() == Some("required_trusted"))));
     }
 
     fn rooms(&self, out: &mut Translation) {

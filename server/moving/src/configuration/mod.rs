@@ -68,9 +68,7 @@ pub fn translate(path: &Path, files: &dyn Files) -> Result<Translation, Unreadab
         Some("lua") => prosody::translate(&text, path, &mut loader),
         _ if has_line("VirtualHost") => prosody::translate(&text, path, &mut loader),
         _ if has_line("hosts:") => ejabberd::translate(&text, path, &mut loader),
-        _ if has_line("{hosts") => {
-            Err(file.error("convert this format first, with `ejabberdctl convert_to_yaml`"))
-        }
+        _ if has_line("{hosts") => Err(file.error(advice::ERLANG_TERMS)),
         _ => Err(file.error("this is neither ejabberd.yml nor prosody.cfg.lua")),
     }?;
     translation.finish();

@@ -110,6 +110,9 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
     for section in sections.iter().filter(|section| section.options.usage.get() != Usage::Settled) {
         let default = std::ptr::eq(&section.options, global).then_some("certs");
         add_certificates(&section.options, loader.directory, default, &mut out);
+        // SQLite's file is in the data folder.
+        let mut sql = section.options.entries().filter(|option| option.name == "sql").flat_map(Node::entries);
+        out.has_database |= sql.any(|option| option.name == "driver" && option.as_text() != Some("SQLite3"));
         out.note_unread(&section.options, "");
     }
     Ok(out)
@@ -315,6 +318,7 @@ impl Host<'_> {
     fn translate(&self, server: &Scope<'_>, out: &mut Translation) {
         let scope = &self.scope;
         if !self.has("c2s") {
+            out.restricts_logins = true;
             out.note_on(&format!("mod_c2s is disabled on {}", self.name), advice::OPEN_LOGIN);
         }
         listen(server, "c2s", Some(5222), false, "listen.c2s", out);
@@ -415,6 +419,10 @@ impl Host<'_> {
             out.set("registration.reserved_names", names);
         }
         if is_open {
+            let interval = scope.get("min_seconds_between_registrations");
+            if let Some(period) = scope.get("registration_throttle_period").or(interval) {
+                out.limit_registrations(scope.parse("registration_throttle_max").unwrap_or(1), period);
+            }
             let only = ["allowlist_registration_only", "whitelist_registration_only"]
                 .map(|name| scope.get(name).filter(|option| option.flag() != Some(false)));
             let lists = [
@@ -459,7 +467,11 @@ impl Host<'_> {
             ["federation.listen", "federation.listen_tls"].iter().any(|key| !out.listeners(key).is_empty());
         let is_closed = scope.flag("disallow_s2s", false) || allowed.as_ref().is_some_and(Vec::is_empty);
         out.set("federation.enabled", is_listening && self.has("s2s") && !is_closed);
-        out.set("federation.dialback", !scope.flag("s2s_secure_auth", false) && self.has("dialback"));
+        let secure_domains = scope.get("s2s_secure_domains").filter(|domains| !domains.items().is_empty());
+        match !scope.flag("s2s_secure_auth", false) && self.has("dialback") {
+            true => out.set_dialback(secure_domains),
+            false => out.set("federation.dialback", false),
+        }
         out.restrict_federation(allowed.unwrap_or_default(), denied.unwrap_or_default());
     }
 }
@@ -479,6 +491,15 @@ fn add_component(section: &Section, scope: &Scope<'_>, hosts: &[Host<'_>], out: 
         return;
     };
     let module = section.module.as_deref().unwrap_or_default();
+    if !modules.contains(&"s2s") {
+        let advice = if module == "muc" {
+            out.set("rooms.remote_domains", 0);
+            "No room admits users of remote servers. See rooms.remote_domains."
+        } else {
+            "Althing cannot exclude one service from federation, so remote servers CAN REACH it unless federation.enabled is off."
+        };
+        out.note_on(&format!("mod_s2s is disabled on {address}"), advice);
+    }
     let service = match module {
         "component" => {
             listen(&server, "component", Some(5347), true, "components.listen", out);
@@ -563,7 +584,13 @@ fn add_upload(name: &str, scope: &Scope<'_>, out: &mut Translation) {
 }
 
 fn add_proxy(scope: &Scope<'_>, out: &mut Translation) {
-    out.set("proxy65.enabled", true);
+    let has_all_users =
+        |list: &Node| out.domains.iter().all(|domain| list.texts().contains(&domain.as_str()));
+    let restriction = scope.get("proxy65_acl").filter(|list| !has_all_users(list));
+    out.set("proxy65.enabled", restriction.is_none());
+    if let Some(list) = restriction {
+        out.note(list, advice::CLOSED_PROXY);
+    }
     // Without any port or interface, the default address must not apply.
     out.set("proxy65.listen", Vec::<String>::new());
     listen(&Scope(scope.0[1..].to_vec()), "proxy65", Some(5000), false, "proxy65.listen", out);

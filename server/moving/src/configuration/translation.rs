@@ -1,6 +1,6 @@
 //! PURE: the settings that correspond to another server's configuration, and the options that have no counterpart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
@@ -41,6 +41,8 @@ const TRUE_WINS: [&str; 7] = [
 const RETENTIONS: [&str; 2] = ["archive.retention_days", "upload.expiry_days"];
 const GAP_CLOSES: &str =
     "It is off, because the parts that could not be read may restrict it. Check them, and turn it on.";
+const LOGIN_RULE_CLOSES: &str =
+    "It is off, because Althing cannot apply the old restriction on who may log in.";
 /// The minimum length of a component's secret.
 const LEAST_SECRET: usize = 16;
 const MAX_DOMAINS: usize = 1_000;
@@ -69,6 +71,12 @@ pub struct Translation {
     pub secrets: BTreeMap<String, Option<String>>,
     /// The options that were not carried over.
     pub notes: Vec<Note>,
+    /// The accounts that could not log in. They must be disabled after the import.
+    pub blocked: BTreeSet<String>,
+    /// Whether some of the data is in an SQL database outside the old server's folder.
+    pub has_database: bool,
+    /// Whether logins had a restriction that new accounts and guests would escape.
+    pub(super) restricts_logins: bool,
     /// The web listeners that had BOSH or WebSocket.
     pub(super) web_logins: Vec<SocketAddr>,
     /// The tables of `xmpp.hosts`.
@@ -182,6 +190,31 @@ impl Translation {
 
     pub(super) fn set_creators(&mut self, key: &str, is_open: bool) {
         self.set(key, if is_open { "users" } else { "admins" });
+    }
+
+    /// Permits `count` registrations from one IP address in the number of seconds that `period` gives.
+    pub(super) fn limit_registrations(&mut self, count: u32, period: &Node) {
+        let seconds = period.as_text().and_then(|text| text.parse::<i64>().ok());
+        let Some(per_hour) = seconds.and_then(|seconds| (i64::from(count) * 3_600).checked_div(seconds))
+        else {
+            return self.note(period, "Althing's own rate applies: see registration.per_ip_per_hour.");
+        };
+        self.set("registration.per_ip_burst", count);
+        self.set("registration.per_ip_per_hour", per_hour.max(1));
+        if per_hour < 1 {
+            self.note(
+                period,
+                "An IP address can now register one account per hour, which is the lowest rate.",
+            );
+        }
+    }
+
+    /// Turns dialback on, unless `restriction` refused it for some servers.
+    pub(super) fn set_dialback(&mut self, restriction: Option<&Node>) {
+        self.set("federation.dialback", restriction.is_none());
+        if let Some(option) = restriction {
+            self.note(option, advice::CLOSED_DIALBACK);
+        }
     }
 
     /// Sets the remote domains of one host. An empty `allowed` permits all.
@@ -303,15 +336,15 @@ impl Translation {
 
     /// Completes the settings with those that follow from the others.
     pub(super) fn finish(&mut self) {
-        if self.has_gaps {
-            for key in ["registration.enabled", "federation.enabled"] {
-                if self.settings.insert(key.to_owned(), false.into()) == Some(true.into()) {
-                    self.note_on(key, GAP_CLOSES);
-                }
-            }
+        if self.has_gaps || self.restricts_logins {
+            let reason = if self.has_gaps { GAP_CLOSES } else { LOGIN_RULE_CLOSES };
+            self.turn_off("registration.enabled", reason);
             if self.settings.remove("auth.anonymous_hosts").is_some() {
-                self.note_on("auth.anonymous_hosts", GAP_CLOSES);
+                self.note_on("auth.anonymous_hosts", reason);
             }
+        }
+        if self.has_gaps {
+            self.turn_off("federation.enabled", GAP_CLOSES);
             self.note_on("[listen]", "The parts that could not be read may restrict addresses and ports. Check all listeners before the first start.");
             self.settings.retain(|key, _| !RETENTIONS.contains(&key.as_str()));
         }
@@ -319,6 +352,7 @@ impl Translation {
         self.domains.sort_by_key(|domain| domain == "localhost");
         self.set("xmpp.domains", self.domains.clone());
         self.set("xmpp.admins", Vec::<Value>::new());
+        self.assign_shared_services();
         for (domain, mut host) in std::mem::take(&mut self.hosts) {
             host.retain(|key, value| {
                 value.as_str()
@@ -340,6 +374,37 @@ impl Translation {
             for (key, value) in keys.as_table().into_iter().flatten() {
                 self.settings.entry(format!("{section}.{key}")).or_insert_with(|| value.clone());
             }
+        }
+    }
+
+    fn turn_off(&mut self, key: &str, reason: &str) {
+        if self.settings.insert(key.to_owned(), false.into()) == Some(true.into()) {
+            self.note_on(key, reason);
+        }
+    }
+
+    /// A service belongs to one domain here. If several shared it, its parent domain keeps it, or else the first.
+    fn assign_shared_services(&mut self) {
+        let mut users = BTreeMap::<String, Vec<String>>::new();
+        for domain in &self.domains {
+            for address in
+                self.hosts.get(domain).into_iter().flat_map(Table::values).filter_map(Value::as_str)
+            {
+                users.entry(address.to_owned()).or_default().push(domain.clone());
+            }
+        }
+        for (address, domains) in users.iter().filter(|(_, domains)| domains.len() > 1) {
+            let parent = address.split_once('.').map(|(_, parent)| parent);
+            let owner = domains.iter().find(|domain| Some(domain.as_str()) == parent).unwrap_or(&domains[0]);
+            for (_, host) in self.hosts.iter_mut().filter(|(domain, _)| *domain != owner) {
+                host.retain(|_, value| value.as_str() != Some(address));
+            }
+            self.note_on(
+                address,
+                &format!(
+                    "Domains cannot share a service. It belongs to {owner}, and the others get their own."
+                ),
+            );
         }
     }
 

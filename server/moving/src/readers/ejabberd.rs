@@ -435,6 +435,13 @@ fn read_room(
             out.skip(&format!("the room option `{option}` is not imported"))?;
         }
     }
+    // In a moderated room, ejabberd gives a returning occupant their last role.
+    let is_muted = |role: &Term| role.at(1).atom().or(role.at(1).at(0).atom()) == Some("visitor");
+    if ["moderated", "members_by_default"].iter().all(|option| is_true(options.get(option)))
+        && options.get("roles").parts().iter().any(is_muted)
+    {
+        out.skip("muted occupants can speak again, because roles in rooms are not imported")?;
+    }
     out.each(options.get("vcard").text().filter(|xml| !xml.is_empty()), |out, vcard| {
         out.put(Record::Vcard(own::read(vcard.as_bytes()).map_err(|error| format!("the vCard: {error}"))?))
     })?;

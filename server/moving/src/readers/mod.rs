@@ -85,6 +85,11 @@ pub fn open_with_progress(
         ))
     } else if matches!(text, [b'-' | b'/' | b'A'..=b'Z', ..]) && has_only_carriage_returns(text) {
         Err(unknown(path, "has carriage returns as line ends. Copy the original file without converting it"))
+    } else if text.split(|byte| *byte == b'\n').take(3).any(|line| line.starts_with(b"-- Mnesia table:")) {
+        Err(unknown(
+            path,
+            "is from ejabberd's `export2sql`, and defines no tables. Import the file from `ejabberdctl dump` instead",
+        ))
     } else if let Some(dialect) = dump::dialect(&start) {
         let source = dump::load(path, &start, dialect, progress).and_then(|connection| {
             match connection.table_exists(None, "prosody") {

@@ -181,6 +181,7 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
         "ports": next_steps::port_numbers(&config),
         "dns_records": previous.is_none().then(|| next_steps::records_as_json(&plan, &config)),
         "untranslated": previous.as_ref().map(Previous::notes_as_json),
+        "blocked": previous.as_ref().map(|previous| &previous.translation().blocked),
         "calls": calls.map(|calls| calls.to_json(matches!(restarted, Ok(true)))),
         "warnings": warnings,
     });

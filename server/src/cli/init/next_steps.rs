@@ -7,6 +7,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use althing_base::config::Config;
+use althing_moving::configuration::Translation;
 use althing_net::servers::targets::is_public;
 
 use super::plan::Plan;
@@ -48,21 +49,32 @@ pub(super) fn after_translation(
     file: &Path,
     is_replaced: bool,
 ) -> String {
-    let (unit, option) = (previous.unit(), config_option(file));
-    let (export, source) = match unit {
+    let Translation { server: unit, blocked, has_database, .. } = previous.translation();
+    let option = config_option(file);
+    let (export, source) = match *unit {
         "ejabberd" => {
             ("ejabberdctl dump /var/lib/ejabberd/ejabberd.dump\n     ", "/var/lib/ejabberd/ejabberd.dump")
         }
         _ => ("", "/var/lib/prosody"),
     };
+    let mut imports = vec![format!("althing import {source}{option}")];
+    if *has_database {
+        imports.push(format!("althing import SQL-DUMP{option}    # {unit} also uses SQL; run this first if that has the passwords"));
+    }
+    // An address can contain shell syntax.
+    let blocked = blocked.iter().map(|user| user.replace('\'', r"'\''"));
+    imports.extend(
+        blocked.map(|user| format!("althing user disable{option} -- '{user}'    # blocked in {unit}")),
+    );
     let mut commands = commands(config, file, is_replaced);
     // The users have accounts, so nobody needs an invitation.
     commands.pop();
     format!(
         "\n{}\n1. Stop {unit}, and import its data. For SQL databases and uploaded files, see docs/operators/moving.md.\n\n     \
-         {export}systemctl disable --now {unit}\n     althing import {source}{option}\n\n\
+         {export}systemctl disable --now {unit}\n     {}\n\n\
          2. Start the server, and check it:\n\n     {}\n\n   It uses these TCP ports:\n\n{}",
         previous.notes(),
+        imports.join("\n     "),
         commands.join("\n     "),
         columns(&ports(config)).trim_end(),
     )

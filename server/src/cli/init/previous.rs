@@ -386,9 +386,8 @@ impl Previous {
             .collect()
     }
 
-    /// The name of its systemd unit.
-    pub(super) fn unit(&self) -> &str {
-        self.translation.server
+    pub(super) fn translation(&self) -> &Translation {
+        &self.translation
     }
 
     pub(super) fn keep_files(&mut self) {

@@ -297,9 +297,9 @@ def test_a_lagging_webhook(tmp_path):
 
 
 def test_a_failing_job(tmp_path):
-    with Node(tmp_path) as node:
+    with Node(tmp_path, 'storage.engine = "sled"') as node:
         node.add_user()
-        # The store's files stay open, but the job that checks the free space needs the path.
+        # sled keeps its file open, whereas fjall creates new ones. The job that checks the free space needs the path.
         moved = (tmp_path / "data").rename(tmp_path / "moved")
         until_level(node, "job", "warning")
         assert "disk_space" in node.run("health", "--socket", moved / "admin.sock")

@@ -82,7 +82,7 @@ def meet_in_room(node: Node, gajim: Screen, dino: Screen) -> None:
     gajim.click("Join")
     gajim.see("button: Toggle participants list")
     dino.run("dino", f"xmpp:{ROOM}?join")
-    dino.click("Join")
+    dino.confirm("Join")
     dino.see("button: Members")
     until(lambda: node.rows("room", "list")[0]["occupants"] == 2, "both are in the room")
     say(dino, gajim, "who speaks the law")

@@ -125,6 +125,14 @@ class Screen:
         widget = f"button: {button}"
         until(lambda: widget in self.widgets(widget), f"{self.program} shows {widget}")
 
+    def confirm(self, button: str) -> None:
+        """Closes a dialog with this button. GTK 4 can crash if its widgets are read while the dialog is closing."""
+        self.see(f"button: {button}")
+        windows = lambda: set(self.run("xdotool", "search", "--onlyvisible", "--name", ".", check=False).split())
+        before = windows()
+        self.click(button)
+        until(lambda: before - windows(), f"{self.program} closes its dialog")
+
     def see_colour(self, colour: bytes) -> None:
         """Waits for a row of pixels with this red, green and blue."""
 

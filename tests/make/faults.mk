@@ -27,9 +27,8 @@ test-patroni: $(SERVER) $(VENV)/.installed target/patroni/.installed ## test cha
 	$(PYTEST) -q -rfEP tests/faults/patroni
 
 # A debug build is too slow to fill the store.
-test-stalls: $(VENV)/.installed ## test chats beside compaction on a slow disk, and beside a frozen follower (an idle machine)
-	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} $(PYTEST) -q -rP tests/faults/stalls
+test-stalls: optimized-server $(VENV)/.installed ## test chats beside compaction on a slow disk, and beside a frozen follower (an idle machine)
+	$(WITH_OPTIMIZED) $(PYTEST) -q -rP tests/faults/stalls
 
 # Runs the fault test with the seed $(1) for $(2) seconds.
 nemesis = ALTHING_NEMESIS_SEED=$(1) ALTHING_NEMESIS_SECONDS=$(2) $(CARGO) test -q --workspace --test nemesis
@@ -38,18 +37,16 @@ test-nemesis: $(SERVER) ## test message delivery while nodes fail; SEED (default
 	@ALTHING_TEST_STORE=$(STORE) $(call nemesis,$(SEED),$(SECONDS))
 
 # Optimized, because a debug replica may not keep up with released ones.
-test-nemesis-scenes: ## run that fault test with broken relays, with slow nodes, and during a rolling upgrade
-	$(CARGO) build --release -p althing-server --bin althing
-	@ALTHING_BIN=$(CURDIR)/target/release/althing tests/releases/with last -- tests/steps \
+test-nemesis-scenes: optimized-server ## run that fault test with broken relays, with slow nodes, and during a rolling upgrade
+	@$(WITH_OPTIMIZED) tests/releases/with last -- tests/steps \
 		$(foreach scene,relays slow upgrade,$(scene)='ALTHING_NEMESIS_SCENE=$(scene) $(call nemesis,$(SEED),$(SECONDS))')
 
 test-nemesis-federation: $(SERVER) ## run that fault test between two clusters that federate
 	@ALTHING_NEMESIS_SEED=$(SEED) ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q --workspace --test federation -- nemesis:: --nocapture
 
 # Optimized, because seven debug builds are too many for a small machine.
-test-journey: ## test message delivery while a server grows to seven nodes and shrinks to one
-	$(CARGO) build --release -p althing-server --bin althing
-	@ALTHING_BIN=$(CURDIR)/target/release/althing ALTHING_NEMESIS_SCENE=journey $(CARGO) test -q --workspace --test nemesis
+test-journey: optimized-server ## test message delivery while a server grows to seven nodes and shrinks to one
+	@$(WITH_OPTIMIZED) ALTHING_NEMESIS_SCENE=journey $(CARGO) test -q --workspace --test nemesis
 
 # Each bug, with the violation that must reveal it in one of three runs: the timing of the faults varies.
 NEMESIS_FAULTS := ack-before-commit:wrong_count drain-deletes:lost handled-not-committed:wrong_count

@@ -40,6 +40,7 @@ use crate::raft::{
 };
 use crate::routes::{NodeState, Routes};
 use crate::store_log::{Replica, StoreLog};
+use crate::upkeep::first_links::FirstLinks;
 
 pub use crate::raft::GroupNumbers;
 pub use external::ExternalStore;
@@ -124,6 +125,7 @@ struct Parts {
     route_group: GroupHandle<RouteGroup, RouteStateMachine>,
     store_group: GroupHandle<StoreGroup, StoreMachine>,
     lease: Lease,
+    first_links: Arc<FirstLinks>,
     /// Takes the command `althing cluster init`.
     init: Arc<crate::members::founder::Init>,
     /// The directory of the logs.
@@ -266,10 +268,18 @@ impl Cluster {
                 None => "a leader of the route table".to_owned(),
                 Some(_) => {
                     let database = self.parts.external.as_ref().and_then(|store| store.waiting_for());
-                    database.unwrap_or_else(|| "a response from the leader".to_owned())
+                    let awaited = database.or_else(|| self.missing_links());
+                    awaited.unwrap_or_else(|| "a response from the leader".to_owned())
                 }
             }),
         }
+    }
+
+    /// The links that a starting node is still waiting for, as text for the operator.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missing_links(&self) -> Option<String> {
+        self.parts.first_links.missing()
     }
 
     /// Reports why the node can never serve any more. The process should log the reason and exit.

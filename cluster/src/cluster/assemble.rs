@@ -35,6 +35,7 @@ use crate::raft::{
 };
 use crate::store_log::Replica;
 use crate::supervisor::restarting;
+use crate::upkeep::first_links::FirstLinks;
 use crate::upkeep::granting::Granting;
 use crate::upkeep::holder::Holder;
 use crate::upkeep::low_space::DiskReports;
@@ -196,6 +197,7 @@ pub(crate) async fn assemble(
         table: table.clone(),
         route_group,
         store_group,
+        first_links: Arc::new(FirstLinks::new(&config.address, links.clone(), table.clone(), lease.clone())),
         lease,
         init: Arc::new(init),
         dir: config.dir.clone(),
@@ -311,6 +313,7 @@ fn background(
         table,
         links,
         lease: lease.clone(),
+        first_links: parts.first_links.clone(),
         granting: grants.clone(),
         identity,
         disk,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 
+use super::first_links::FirstLinks;
 use super::granting::Granting;
 use super::low_space::DiskReports;
 use crate::blocking;
@@ -45,6 +46,7 @@ pub(crate) struct Holder {
     pub(crate) table: AppliedRoutes,
     pub(crate) links: Arc<Links>,
     pub(crate) lease: Lease,
+    pub(crate) first_links: Arc<FirstLinks>,
     pub(crate) granting: Arc<Granting>,
     pub(crate) identity: Arc<IdentityFile>,
     pub(crate) disk: DiskReports,
@@ -59,6 +61,7 @@ impl Holder {
             self.refuse_old_copy(used).await;
             return std::future::pending().await;
         }
+        self.first_links.wait().await;
         let mut incarnation = first;
         loop {
             if let (Some(store), Some(cluster)) = (&self.external, self.identity.cluster()) {

@@ -2,6 +2,7 @@
 //! space.
 
 pub(crate) mod clock;
+pub(crate) mod first_links;
 pub(crate) mod granting;
 pub(crate) mod holder;
 pub(crate) mod low_space;

@@ -5,7 +5,6 @@ mod background;
 mod builder;
 pub mod cluster;
 pub mod drain;
-mod first_links;
 mod memory_limit;
 pub mod offline;
 mod parts;
@@ -198,7 +197,10 @@ impl Node {
                 let cluster = Arc::clone(&part.cluster);
                 move || cluster.waiting_for().map_or(Ok(()), |what| Err(format!("waits for {what}")))
             });
-            first_links::require(&context, &health);
+            health.add_condition("links", {
+                let cluster = Arc::clone(&part.cluster);
+                move || cluster.missing_links().map_or(Ok(()), |links| Err(format!("waiting for {links}")))
+            });
             part.cluster.set_replica_data(Arc::new(cluster::Files(Arc::downgrade(&context))));
             tasks.finite("route_events", cluster::follow(Arc::clone(&context), Arc::clone(&part.cluster)));
             let [lease, changes, waiting, balance] = [(); 4].map(|()| Arc::clone(&part.cluster));

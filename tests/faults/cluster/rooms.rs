@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "the whole file is a test")]
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,11 +11,14 @@ use althing_tests::archive::catch_up_at;
 use althing_tests::client::Client;
 use althing_tests::cluster::{SHORT_TIMES, TestCluster};
 use althing_tests::deadline::{number, step, within};
+use althing_tests::lab::Lab;
 use althing_tests::login::{Account, newcomer, register_at};
 use althing_tests::nemesis::crowd::{Behaviour, Crowd, Stage};
 use althing_tests::nemesis::room_log::{Observation, RoomLog, check_at_rest};
 use althing_tests::nemesis::user::User;
 use althing_tests::rooms::{self, UNLIMITED, nick_of, room_of};
+use althing_tests::setup::LINKS;
+use althing_tests::skip::skip;
 use futures_util::future::try_join_all;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -221,4 +225,46 @@ async fn a_minority_serves_no_room() {
         assert!(texts == ["before"] || texts == ["before", "uncertain"], "{texts:?}");
     }
     assert_all_rooms_reflect(&mut carol, room_count, "after").await;
+}
+
+/// The cut stands for DNS caches that give two restarted pods each other's old address.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_node_gets_no_room_until_all_nodes_reach_it() {
+    let Some(lab) = Lab::inside() else {
+        return match Lab::missing() {
+            Some(reason) => skip(reason),
+            None => {
+                Lab::run(NODES + 1, "rooms::a_restarted_node_gets_no_room_until_all_nodes_reach_it").unwrap()
+            }
+        };
+    };
+    // The last node has no vote, so the restarted one reaches both leaders.
+    let (restarted, cut_off) = (0, NODES);
+    let mut cluster = TestCluster::growing(NODES, &lab.hosts(), UNLIMITED).await.unwrap();
+    let IpAddr::V4(address) = lab.hosts()[restarted].0 else { panic!("the lab uses IPv4") };
+    // The resolver accepts an address as one number, which the node takes for a host name.
+    let by_name = format!("{UNLIMITED}\n[cluster]\nadvertise = '{}:{LINKS}'", address.to_bits());
+    cluster.start_all().await.unwrap();
+    let mut alice = newcomer(&cluster.endpoint(cut_off), "alice").await.unwrap();
+    let room_count = enter_rooms_on_all_nodes(&cluster, &mut alice, "alice").await;
+
+    assert!(cluster.node_mut(restarted).terminate().await.unwrap());
+    lab.cut(restarted, cut_off).unwrap();
+    lab.cut(cut_off, restarted).unwrap();
+    cluster.node_mut(restarted).rewrite(&by_name).unwrap();
+    cluster.node_mut(restarted).spawn().unwrap();
+    let node = cluster.node(restarted);
+    let waiting = within("the wait for a link", async {
+        while !node.log().contains("a link to node-3") {
+            assert_all_rooms_reflect(&mut alice, room_count, "unlinked").await;
+        }
+        Ok(())
+    });
+    waiting.await.unwrap();
+    assert_eq!(node.http("/readyz").await.unwrap().0, 503);
+
+    lab.heal().unwrap();
+    cluster.node_mut(restarted).until_ready().await.unwrap();
+    assert_all_rooms_reflect(&mut alice, room_count, "linked").await;
+    cluster.node(restarted).until_metric("althing_rooms", |rooms| rooms >= 1.0).await.unwrap();
 }

@@ -19,7 +19,7 @@ pub const HOST_LABEL: &str = "quick";
 /// The process that listens on this port owns the address.
 const RESERVATION: u16 = 5200;
 /// Port for connections between nodes.
-const LINKS: u16 = 5275;
+pub const LINKS: u16 = 5275;
 /// Port for external components.
 pub const COMPONENTS: u16 = 5347;
 /// Port for external components with direct TLS.

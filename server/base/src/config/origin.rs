@@ -14,7 +14,8 @@ pub fn origin_of(url: &Uri) -> Option<String> {
     // Only a port may accompany the host. `Uri` ignores credentials, an invalid port, and text after an IPv6 address.
     let rest = authority.as_str().strip_prefix(authority.host())?;
     let port: u16 = if rest.is_empty() { default_port } else { rest.strip_prefix(':')?.parse().ok()? };
-    let host = Some(authority.host().to_ascii_lowercase()).filter(|host| !host.contains('*'))?;
+    let host =
+        Some(authority.host().to_ascii_lowercase()).filter(|host| !host.is_empty() && !host.contains('*'))?;
     Some(if port == default_port {
         format!("{scheme}://{host}")
     } else {
@@ -80,6 +81,11 @@ mod tests {
         {
             assert!(!is_pattern(pattern), "{pattern}");
         }
+    }
+
+    #[test]
+    fn a_url_without_a_host_has_no_origin() {
+        assert_eq!(origin_of(&"https://:443/".parse().unwrap()), None);
     }
 
     proptest! {

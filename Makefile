@@ -37,7 +37,9 @@ run: build ## run a development cluster and print a link to chat as alice and bo
 first-build:
 	@test -x $(ALTHING) || echo "the first build takes 5 to 10 minutes on two cores"
 
-# Cargo knows what has changed, so it is always asked. The tests need these features, so with them the libraries are
-# compiled only once.
+# The tests need these features, so with them the libraries are compiled only once.
+BUILD_SERVER = $(CARGO) build -p althing-server --bin althing --features althing-node/testing,tokio/test-util
+
+# Cargo knows what has changed, so it is always asked.
 $(ALTHING):
-	$(CARGO) build -p althing-server --bin althing --features althing-node/testing,tokio/test-util
+	$(BUILD_SERVER)

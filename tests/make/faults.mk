@@ -27,7 +27,7 @@ test-patroni: $(SERVER) $(VENV)/.installed target/patroni/.installed ## test cha
 	$(PYTEST) -q -rfEP tests/faults/patroni
 
 # A debug build is too slow to fill the store.
-test-stalls: optimized-server $(VENV)/.installed ## test chats beside compaction on a slow disk, and beside a frozen follower (an idle machine)
+test-stalls: $(OPTIMIZED_SERVER) $(VENV)/.installed ## test chats beside compaction on a slow disk, and beside a frozen follower (an idle machine)
 	$(WITH_OPTIMIZED) $(PYTEST) -q -rP tests/faults/stalls
 
 # Runs the fault test with the seed $(1) for $(2) seconds.
@@ -37,7 +37,7 @@ test-nemesis: $(SERVER) ## test message delivery while nodes fail; SEED (default
 	@ALTHING_TEST_STORE=$(STORE) $(call nemesis,$(SEED),$(SECONDS))
 
 # Optimized, because a debug replica may not keep up with released ones.
-test-nemesis-scenes: optimized-server ## run that fault test with broken relays, with slow nodes, and during a rolling upgrade
+test-nemesis-scenes: $(OPTIMIZED_SERVER) ## run that fault test with broken relays, with slow nodes, and during a rolling upgrade
 	@$(WITH_OPTIMIZED) tests/releases/with last -- tests/steps \
 		$(foreach scene,relays slow upgrade,$(scene)='ALTHING_NEMESIS_SCENE=$(scene) $(call nemesis,$(SEED),$(SECONDS))')
 
@@ -45,17 +45,17 @@ test-nemesis-federation: $(SERVER) ## run that fault test between two clusters t
 	@ALTHING_NEMESIS_SEED=$(SEED) ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q --workspace --test federation -- nemesis:: --nocapture
 
 # Optimized, because seven debug builds are too many for a small machine.
-test-journey: optimized-server ## test message delivery while a server grows to seven nodes and shrinks to one
+test-journey: $(OPTIMIZED_SERVER) ## test message delivery while a server grows to seven nodes and shrinks to one
 	@$(WITH_OPTIMIZED) ALTHING_NEMESIS_SCENE=journey $(CARGO) test -q --workspace --test nemesis
 
 # Each bug, with the violation that must reveal it in one of three runs: the timing of the faults varies.
 NEMESIS_FAULTS := ack-before-commit:wrong_count drain-deletes:lost handled-not-committed:wrong_count
 
 test-nemesis-proof: ## check that the fault test finds deliberate bugs
-	$(CARGO) build -p althing-server --bin althing --features faults
+	$(BUILD_SERVER) --features faults
 	@mkdir -p target/faults
 	cp $(ALTHING) target/faults/althing
-	$(CARGO) build -p althing-server --bin althing
+	$(BUILD_SERVER)
 	@for pair in $(NEMESIS_FAULTS); do \
 		fault=$${pair%%:*}; breach=$$(echo $${pair#*:} | tr _ ' '); log=target/faults/$$fault.log; echo "== $$fault"; \
 		for seed in $(SEED) $$(($(SEED) + 1)) $$(($(SEED) + 2)) none; do \

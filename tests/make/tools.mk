@@ -6,6 +6,7 @@ STORE ?= $(or $(ALTHING_TEST_STORE),embedded)
 
 # The binary under test needs no build if ALTHING_BIN names one.
 SERVER := $(if $(ALTHING_BIN),,$(ALTHING))
+OPTIMIZED_SERVER := $(if $(ALTHING_BIN),,target/release/althing)
 WITH_OPTIMIZED := ALTHING_BIN=$(or $(ALTHING_BIN),$(CURDIR)/target/release/althing)
 PYTEST := $(VENV)/bin/python -m pytest
 WITH_HARNESS := PYTHONPATH=tests/support $(VENV)/bin/python
@@ -13,8 +14,9 @@ WITH_HARNESS := PYTHONPATH=tests/support $(VENV)/bin/python
 # The services of the tests are on loopback, where a developer's proxy cannot reach them.
 export no_proxy := localhost,127.0.0.0/8,$(or $(no_proxy),$(NO_PROXY))
 
-optimized-server:
-	$(if $(ALTHING_BIN),,$(CARGO) build --release -p althing-server --bin althing)
+.PHONY: target/release/althing
+target/release/althing:
+	$(CARGO) build --release -p althing-server --bin althing
 
 # Installed again when the pinned versions change.
 $(VENV)/.installed: tests/support/requirements.txt

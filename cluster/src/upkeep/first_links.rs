@@ -35,7 +35,7 @@ impl FirstLinks {
         FirstLinks { links, table, lease, wait: Mutex::new(Wait::new(address, Instant::now())) }
     }
 
-    /// What the node is waiting for, as text for the operator; `None` if it is not waiting.
+    /// The missing links, as text for the operator; `None` if the node is not waiting for any.
     pub(crate) fn missing(&self) -> Option<String> {
         let (is_serving, nodes) = (self.lease.holds(), self.table.nodes());
         let up = nodes.iter().filter(|(_, state)| matches!(state, NodeState::Up(_))).map(|(node, _)| *node);

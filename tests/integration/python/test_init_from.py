@@ -142,6 +142,12 @@ def test_the_printed_steps_disable_a_blocked_user(tmp_path):
     assert tomllib.loads(node.config_file.read_text())["registration"]["reserved_names"] == ["-$(Bob);"]
 
 
+def test_an_included_file_of_erlang_terms_is_named(tmp_path):
+    (tmp_path / "old.cfg").write_text("{modules, []}.")
+    refusal = init(Node(tmp_path), "a.yml", SMALL + "include_config_file: old.cfg", fails=True)
+    assert "old.cfg: convert this format first" in refusal
+
+
 def test_certificates_are_chosen_by_their_names_validity_and_chain(tmp_path):
     node = Node(tmp_path)
     node.ca.issue(["a.test", "b.test"], "expired", days=(-9, -1))
@@ -308,6 +314,12 @@ CASES = {
         "the lowest rate",
     ),
     "two accounts an hour": (LOGIN % "all" + "registration_timeout: 1800", {"registration.per_ip_per_hour": 2}, ""),
+    "rates of two hosts": (
+        OPEN + HOST + "registration_throttle_period = 60 VirtualHost 'b.test' registration_throttle_period = 1800",
+        {"registration.per_ip_per_hour": 2},
+        "several values",
+    ),
+    "leftover passwords": (SMALL + PING + "auth_method: ldap", {}, "imported passwords work"),
     "proxy for one user": (
         "modules_enabled = { 'proxy65' } proxy65_acl = { 'ann@a.test' }" + HOST,
         {"proxy65.enabled": False},

@@ -39,6 +39,8 @@ const TRUE_WINS: [&str; 7] = [
 ];
 /// Retention periods, in which 0 means forever.
 const RETENTIONS: [&str; 2] = ["archive.retention_days", "upload.expiry_days"];
+/// If domains differ in one of these numbers, the lower one wins. For other numbers, the higher one does.
+const LOWER_WINS: [&str; 2] = ["registration.per_ip_burst", "registration.per_ip_per_hour"];
 const GAP_CLOSES: &str =
     "It is off, because the parts that could not be read may restrict it. Check them, and turn it on.";
 const LOGIN_RULE_CLOSES: &str =
@@ -163,6 +165,7 @@ impl Translation {
             (old, new) if *old == new => return,
             (Value::Boolean(old), _) => *old = TRUE_WINS.contains(&key),
             (Value::Integer(old), Value::Integer(0)) if RETENTIONS.contains(&key) => *old = 0,
+            (Value::Integer(old), Value::Integer(new)) if LOWER_WINS.contains(&key) => *old = new.min(*old),
             (Value::Integer(old), Value::Integer(new)) if *old != 0 => *old = new.max(*old),
             (old, new) if new.as_str() == Some("admins") => *old = new,
             _ => {}

@@ -377,7 +377,7 @@ impl Previous {
         }
     }
 
-    /// What was not carried over, for `--json`.
+    /// The options that were not carried over, for `--json`.
     pub(super) fn notes_as_json(&self) -> serde_json::Value {
         self.translation
             .notes

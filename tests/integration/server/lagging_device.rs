@@ -36,17 +36,23 @@ impl Scene {
         let desk = Resumable::come_online(phone.account.clone(), desk).await.unwrap();
         let mut scene = Scene { phone, desk, sender: newcomer(of_others, "sender").await.unwrap() };
 
-        let (phone, desk) = (scene.phone.client.jid().to_owned(), scene.desk.client.jid().to_owned());
-        for _ in 0..WINDOW_STANZAS {
-            scene.send(&desk, "filler", "?").await;
-        }
-        scene.send(&desk, "filler", &"x".repeat(LARGE_BODY_BYTES)).await;
+        let phone = scene.phone.client.jid().to_owned();
+        scene.congest_desk().await;
         scene.send(&phone, "copied", "?").await;
         scene.phone.message("copied").await.unwrap();
         let handled = scene.phone.handled;
         scene.phone.client.send(&format!("<a xmlns='{SM}' h='{handled}'/><r xmlns='{SM}'/>")).await.unwrap();
         scene.phone.until(|element| element.is("a", SM)).await.unwrap();
         scene
+    }
+
+    /// Sends the desk so much that later messages wait in its session.
+    async fn congest_desk(&mut self) {
+        let desk = self.desk.client.jid().to_owned();
+        for _ in 0..WINDOW_STANZAS {
+            self.send(&desk, "filler", "?").await;
+        }
+        self.send(&desk, "filler", &"x".repeat(LARGE_BODY_BYTES)).await;
     }
 
     async fn send(&mut self, to: &str, id: &str, body: &str) {
@@ -87,6 +93,28 @@ async fn the_copy_arrives_after_the_recipient_has_logged_out() {
     scene.phone.client.send("</stream:stream>").await.unwrap();
     node.until_metric("althing_sessions", |sessions| sessions == 2.0).await.unwrap();
     assert_eq!(scene.catch_up().await, ["copy of copied"]);
+}
+
+/// XEP-0198 §4. The chat is too recent to get a `<delay/>` for its age.
+#[tokio::test]
+async fn a_chat_that_its_recipient_left_unacknowledged_arrives_with_a_timestamp() {
+    let node = TestNode::start(LIMITS).await.unwrap();
+    let phone = Resumable::newcomer(&node.endpoint()).await.unwrap();
+    let desk = connect(&node.endpoint(), &phone.account, "desk").await.unwrap();
+    let desk = Resumable::come_online(phone.account.clone(), desk).await.unwrap();
+    let mut scene = Scene { phone, desk, sender: newcomer(&node.endpoint(), "sender").await.unwrap() };
+    let (phone, desk) = (scene.phone.client.jid().to_owned(), scene.desk.client.jid().to_owned());
+
+    scene.congest_desk().await;
+    scene.send(&phone, "left", "?").await;
+    scene.send(&desk, "last", "?").await;
+    scene.phone.message("left").await.unwrap();
+    scene.phone.client.send("</stream:stream>").await.unwrap();
+    node.until_metric("althing_sessions", |sessions| sessions == 2.0).await.unwrap();
+
+    let stanzas = scene.desk.read_up_to("last").await.unwrap();
+    let chat = stanzas.iter().find(|stanza| stanza.attr("id") == Some("left")).unwrap();
+    assert!(chat.has_child("delay", ns::DELAY), "{chat:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,9 +1,10 @@
 //! Reads the messages that a session's [delivery](super::delivery) asks for: pages of the inbox, and gaps in the numbers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use althing_base::rules::own_xml;
-use althing_proto::jid::BareJid;
+use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stanza::Stanza;
 use althing_proto::time::Timestamp;
 use althing_storage::{
@@ -48,15 +49,25 @@ pub(super) async fn gap(node: Arc<NodeContext>, read: ReadNumbers) -> Result<Rea
     Ok(ReadResult::Gap { messages: messages.into_iter().filter_map(entry).collect(), through })
 }
 
+/// The messages of a page.
+#[derive(Default)]
+struct Claimed {
+    drained: Drained,
+    /// The numbers ahead of the cursor whose messages were pending only for other sessions.
+    redirected: BTreeSet<u64>,
+}
+
 /// Reads a page of pending messages for a session whose cursor is at `position`.
 pub(super) async fn page(
     node: Arc<NodeContext>,
-    account: BareJid,
+    jid: FullJid,
     recipient: DeliverySession,
     page: Page,
     position: Option<u64>,
 ) -> Result<ReadResult, StorageError> {
-    let Drained { mut messages, next } = claim_page(&node, &account, recipient, page).await?;
+    let account = jid.to_bare();
+    let Claimed { drained: Drained { mut messages, next }, redirected } =
+        claim_page(&node, &account, recipient, page, position).await?;
     // The store does not have the latest acknowledgements yet.
     messages.retain(|message| !node.routing().acks.is_acknowledged(&account, message.id, recipient.device));
     let entry = |InboxMessage { id, seq, stamp, xml, retracted }| Entry {
@@ -67,7 +78,10 @@ pub(super) async fn page(
         is_pending: true,
         owed: vec![recipient.bind],
         message: own_xml::read_stanza(&xml).filter(|_| !retracted).map(|stanza| {
-            match Some(seq) <= position {
+            // XEP-0198 §4: a redirected message has a timestamp, however recent it is. One to this session's own address has
+            // only followed it to a new bind.
+            let is_own = stanza.to().is_some_and(|to| to.as_str() == jid.as_str());
+            match Some(seq) <= position || redirected.contains(&seq) && !is_own {
                 true => inbox::delayed(&stanza, &account, stamp),
                 false => with_delay(&node, &account, stanza, stamp),
             }
@@ -81,7 +95,8 @@ async fn claim_page(
     account: &BareJid,
     recipient: DeliverySession,
     Page { pass, after, takes_own, .. }: Page,
-) -> Result<Drained, StorageError> {
+    position: Option<u64>,
+) -> Result<Claimed, StorageError> {
     let storage = &node.storage;
     if let (Some(device), None) = (recipient.device, after) {
         let now = node.now();
@@ -96,13 +111,15 @@ async fn claim_page(
     }
     // Usually no message is pending. This query avoids a change in the store.
     if after.is_none() && storage.ask(GetInboxSummary { user: account.clone() }).await?.messages == 0 {
-        return Ok(Drained::default());
+        return Ok(Claimed::default());
     }
     if after.is_none() && inbox::has_fetching_client(node, account, recipient.bind).await {
-        return Ok(Drained::default());
+        return Ok(Claimed::default());
     }
     let lock = node.routing().claims.lock(account).await;
     let mut live = inbox::live(node, account).await?;
+    // The claim makes the store forget the sessions that have ended.
+    let redirected = pending_for_others(node, account, recipient, after.max(position)).await?;
     live.retain(|bind| !takes_own || *bind != recipient.bind);
     let read = InboxRead { recipient, pass, live, after, limit: PAGE_MESSAGES };
     let (store, user, claimed) = (storage.clone(), account.clone(), read.clone());
@@ -120,7 +137,20 @@ async fn claim_page(
         };
         storage.run(AcknowledgeMessages { messages: drained.messages.iter().map(arrived).collect() }).await?;
     }
-    Ok(merge(drained, read_shared(node, account, &read).await?))
+    Ok(Claimed { drained: merge(drained, read_shared(node, account, &read).await?), redirected })
+}
+
+/// The numbers of the next messages that are pending for some session, live or ended, but not for `recipient`.
+async fn pending_for_others(
+    node: &NodeContext,
+    account: &BareJid,
+    recipient: DeliverySession,
+    after: Option<u64>,
+) -> Result<BTreeSet<u64>, StorageError> {
+    let list = ListInbox { user: account.clone(), device: recipient.device, after, limit: u32::MAX };
+    let mut entries = node.storage.ask(list).await?;
+    entries.retain(|entry| !entry.sessions.is_empty() && !entry.is_pending(None, &[recipient.bind]));
+    Ok(entries.iter().map(|entry| entry.seq).collect())
 }
 
 /// Whether another device may get a message. One for a single resource follows the rules for carbon copies (XEP-0280 §6.1), which

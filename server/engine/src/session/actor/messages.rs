@@ -174,7 +174,8 @@ impl Session {
             }
             Read::Page(page) => {
                 let recipient = DeliverySession { bind: self.state.index(), device: self.device() };
-                inbox_reads::page(node, account, recipient, page, self.delivery.position()).boxed_local()
+                let jid = self.state.jid().clone();
+                inbox_reads::page(node, jid, recipient, page, self.delivery.position()).boxed_local()
             }
             Read::Gap { first, last } => {
                 inbox_reads::gap(node, ReadNumbers { user: account, first, last }).boxed_local()

@@ -58,8 +58,13 @@ export default function (plugin) {
       if (run < 2) throw new Error("flaky");
     },
     long: (_, chat) => chat.reply("<word> ".repeat(3000) + "😀".repeat(9000) + "\\0"),
-    endless: (_, chat) => chat.reply((async function* () { for (;;) yield "x".repeat(16001); })())
-      .catch((error) => console.log(error.message)),
+    endless: (_, chat) => chat.reply((async function* () {
+      for (let count = 1; ; count++) {
+        yield "x".repeat(16001);
+        // The draft of one message too many becomes due during this pause.
+        if (count === 100) await sleep(1500);
+      }
+    })()).catch((error) => console.log(error.message)),
     empty: (_, chat) => chat.reply(" "),
     returns: () => "forgotten",
     async slow(text, chat) {

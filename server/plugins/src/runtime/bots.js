@@ -40,7 +40,8 @@
 
       /** Drafts read the text when it is their turn, so they do not pile up. */
       function show() {
-        return text !== shown && text.trim() && text.length <= MAX_LENGTH && request({ draft: (shown = text) });
+        const fits = messages < MAX_MESSAGES && text.length <= MAX_LENGTH;
+        return fits && text !== shown && text.trim() && request({ draft: (shown = text) });
       }
 
       function enqueue(step) {

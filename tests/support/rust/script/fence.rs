@@ -91,6 +91,9 @@ impl Run<'_> {
         right
             .recv_until(|stanza| stanza.name() == "presence" && stanza.attr("type") == Some("unavailable"))
             .await?;
+        // The server would send this presence after removing the route, when the script's clients may be online.
+        right.send("<presence type='unavailable'/>").await?;
+        right.ping().await?;
         let last = right.jid().to_owned();
         right.close().await?;
         // Its session ends after the logout is stored, which a slow disk delays beyond the next logins.

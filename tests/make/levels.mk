@@ -56,7 +56,7 @@ DOCTESTS = $(CARGO) test -q --workspace -- .rs
 
 # On fewer than four cores, running both suites concurrently saves no time.
 BESIDE = $(if $(filter 1 2 3,$(shell nproc)),,--beside)
-WITH_RELEASES := tests/releases/with last older first 0.5.0 --
+WITH_RELEASES := tests/releases/with last older first 0.5.0 0.6.0 --
 
 # ALTHING_TEST_SIZE=full adds the tests of the other levels that are in the same programs.
 unless_full = $(if $(filter full,$(ALTHING_TEST_SIZE)),,$(1))

@@ -16,7 +16,7 @@ from harness.ldap import MockDirectory
 from harness.node import Cluster, Node
 from harness.oidc import Browser, Provider
 from harness.postgres import both_stores, store_config
-from harness.released import ReleasedNode, needs_release
+from harness.released import Node06, needs_0_6
 from harness.sources import attempt
 from harness.wait import until
 from harness.xmpp import PING, chat, outcome
@@ -473,11 +473,9 @@ def is_answered(user, room):
     return any(it.findtext("{*}body") == f"re {word}" for it in iter(lambda: user.poll(1), None))
 
 
-@needs_release
+@needs_0_6
 def test_bots_wait_for_the_end_of_a_rolling_upgrade(tmp_path):
-    if ReleasedNode.version() >= (0, 7):
-        pytest.skip("this release has bots")
-    with Cluster(tmp_path, API, kind=ReleasedNode) as cluster:
+    with Cluster(tmp_path, API, kind=Node06) as cluster:
         server = Server(cluster.nodes[0])
         for node in cluster.nodes:
             assert node is server.node or "upgrade all nodes first" in str(server.put({"user": server.bot}))

@@ -12,7 +12,7 @@ import pytest
 from harness.client import Client
 from harness.endpoint import DOMAIN, Account
 from harness.node import Cluster, Node, binary
-from harness.released import OlderNode, needs_release
+from harness.released import Node06, needs_0_6
 from harness.wait import TIMEOUT_S, eventually
 
 MUC = "http://jabber.org/protocol/muc"
@@ -262,19 +262,17 @@ def test_restore_takes_several_users(node, tmp_path):
     assert [subscriptions(user) for user in users] == [["both"]] * 2
 
 
-@needs_release
+@needs_0_6
 def test_status_names_older_nodes_and_dry_runs_through_them_change_nothing(tmp_path):
-    if not OlderNode.has_older_protocol():
-        pytest.skip("the release has the current protocol")
-    current, older = output_of("--version").split()[1], "{}.{}.0".format(*OlderNode.version())
-    cluster = Cluster(tmp_path, kind=OlderNode)
+    current = output_of("--version").split()[1]
+    cluster = Cluster(tmp_path, kind=Node06)
     first, second, old = cluster.nodes
     first.is_upgraded = second.is_upgraded = True
     with cluster:
         read = lambda: {row["name"]: row["release"] for row in first.rows("cluster", "status")[0]["releases"]}
-        expected = {"node-0": current, "node-1": current, "node-2": older}
+        expected = {"node-0": current, "node-1": current, "node-2": "0.6.0"}
         eventually(read, lambda releases: releases == expected, "each release is known")
-        assert re.search(rf"^node-2 .* {older}$", first.run("cluster", "status"), re.MULTILINE)
+        assert re.search(r"^node-2 .* 0\.6\.0$", first.run("cluster", "status"), re.MULTILINE)
 
         user, room = add_domain(old, "old.test")
         # From here on, the current command line talks to the older node.

@@ -10,7 +10,7 @@ from harness.console import Console, Form, Visitor
 from harness.endpoint import DOMAIN, Account
 from harness.node import ROOT, Cluster, Node
 from harness.oidc import Browser, Provider
-from harness.released import ReleasedNode, needs_release
+from harness.released import Node06, needs_0_6
 from harness.wait import until
 from harness.xmpp import bind2, outcome
 
@@ -204,9 +204,9 @@ def test_one_account_cannot_fill_the_table_of_sessions(node):
 
 
 @pytest.mark.slow
-@needs_release
-def test_a_node_of_the_last_release_does_not_accept_the_session_of_a_role(tmp_path):
-    with Cluster(tmp_path, API, kind=ReleasedNode) as cluster:
+@needs_0_6
+def test_a_release_without_roles_does_not_accept_the_session_of_one(tmp_path):
+    with Cluster(tmp_path, API, kind=Node06) as cluster:
         new, old, _ = cluster.nodes
         old.add_user(ACCOUNTS["auditor"])
         new.configure(f"console.roles = [{TABLES}]")

@@ -18,7 +18,7 @@ from harness.ldap import MockDirectory
 from harness.node import SECRET, Cluster, Node, free_address, inline
 from harness.oidc import Browser, Key, Provider
 from harness.postgres import store_config
-from harness.released import OlderNode, needs_release
+from harness.released import Node06, needs_0_6
 from harness.sources import attempt, attempt_token, domains, failing_step, get_token
 from harness.wait import eventually, until
 from harness.xmpp import b64, bind2, outcome
@@ -337,13 +337,11 @@ def test_a_subject_that_is_no_person_binds_nothing(node):
         assert attempt(node, *jwt("random", sub="2")) == OK
 
 
-@needs_release
+@needs_0_6
 @pytest.mark.slow
 def test_tokens_and_bindings_begin_after_a_rolling_upgrade(tmp_path, directory, providers):
-    if OlderNode.version() > (0, 6):
-        pytest.skip("this release has single sign-on")
     staff, provider = employee(directory, pwdLastSet=["1"]), providers[DOMAIN]
-    with store_config() as store, Cluster(tmp_path, store + sources(tmp_path, directory), kind=OlderNode) as cluster:
+    with store_config() as store, Cluster(tmp_path, store + sources(tmp_path, directory), kind=Node06) as cluster:
         first, second, last = cluster.nodes
         local = first.add_user()
         token = get_token(first, local)

@@ -10,7 +10,7 @@ from harness.client import Client
 from harness.endpoint import Account
 from harness.node import Cluster, Node
 from harness.postgres import both_stores, store_config
-from harness.released import ReleasedNode, needs_release
+from harness.released import Node06, needs_0_6
 from harness.wait import until
 from harness.xmpp import PING, iq, outcome
 from test_plugins import CONFIG, GATEWAY, JOIN, SECRET, Server, refusal, source
@@ -346,11 +346,9 @@ def test_a_command_runs_once_on_three_nodes_and_after_one_is_killed(tmp_path):
         assert all(archive(servers[0], room) == ["said before", "said after"] for room in rooms)
 
 
-@needs_release
+@needs_0_6
 def test_hooks_keep_working_during_a_rolling_upgrade_and_commands_wait_for_its_end(tmp_path):
-    if ReleasedNode.version() != (0, 6):
-        pytest.skip("only 0.6 has plug-ins without commands")
-    with Cluster(tmp_path, CONFIG, kind=ReleasedNode) as cluster:
+    with Cluster(tmp_path, CONFIG, kind=Node06) as cluster:
         cluster.nodes[0].change_release(is_upgraded=True)
         cluster.start()
         server = Server(cluster.nodes[0])

@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness.node import ROOT, Cluster, Node
-from harness.released import ReleasedNode, needs_release
+from harness.released import Node06, needs_0_6
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import chat
 from test_plugins import CONFIG, Server, refusal, source
@@ -433,11 +433,9 @@ def test_a_source_of_one_mebibyte_passes_the_api_and_the_socket(server, tmp_path
     assert server.json("/") == 1
 
 
-@needs_release
+@needs_0_6
 def test_a_large_plugin_waits_for_the_end_of_a_rolling_upgrade(tmp_path):
-    if ReleasedNode.version() != (0, 6):
-        pytest.skip("only 0.6.0 has the smaller limit")
-    with Cluster(tmp_path, CONFIG, kind=ReleasedNode) as cluster:
+    with Cluster(tmp_path, CONFIG, kind=Node06) as cluster:
         server = Server(cluster.nodes[0])
         put = lambda: server.api.request("PUT", "/v1/plugins/test", {"source": padded(2**20)})
         for node in cluster.nodes:

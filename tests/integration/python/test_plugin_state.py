@@ -15,7 +15,7 @@ from harness.endpoint import Account
 from harness.health import until_condition
 from harness.node import Cluster, Node
 from harness.postgres import both_stores, store_config
-from harness.released import ReleasedNode, needs_release
+from harness.released import needs_release, with_each_release
 from harness.wait import TIMEOUT_S, eventually, until
 from harness.webhooks import Receiver
 from harness.xmpp import outcome
@@ -354,10 +354,11 @@ def test_health_reports_an_event_handler_that_falls_behind(server):
 
 
 @needs_release
-def test_a_user_gets_their_values_from_a_backup_of_the_last_release(tmp_path):
-    if ReleasedNode.version() < (0, 6):
+@with_each_release
+def test_a_user_gets_their_values_from_a_backup_of_an_earlier_release(tmp_path, kind):
+    if kind.version() < (0, 6):
         pytest.skip("this release has no plug-ins")
-    with ReleasedNode(tmp_path / "node", CONFIG) as node:
+    with kind(tmp_path / "node", CONFIG) as node:
         server = Server(node)
         ann, _ = fill(server)
         node.run("backup", tmp_path / "backup")

@@ -15,7 +15,7 @@ from harness.endpoint import Account
 from harness.health import until_condition
 from harness.node import WEB_PORT, Cluster, Node, free_address
 from harness.postgres import both_stores, store_config
-from harness.released import Node05, ReleasedNode, needs_0_5, needs_release
+from harness.released import Node05, needs_0_5, needs_release, with_each_release
 from harness.wait import TIMEOUT_S, eventually, until
 from harness.webhooks import Receiver
 from harness.xmpp import PING, chat, iq, outcome
@@ -528,10 +528,11 @@ def test_a_cluster_updates_under_load_and_survives_a_killed_node(tmp_path):
 
 
 @needs_release
-def test_plugins_and_their_values_survive_a_rolling_upgrade(tmp_path):
-    if ReleasedNode.version() < (0, 6):
+@with_each_release
+def test_plugins_and_their_values_survive_a_rolling_upgrade(tmp_path, kind):
+    if kind.version() < (0, 6):
         pytest.skip("this release has no plug-ins")
-    with Cluster(tmp_path, CONFIG, kind=ReleasedNode) as cluster:
+    with Cluster(tmp_path, CONFIG, kind=kind) as cluster:
         server = Server(cluster.nodes[-1])
         server.install(NOTES)
         ann, text = server.user(), "before the upgrade"

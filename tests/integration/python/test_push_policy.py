@@ -12,7 +12,7 @@ from harness.node import SECRET, Cluster, Node
 from harness.postgres import both_stores, store_config
 from harness.push_server import Server, config, enable, trusting
 from harness.push_services import PushServices, Response
-from harness.released import OlderNode, needs_release
+from harness.released import Node06, needs_0_6
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import ENABLE, SM, bind2, chat, outcome
 
@@ -286,12 +286,10 @@ def test_held_alerts_survive_a_killed_node(tmp_path, services, store):
 
 
 @pytest.mark.slow
-@needs_release
+@needs_0_6
 def test_devices_are_alerted_during_a_rolling_upgrade(tmp_path, services, monkeypatch):
-    if OlderNode.version() < (0, 6):
-        pytest.skip("this release has no Web Push")
     monkeypatch.setattr(services, "accepts_topics", True)
-    cluster = Cluster(tmp_path, config(services) + PATIENT, kind=OlderNode)
+    cluster = Cluster(tmp_path, config(services) + PATIENT, kind=Node06)
     for node in cluster.nodes:
         trusting(node, services)
     with cluster:

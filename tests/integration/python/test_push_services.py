@@ -14,7 +14,7 @@ from harness.node import Cluster, Node
 from harness.postgres import both_stores, store_config
 from harness.push_server import KEY, Server, config, enable, trusting
 from harness.push_services import PushServices, Response, fcm_error, to_pem
-from harness.released import Node05, ReleasedNode, needs_0_5, needs_release
+from harness.released import Node05, needs_0_5, needs_release, with_each_release
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import ENABLE, FAST, agent, authenticate, bind2, chat, outcome, request_token, token_message
 
@@ -359,11 +359,12 @@ def test_another_node_retries_for_a_killed_one(tmp_path, services):
 
 
 @needs_release
-def test_the_web_push_key_survives_an_upgrade(tmp_path):
+@with_each_release
+def test_the_web_push_key_survives_an_upgrade(tmp_path, kind):
     """With another key, push services would reject all existing subscriptions."""
-    if ReleasedNode.version() < (0, 6):
+    if kind.version() < (0, 6):
         pytest.skip("this release has no Web Push")
-    with ReleasedNode(tmp_path) as node:
+    with kind(tmp_path) as node:
         account = node.add_user()
         key = Client(node).open().log_in(account).ask("get", KEY).findtext("{*}key")
         node.change_release(is_upgraded=True)

@@ -12,7 +12,7 @@ from .node import Node
 from .wait import until
 
 RELEASED = os.environ.get("ALTHING_RELEASED", "")
-# The last release with an older protocol version, if there is a binary of it.
+# An earlier release than the last, with an older protocol version, if there is a binary of it.
 OLDER_RELEASE = os.environ.get("ALTHING_OLDER_RELEASE") or RELEASED
 SWITCHED = "the storage format is upgraded"
 
@@ -55,7 +55,7 @@ class ReleasedNode(Node):
 
 
 class OlderNode(ReleasedNode):
-    """Runs the last release with an older protocol version until it is upgraded."""
+    """Runs a release with an older protocol version until it is upgraded."""
 
     release = OLDER_RELEASE
 
@@ -66,7 +66,14 @@ class Node05(ReleasedNode):
     release = os.environ.get("ALTHING_RELEASE_0_5_0", "")
 
 
+class Node06(ReleasedNode):
+    """Runs 0.6.0, the last release without bots, single sign-on and console roles, until it is upgraded."""
+
+    release = os.environ.get("ALTHING_RELEASE_0_6_0", "")
+
+
 needs_0_5 = pytest.mark.skipif(not Node05.release, reason="needs ALTHING_RELEASE_0_5_0, the binary of that release")
+needs_0_6 = pytest.mark.skipif(not Node06.release, reason="needs ALTHING_RELEASE_0_6_0, the binary of that release")
 
 # Runs a test with ReleasedNode and OlderNode, as its parameter `kind`.
 with_each_release = pytest.mark.parametrize(

@@ -6,6 +6,7 @@
 //! | [`backoff`]     | exponential backoff with jitter, for all retry loops                        |
 //! | [`cluster`]     | a node's part in the cluster: creates, connects and stops everything else   |
 //! | [`controller`]  | keeps the members in order: seats, removals, permissions to stop            |
+//! | `delays`        | seeded delays for the fault test, in test builds only                       |
 //! | [`descriptors`] | limits connections, so that file descriptors stay free                      |
 //! | [`disk`]        | the free disk space of a node, as its Raft groups see it                    |
 //! | [`durable`]     | file system functions that every sled database needs                        |
@@ -41,6 +42,8 @@ mod bugs;
 pub mod bugs;
 pub mod cluster;
 pub mod controller;
+#[doc(hidden)]
+pub mod delays;
 mod deprecated;
 pub mod descriptors;
 pub mod disk;

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::io::AsyncRead;
 use tokio::time::{Instant, timeout_at};
 
+use crate::delays::{self, Seam};
 use crate::feature::Feature;
 use crate::link::error::ConnectError;
 use crate::link::frame::{Frame, Lane};
@@ -115,7 +116,10 @@ impl Liveness {
             // A response that is expected from now on cannot be due before this deadline.
             let deadline = self.deadline();
             match timeout_at(deadline, source.fill()).await {
-                Ok(Ok(())) => self.record_received(),
+                Ok(Ok(())) => {
+                    self.record_received();
+                    delays::pause(Seam::Link).await;
+                }
                 Ok(Err(error)) => return Err(error),
                 Err(_) if self.deadline() <= deadline => return Err(ConnectError::Silent),
                 Err(_) => {}

@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use althing_cluster::delays::{self, Seam};
+
 use super::StorageError;
 
 /// The kind of an operation.
@@ -35,6 +37,7 @@ pub(crate) async fn measure<T>(
     let Some(meter) = meter else { return answer.await };
     let began = Instant::now();
     let answer = answer.await;
+    delays::pause(Seam::Store).await;
     meter.record_duration(work, began.elapsed().as_secs_f64());
     if let Err(error) = &answer {
         record_error(meter, error);

@@ -1,5 +1,6 @@
 //! A node as a process, which can be started, killed, paused and restarted with the same data.
 
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -11,7 +12,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::deadline::{eventually, within, within_time};
+use crate::deadline::{TIMER_FACTOR, eventually, within, within_time};
 use crate::endpoint::Endpoint;
 use crate::postgres::Database;
 use crate::setup::{
@@ -35,6 +36,8 @@ pub struct TestNode {
     binary: Option<PathBuf>,
     /// The domain at which clients log in.
     domain: String,
+    /// Additional environment variables.
+    variables: BTreeMap<String, String>,
 }
 
 impl TestNode {
@@ -86,6 +89,7 @@ impl TestNode {
             descriptors: None,
             binary: None,
             domain: DOMAIN.to_owned(),
+            variables: BTreeMap::new(),
         })
     }
 
@@ -103,6 +107,11 @@ impl TestNode {
         self.binary = binary;
     }
 
+    /// Sets an environment variable for later starts.
+    pub fn set_variable(&mut self, name: &str, value: &str) {
+        self.variables.insert(name.to_owned(), value.to_owned());
+    }
+
     /// Sets the domain of [`TestNode::endpoint`], for an overlay that replaces `xmpp.domains`.
     pub fn set_domain(&mut self, domain: &str) {
         self.domain = domain.to_owned();
@@ -117,8 +126,10 @@ impl TestNode {
         let log = std::fs::File::options().create(true).append(true).open(self.log_path())?;
         let child = self
             .command()?
+            .env(TIMER_FACTOR, self.setup.timer_factor().to_string())
             .args(["run", "--exit-with-parent", "--config"])
             .arg(self.setup.file())
+            .envs(&self.variables)
             // The node stops when this pipe is closed, so it does not survive a killed test.
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)

@@ -22,6 +22,10 @@ pub(crate) enum Fault {
     ActivityUnwatched,
     /// `use-ignored`: a phone rings although its user reads each message at another device.
     UseIgnored,
+    /// `account-acks-carried`: a moving session takes the unstored acknowledgements of the whole account for its own.
+    AccountAcksCarried,
+    /// `delay-omitted`: a recent message that another device has left reaches a lagging one without `<delay/>`.
+    DelayOmitted,
 }
 
 /// Whether this bug is active.
@@ -42,6 +46,8 @@ pub(crate) fn makes(fault: Fault) -> bool {
         Fault::SilenceIgnored => "silence-ignored",
         Fault::ActivityUnwatched => "activity-unwatched",
         Fault::UseIgnored => "use-ignored",
+        Fault::AccountAcksCarried => "account-acks-carried",
+        Fault::DelayOmitted => "delay-omitted",
     };
     NAMED.get_or_init(|| std::env::var("ALTHING_FAULT").unwrap_or_default()) == name
 }

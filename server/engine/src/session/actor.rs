@@ -27,9 +27,10 @@ use std::sync::Arc;
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture};
 use futures_util::future::{BoxFuture, FutureExt, LocalBoxFuture, Shared};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use althing_base::rules::published_presence::PublishedPresence;
+use althing_cluster::delays::{self, Seam};
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
 use althing_proto::sasl::DeviceId;
@@ -181,6 +182,9 @@ impl Handler<Input> for Session {
             }
         }
         self.settle(ctx);
+        if let Some(delay) = delays::draw(Seam::Mailbox) {
+            ctx.wait(sleep(delay).into_actor(self));
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use althing_cluster::delays;
 use althing_cluster::routes::BindIndex;
 use althing_proto::stanza_id::StanzaId;
 use bytes::Bytes;
@@ -119,7 +120,7 @@ impl Lookup for ReadNumbers {
             for (number, found) in found {
                 let Some(Summary { id, stamp, sent }) = summary(&found) else { continue };
                 let Some((xml, false)) = text_of(tree, id)? else { continue };
-                if !fill.takes(u32::MAX, xml.len()) {
+                if !fill.takes(delays::size(MAX_PAGE) as u32, xml.len()) {
                     page.through = number - 1;
                     break;
                 }

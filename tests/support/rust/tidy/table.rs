@@ -3,7 +3,7 @@
 /// Maximum number of lines of a Rust file, including tests. A file contains one concept.
 pub const MAX_LINES: usize = 1_200;
 
-/// Maximum number of lines of a crate's sources. A larger crate makes each change slow to compile.
+/// Maximum number of lines of a crate's sources, without its tests. A larger crate makes each change slow to compile.
 pub const MAX_CRATE_LINES: usize = 45_000;
 
 /// The same for `node`, which only connects the other crates. Features belong in `services` or `admin`.
@@ -147,6 +147,7 @@ const NET_PLACES: &[&str] = &[
     "cluster/src/members/dead.rs",
 ];
 const FAULT_PLACES: &[&str] = &[
+    "server/engine/src/routing/messages/inbox_acks.rs",
     "server/engine/src/routing/messages/stored_messages.rs",
     "server/engine/src/session/delivery.rs",
     "server/engine/src/session/inbox_reads.rs",

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use althing_cluster::delays;
+
 /// Messages held until earlier ones arrive. Beyond this only their numbers are remembered, and they are read from the store.
 const MAX_BUFFERED: usize = 64;
 
@@ -118,7 +120,7 @@ impl<M, U> ReorderBuffer<M, U> {
     fn drop_latest(&mut self) {
         let latest = self.buffered.last_key_value().map(|(number, _)| *number);
         if let Some(latest) = latest
-            && self.buffered.len() > MAX_BUFFERED
+            && self.buffered.len() > delays::size(MAX_BUFFERED)
             && latest > self.complete_to
         {
             self.buffered.remove(&latest);

@@ -19,6 +19,7 @@ use tracing::warn;
 
 use althing_base::metrics::Dropped;
 use althing_base::runtime::wait;
+use althing_cluster::delays::{self, Seam};
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::{
@@ -26,6 +27,7 @@ use althing_storage::{
 };
 
 use crate::core::context::NodeContext;
+use crate::core::faults::{self, Fault};
 use crate::session::outbox::Acknowledger;
 
 /// The maximum number of acknowledgements that wait. While the store does not answer, further ones are dropped.
@@ -171,7 +173,8 @@ impl Acknowledger {
     /// clients have acknowledged are not among them.
     pub(crate) fn unstored(&self) -> Vec<StanzaId> {
         let sources = [Source::Server, self.source()];
-        self.node.routing().acks.list(&self.user, self.device, |source| sources.contains(source))
+        let is_own = |source: &Source| sources.contains(source) || faults::makes(Fault::AccountAcksCarried);
+        self.node.routing().acks.list(&self.user, self.device, is_own)
     }
 
     fn queue(&self, id: StanzaId, resource: Option<String>) {
@@ -231,6 +234,7 @@ async fn write(node: Arc<NodeContext>) {
         // This batch answers all calls so far. One that stayed would cut the next wait short.
         let _is_called = acks.write_now.notified().now_or_never();
         let Some((batch, is_urgent)) = acks.state.lock().take_batch() else { return };
+        delays::pause(Seam::Acknowledgements).await;
         let mut writes = join_all(batch.chunks(MAX_PAGE).map(|change| write_batch(&node, change, is_urgent)));
         // The writes are polled first, so that they are queued before the change that hurries them.
         let written = tokio::select! {

@@ -1,5 +1,5 @@
 //! A node's part in the cluster: links, both groups, lease and members. It has its own runtime, so that many
-//! simultaneous logins do not delay heartbeats.
+//! simultaneous logins do not delay heartbeats. Tasks have a second one, because users choose how much work they are.
 
 pub(crate) mod assemble;
 mod external;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 
 use crate::boxed;
@@ -47,7 +47,7 @@ pub use external::ExternalStore;
 pub use recovery::{RecoveryError, RecoverySurvey, Remains, SurveyedMember, is_recovering};
 pub use view::{ClusterView, MemberView};
 
-/// From this number of cores on, the cluster's runtime has a second thread. Its tasks are short, and disk access has other threads, so
+/// From this number of cores on, each runtime has a second thread. Most of its work is short, and disk access has other threads, so
 /// two threads mostly wake each other.
 const CORES_FOR_SECOND_WORKER: usize = 8;
 /// Time limit for each step of an orderly stop.
@@ -109,13 +109,21 @@ impl ClusterError {
 
 /// A node's part in the cluster. Dropping this stops it at once, like a crash. [`Cluster::stop`] stops it in order.
 pub struct Cluster {
-    runtime: Mutex<Option<Runtime>>,
+    runtimes: Mutex<Option<Runtimes>>,
     parts: Parts,
     controller: Arc<Controller>,
     routes: Arc<RaftRoutes>,
     events: Mutex<Option<RouteEvents>>,
     events_waiting: Arc<AtomicUsize>,
     waiting: watch::Receiver<String>,
+}
+
+/// The threads of a node's part in the cluster.
+pub(crate) struct Runtimes {
+    /// Raft, leases and their lanes. No handle to it leaves this crate, so the server cannot put work there.
+    pub(crate) consensus: Runtime,
+    /// The lane `tasks` with its sockets, so that a task is read, executed and answered by one thread.
+    pub(crate) tasks: Runtime,
 }
 
 #[derive(Clone)]
@@ -170,21 +178,28 @@ impl Cluster {
         replica: Arc<dyn Replica>,
         hooks: Hooks,
     ) -> Result<Self, ClusterError> {
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
         let is_large =
             std::thread::available_parallelism().is_ok_and(|cores| cores.get() >= CORES_FOR_SECOND_WORKER);
-        let builder = builder.worker_threads(1 + usize::from(is_large)).thread_name("cluster").enable_all();
-        let runtime = builder.build().map_err(ClusterError::of)?;
-        let assembled = runtime.block_on(assemble::assemble(config, listener, executor, replica, hooks))?;
-        Ok(Cluster::new(runtime, assembled))
+        let start = |name: &str| {
+            let mut builder = tokio::runtime::Builder::new_multi_thread();
+            builder.worker_threads(1 + usize::from(is_large)).thread_name(name).enable_all();
+            builder.build().map_err(ClusterError::of)
+        };
+        let runtimes = Runtimes { consensus: start("cluster")?, tasks: start("tasks")? };
+        let tasks = runtimes.tasks.handle().clone();
+        let assembled = runtimes
+            .consensus
+            .block_on(assemble::assemble(config, listener, executor, tasks, replica, hooks))?;
+        Ok(Cluster::new(runtimes, assembled))
     }
 
-    /// Takes over the parts that run on `runtime`.
-    pub(crate) fn new(runtime: Runtime, assembled: assemble::Assembled) -> Self {
+    /// Takes over the parts that run on `runtimes`.
+    pub(crate) fn new(runtimes: Runtimes, assembled: assemble::Assembled) -> Self {
         let assemble::Assembled { parts, controller, routes, events, waiting } = assembled;
         let events_waiting = events.waiting();
-        let (runtime, events) = (Mutex::new(Some(runtime)), Mutex::new(Some(events)));
-        let cluster = Cluster { runtime, parts, controller, routes, events, events_waiting, waiting };
+        let runtimes = Mutex::new(Some(runtimes));
+        let events = Mutex::new(Some(events));
+        let cluster = Cluster { runtimes, parts, controller, routes, events, events_waiting, waiting };
         cluster.follow_store_leader();
         cluster
     }
@@ -226,8 +241,7 @@ impl Cluster {
     /// are dropped, because the sessions for which they were meant have ended.
     pub fn redial(&self, node: NodeId) {
         let (links, table) = (self.parts.links.clone(), self.parts.table.clone());
-        let runtime = self.runtime.lock().as_ref().map(|runtime| runtime.handle().clone());
-        if let (Some(runtime), Some(peer)) = (runtime, links.peer(node)) {
+        if let (Some(runtime), Some(peer)) = (self.consensus_runtime(), links.peer(node)) {
             runtime.spawn(async move {
                 // If the node is up again, its new tasks are for existing sessions and must stay.
                 if !matches!(table.node(node), Some(NodeState::Down(_))) {
@@ -243,10 +257,14 @@ impl Cluster {
         }
     }
 
-    /// The runtime of links and tasks; `None` after the cluster was stopped.
+    /// The runtime of tasks, which delays neither Raft nor leases; `None` after the cluster was stopped.
     #[must_use]
-    pub fn runtime(&self) -> Option<tokio::runtime::Handle> {
-        self.runtime.lock().as_ref().map(|runtime| runtime.handle().clone())
+    pub fn runtime(&self) -> Option<Handle> {
+        self.runtimes.lock().as_ref().map(|runtimes| runtimes.tasks.handle().clone())
+    }
+
+    fn consensus_runtime(&self) -> Option<Handle> {
+        self.runtimes.lock().as_ref().map(|runtimes| runtimes.consensus.handle().clone())
     }
 
     /// The reason why the node does not serve yet; `None` if it does.
@@ -297,20 +315,24 @@ impl Cluster {
     /// Stops in order: transfers leadership, informs the other nodes that this incarnation is over, and closes logs
     /// and links. The sessions that are still in the route table for this node end.
     pub async fn stop(&self) {
-        let Some(runtime) = self.runtime.lock().take() else { return };
+        let Some(Runtimes { consensus, tasks }) = self.runtimes.lock().take() else { return };
         let parts = self.parts.clone();
-        let left = runtime.spawn(boxed::future(async move { parts.leave().await }));
+        let left = consensus.spawn(boxed::future(async move { parts.leave().await }));
         // This has a time limit, and a panic is in the log.
         let _ = left.await;
-        let ended = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(STOP_STEP_TIMEOUT));
+        let ended = tokio::task::spawn_blocking(move || {
+            tasks.shutdown_timeout(STOP_STEP_TIMEOUT);
+            consensus.shutdown_timeout(STOP_STEP_TIMEOUT);
+        });
         let _ = ended.await;
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.lock().take() {
-            runtime.shutdown_background();
+        if let Some(Runtimes { consensus, tasks }) = self.runtimes.lock().take() {
+            tasks.shutdown_background();
+            consensus.shutdown_background();
         }
     }
 }

@@ -1,12 +1,15 @@
-//! The clock, the random numbers and the socket options that do not come from tokio. The simulation replaces this file.
+//! The clock, random numbers, socket options and changes of thread. The simulation replaces this file.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use rustix::time::{ClockId, clock_gettime};
 use socket2::SockRef;
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 
 /// A listener that was bound before the runtime was created.
 pub(crate) use std::net::TcpListener as BoundListener;
@@ -31,4 +34,11 @@ pub(crate) fn tune(stream: &impl AsFd, silence: Duration) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(silence))?;
     Ok(())
+}
+
+/// Runs `work` on another runtime, until it ends or this future is dropped. `None` if it has panicked, or that runtime has stopped.
+pub(crate) async fn run_on<T: Send + 'static>(runtime: &Handle, work: BoxFuture<'static, T>) -> Option<T> {
+    let mut task = JoinSet::new();
+    task.spawn_on(work, runtime);
+    task.join_next().await?.ok()
 }

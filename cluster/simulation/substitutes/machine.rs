@@ -6,18 +6,23 @@ use std::time::Duration;
 
 pub(crate) use tokio::net::TcpListener as BoundListener;
 use tokio::net::TcpStream;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Handle, Runtime};
 pub use tokio::world::local_time as boot_time;
 pub(crate) use tokio::world::random;
 
 use crate::cluster::assemble::assemble;
-use crate::cluster::{Cluster, ClusterConfig, ClusterError, Hooks};
+use crate::cluster::{Cluster, ClusterConfig, ClusterError, Hooks, Runtimes};
 use crate::executor::TaskExecutor;
 use crate::store_log::Replica;
 
 /// Simulated sockets have no options.
 pub(crate) fn tune(_: &TcpStream, _: Duration) -> io::Result<()> {
     Ok(())
+}
+
+/// A simulated process has one runtime.
+pub(crate) async fn run_on<F: Future>(_: &Handle, work: F) -> Option<F::Output> {
+    Some(work.await)
 }
 
 impl Cluster {
@@ -34,7 +39,10 @@ impl Cluster {
         replica: Arc<dyn Replica>,
         hooks: Hooks,
     ) -> futures_util::future::LocalBoxFuture<'static, Result<Self, ClusterError>> {
-        let assembled = Box::pin(assemble(config, listener, executor, replica, hooks));
-        Box::pin(async { Ok(Cluster::new(Runtime::current(), assembled.await?)) })
+        Box::pin(async move {
+            let process = Runtime::current();
+            let assembled = Box::pin(assemble(config, listener, executor, process, replica, hooks)).await?;
+            Ok(Cluster::new(Runtimes { consensus: process, tasks: process }, assembled))
+        })
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-pub(crate) use tokio::net::TcpStream as Stream;
+pub(crate) use tokio::net::{TcpStream as Stream, TcpStream as AcceptedStream};
 
 /// Takes the place of the certificates.
 #[derive(Debug, Clone)]
@@ -30,6 +30,10 @@ impl LinkTls {
 
 pub(crate) fn peer_address(stream: &Stream) -> io::Result<SocketAddr> {
     stream.peer_addr()
+}
+
+pub(crate) fn move_to_current_runtime(_: &mut AcceptedStream) -> io::Result<()> {
+    Ok(())
 }
 
 pub(crate) fn bears_name(_: Option<&[CertificateDer<'_>]>, _: &str) -> bool {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::external::SameStore;
@@ -113,6 +114,7 @@ pub(crate) async fn assemble(
     config: ClusterConfig,
     listener: BoundListener,
     executor: Arc<dyn TaskExecutor>,
+    task_runtime: Handle,
     replica: Arc<dyn Replica>,
     hooks: Hooks,
 ) -> Result<Assembled, ClusterError> {
@@ -140,7 +142,8 @@ pub(crate) async fn assemble(
     };
     let late = Arc::new(Deferred::<Groups>::default());
     let set = (LinkTimes::default(), LinkLimits::default());
-    let links = Links::start(hello, config.tls.clone(), set, listener, executor, Some(late.clone()));
+    let links =
+        Links::start_on(task_runtime, hello, config.tls.clone(), set, listener, executor, Some(late.clone()));
     let links = Arc::new(links);
     let (dir, peers) = (config.dir.clone(), links.clone());
     boxed::spawn(restarting("peer_versions", move || versions::remember(dir.clone(), peers.clone())));

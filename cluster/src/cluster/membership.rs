@@ -27,7 +27,7 @@ impl Cluster {
         let controller = Arc::clone(&self.controller);
         // On the runtime of the cluster, so that a decision is completed even if the caller stops waiting.
         let asked = self
-            .runtime()
+            .consensus_runtime()
             .map(|runtime| runtime.spawn(boxed::future(async move { controller.request(request).await })));
         let stopped = || MemberReply::NoLeader("this node stops".to_owned());
         match asked {
@@ -56,7 +56,7 @@ impl Cluster {
 
     /// Transfers leadership and ends this node's incarnation, like [`Cluster::stop`]. The node keeps voting, and never serves again.
     pub async fn end_incarnation(&self) {
-        let Some(runtime) = self.runtime() else { return };
+        let Some(runtime) = self.consensus_runtime() else { return };
         let parts = self.parts.clone();
         // This has a time limit, and a panic is in the log.
         let _ = runtime.spawn(async move { parts.end_incarnation().await }).await;

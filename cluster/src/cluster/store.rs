@@ -160,7 +160,7 @@ impl Cluster {
     pub(super) fn follow_store_leader(&self) {
         let (store, search) = (self.store_log(), self.parts.store_group.search.clone());
         let voters = move || (!store.is_replica()).then(|| store.replicas());
-        if let Some(runtime) = self.runtime() {
+        if let Some(runtime) = self.consensus_runtime() {
             let search = search.run::<StoreGroup>(self.parts.links.clone(), voters);
             runtime.spawn(self.parts.links.supervisor().critical("store_leader", search));
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::timeout;
 
 use crate::link::error::ConnectError;
@@ -67,6 +67,18 @@ impl<R: AsyncRead + Unpin> FrameSource<R> {
             0 => Err(ConnectError::Closed),
             _ => Ok(()),
         }
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite> FrameSource<S> {
+    pub(crate) fn stream_mut(&mut self) -> &mut S {
+        &mut self.reader
+    }
+
+    /// Splits off the writing half. Buffered bytes are kept.
+    pub(crate) fn split(self) -> (FrameSource<ReadHalf<S>>, WriteHalf<S>) {
+        let (reader, writer) = tokio::io::split(self.reader);
+        (FrameSource { reader, frames: self.frames }, writer)
     }
 }
 

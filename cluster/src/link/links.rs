@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
@@ -93,7 +94,8 @@ impl Links {
     /// runtime that is to execute the tasks.
     #[must_use]
     pub fn alone(node: NodeId, incarnation: Incarnation, executor: Arc<dyn TaskExecutor>) -> Self {
-        Links::new(node, incarnation, LinkLimits::default(), Runner::new(executor, LinkTimes::default().run))
+        let runner = Runner::new(executor, LinkTimes::default().run, Handle::current());
+        Links::new(node, incarnation, LinkLimits::default(), runner)
     }
 
     fn new(node: NodeId, incarnation: Incarnation, limits: LinkLimits, runner: Runner) -> Self {
@@ -126,7 +128,20 @@ impl Links {
         executor: Arc<dyn TaskExecutor>,
         service: Option<Arc<dyn LaneService>>,
     ) -> Self {
-        let runner = Runner::new(executor, times.run);
+        Links::start_on(Handle::current(), hello, tls, (times, limits), listener, executor, service)
+    }
+
+    /// As [`Links::start`], but tasks, their connections and the callbacks for their replies run on `task_runtime`.
+    pub(crate) fn start_on(
+        task_runtime: Handle,
+        hello: Hello,
+        tls: LinkTls,
+        (times, limits): (LinkTimes, LinkLimits),
+        listener: TcpListener,
+        executor: Arc<dyn TaskExecutor>,
+        service: Option<Arc<dyn LaneService>>,
+    ) -> Self {
+        let runner = Runner::new(executor, times.run, task_runtime);
         let mut links = Links::new(hello.node, hello.incarnation, limits, runner.clone());
         let context = Arc::new(Context::new(hello, tls, times));
         let server =
@@ -205,7 +220,11 @@ impl Links {
             let limits = if lane == Lane::Tasks { self.limits.tasks } else { self.limits.requests };
             let line = Arc::new(Line::new(lane, peer.clone(), first, limits));
             let task = self.supervisor().critical("link", line.clone().stay_connected(context.clone()));
-            (line, boxed::spawn(task).abort_handle())
+            let task = match lane {
+                Lane::Tasks => self.runner.runtime.spawn(boxed::future(task)),
+                _ => boxed::spawn(task),
+            };
+            (line, task.abort_handle())
         });
         self.peers.write().insert(peer.node, PeerLines { lines });
         left

@@ -1,6 +1,7 @@
 //! The accepting side of links: admits members, executes their tasks and requests, and sends the answers.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,10 +25,10 @@ use crate::link::hello::{Hello, Refusal};
 use crate::link::inbox::{Arrival, Inbox};
 use crate::link::io::{BATCH, FrameSource, read_first, send, send_first, write_bare};
 use crate::link::liveness::Liveness;
-use crate::link::tls::bears_name;
+use crate::link::tls::{AcceptedStream, bears_name, move_to_current_runtime};
 use crate::link::worker::{Done, Job, Runner};
 use crate::link::{Context, wake};
-use crate::machine::tune;
+use crate::machine::{run_on, tune};
 use crate::node_id::{Incarnation, NodeId};
 use crate::task::any::AnyReply;
 use crate::task::{Run, TaskReply};
@@ -183,20 +184,40 @@ impl Server {
         }
     }
 
-    async fn serve(&self, stream: TcpStream) -> Result<(), ConnectError> {
+    async fn serve(self: Arc<Self>, stream: TcpStream) -> Result<(), ConnectError> {
         let times = &self.context.times;
         let deadline = Instant::now() + times.connect;
         tune(&stream, times.silence)?;
         let ip = stream.peer_addr()?.ip().to_canonical();
         let handshake = self.context.tls.accept(stream);
         let (stream, chain) = timeout_at(deadline, handshake).await.map_err(|_| ConnectError::Timeout)??;
-        let (reader, mut writer) = tokio::io::split(stream);
-        let mut source = FrameSource::new(reader);
+        let mut source = FrameSource::new(stream);
         let first = timeout_at(deadline, source.next(times.connect)).await;
         let first = first.map_err(|_| ConnectError::Timeout)??;
         if first.kind != FrameKind::Hello {
             return Err(ConnectError::Unexpected);
         }
+        if first.lane != Lane::Tasks {
+            return Box::pin(self.serve_lane(source, first, chain, ip)).await;
+        }
+        let server = self.clone();
+        let serving = async move {
+            move_to_current_runtime(source.stream_mut())?;
+            Box::pin(server.serve_lane(source, first, chain, ip)).await
+        };
+        run_on(&self.runner.runtime, Box::pin(serving)).await.unwrap_or(Err(ConnectError::Closed))
+    }
+
+    /// Serves a connection whose hello is in `first`.
+    async fn serve_lane(
+        &self,
+        source: FrameSource<AcceptedStream>,
+        first: Frame,
+        chain: Option<Vec<CertificateDer<'static>>>,
+        ip: IpAddr,
+    ) -> Result<(), ConnectError> {
+        let times = &self.context.times;
+        let (mut source, mut writer) = source.split();
         let lane = first.lane;
         let ours = self.context.hello();
         let admitted = self

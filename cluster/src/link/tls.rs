@@ -1,6 +1,7 @@
 //! Mutual TLS between nodes. Both sides prove their names by certificates of the cluster's own CA.
 
 use std::io;
+use std::os::fd::AsFd as _;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -14,6 +15,9 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 /// The stream of a dialed connection.
 pub(crate) type Stream = client::TlsStream<TcpStream>;
+
+/// A connection that another node has opened.
+pub(crate) type AcceptedStream = server::TlsStream<TcpStream>;
 
 /// The ALPN protocol, which distinguishes links from all other services of the node.
 const ALPN: &[u8] = b"althing-link";
@@ -105,7 +109,7 @@ impl LinkTls {
     pub(crate) async fn accept(
         &self,
         stream: TcpStream,
-    ) -> io::Result<(server::TlsStream<TcpStream>, Option<Vec<CertificateDer<'static>>>)> {
+    ) -> io::Result<(AcceptedStream, Option<Vec<CertificateDer<'static>>>)> {
         let acceptor = self.0.read().acceptor.clone();
         let stream = acceptor.accept(stream).await?;
         let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
@@ -122,6 +126,14 @@ impl std::fmt::Debug for LinkTls {
 /// The address at which the peer has answered.
 pub(crate) fn peer_address(stream: &Stream) -> io::Result<std::net::SocketAddr> {
     stream.get_ref().0.peer_addr()
+}
+
+/// Registers the socket with the calling runtime. Otherwise each packet would first wake the runtime that has accepted it.
+pub(crate) fn move_to_current_runtime(stream: &mut AcceptedStream) -> io::Result<()> {
+    let (socket, _) = stream.get_mut();
+    // TLS only lends its socket, so a duplicate replaces it.
+    *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+    Ok(())
 }
 
 /// Whether the first certificate of the peer contains `name` as a DNS name.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -17,6 +18,10 @@ use crate::task::any::{AnyReply, AnyTask, TaskRow};
 /// Maximum number of tasks of one node that wait to be executed in order. Beyond it, reading from its connection
 /// pauses.
 pub(crate) const QUEUE: usize = 1024;
+
+/// After a task of this size, the tasks of other nodes and the connections get a turn. The runtime counts only operations, so it would
+/// run over a hundred of them in a row.
+const LARGE_TASK_BYTES: usize = 16 << 10;
 
 /// The receiver of a task's result.
 pub(crate) enum Done {
@@ -52,20 +57,26 @@ pub(crate) struct Runner {
     pub(crate) limit: Duration,
     pub(crate) counts: Arc<Counts>,
     pub(crate) supervisor: Supervisor,
+    /// Runs the workers and the connections of the lane `tasks`.
+    pub(crate) runtime: Handle,
 }
 
 impl Runner {
-    pub(crate) fn new(executor: Arc<dyn TaskExecutor>, limit: Duration) -> Self {
-        Runner { executor, limit, counts: Arc::default(), supervisor: Supervisor::default() }
+    pub(crate) fn new(executor: Arc<dyn TaskExecutor>, limit: Duration, runtime: Handle) -> Self {
+        Runner { executor, limit, counts: Arc::default(), supervisor: Supervisor::default(), runtime }
     }
 
     /// Starts a worker that executes jobs in order. It ends when all senders are dropped.
     pub(crate) fn start(&self) -> mpsc::Sender<Job> {
         let (jobs, mut queue) = mpsc::channel::<Job>(QUEUE);
         let runner = self.clone();
-        tokio::spawn(self.supervisor.finite("link_worker", async move {
+        self.runtime.spawn(self.supervisor.finite("link_worker", async move {
             while let Some(job) = queue.recv().await {
+                let is_large = matches!(job.done, Done::Remote { bytes: LARGE_TASK_BYTES.., .. });
                 runner.begin(job).await;
+                if is_large {
+                    tokio::task::yield_now().await;
+                }
             }
         }));
         jobs

@@ -3,8 +3,8 @@
 //! Before a task runs, this node must hold its lease, its route table must be at least as new as the sender's was, and the sender
 //! must not be declared down. A task acts on the sessions of this node only; it never routes.
 //!
-//! Tasks run on the runtime of the links, which has no actix arbiter. They send messages to the sessions, and spawn whatever has
-//! to wait.
+//! Tasks run on the thread `tasks`, apart from Raft and leases. It has no actix arbiter. They send messages to the sessions, and
+//! spawn whatever has to wait.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;

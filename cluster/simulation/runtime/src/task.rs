@@ -68,6 +68,9 @@ pub fn spawn<F: Future + 'static>(future: F) -> JoinHandle<F::Output> {
     Process::current().spawn(future)
 }
 
+/// Work takes no simulated time, so it keeps no other task waiting.
+pub async fn yield_now() {}
+
 /// Blocking work is disk access, so it takes the time of a flush.
 pub fn spawn_blocking<T: 'static>(work: impl FnOnce() -> T + 'static) -> JoinHandle<T> {
     spawn(async move {

@@ -72,7 +72,7 @@ fn find_or_start(node: &Arc<NodeContext>, batch: &Batch) -> Option<mpsc::Sender<
     let registration = Registration { node: Arc::clone(node), room: room.clone() };
     let run = async move { actor::run(&registration.node, &registration.room, mailbox).await };
     match node.workers.get() {
-        // Beside the sessions, so that a busy room does not delay the heartbeats of the cluster.
+        // Beside the sessions, so that a busy room does not delay the stanzas between nodes.
         Some(workers) => workers.spawn(move || drop(tokio::spawn(run))).then_some(sender),
         None => {
             node.runtime.spawn(run);

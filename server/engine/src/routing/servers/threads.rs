@@ -1,7 +1,7 @@
 //! The threads for streams to other servers.
 //!
-//! One user can make the node look up and call a thousand domains at once. On the runtime of the cluster, that work would delay
-//! heartbeats and the lease.
+//! One user can make the node look up and call a thousand domains at once. On the runtime of tasks, that work would delay
+//! the stanzas between nodes.
 
 use std::num::NonZero;
 use std::sync::OnceLock;

@@ -12,7 +12,8 @@ use libfuzzer_sys::fuzz_target;
 const HEADER: &str = "<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>";
 
 fuzz_target!(|data: &[u8]| {
-    drop(own::read(data));
+    // The writer adds no whitespace, so the second document goes to the general tokenizer.
+    assert_eq!(own::read(data).ok(), own::read(&[data, b" "].concat()).ok());
     let mut reader = StreamReader::new(Limits::AFTER_LOGIN);
     reader.next(&mut HEADER.as_bytes()).expect("the header is right");
     let mut rest = data;

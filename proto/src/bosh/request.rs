@@ -4,9 +4,10 @@ use minidom::Element;
 
 use super::answer::{Condition, Refusal};
 use crate::ns;
+use crate::stanza::skipped;
 use crate::xml::build::ElementExt as _;
 use crate::xml::limits::Limits;
-use crate::xml::reader::{StreamReader, XmlEvent};
+use crate::xml::reader::{LimitExceeded, StreamReader, XmlEvent};
 use crate::xml::writer::write_element;
 
 /// §14.1.
@@ -73,11 +74,11 @@ impl std::fmt::Debug for Head {
     }
 }
 
-/// The elements of a request, serialized for a client stream.
+/// The elements of a request, serialized for a client stream. With `may_skip`, a stub replaces a stanza that exceeds a limit.
 ///
 /// # Errors
 /// The request is malformed or exceeds a limit. Then none of its elements count.
-pub(super) fn payload(mut request: &[u8], limits: Limits) -> Result<Vec<u8>, Refusal> {
+pub(super) fn payload(mut request: &[u8], limits: Limits, may_skip: bool) -> Result<Vec<u8>, Refusal> {
     let most = max_request_bytes(limits);
     let too_large =
         || Refusal::new(Condition::PolicyViolation, format!("a request may have at most {most} bytes"));
@@ -86,9 +87,20 @@ pub(super) fn payload(mut request: &[u8], limits: Limits) -> Result<Vec<u8>, Ref
     }
     let (mut reader, mut payload) = (reader(limits), Vec::new());
     root(&mut reader, &mut request)?;
+    reader.set_skipping(may_skip);
     loop {
         match reader.next(&mut request)? {
-            Some(XmlEvent::Element(element)) => write_element(&element, ns::CLIENT, &mut payload),
+            Some(XmlEvent::Element(element)) => {
+                let start = payload.len();
+                write_element(&element, ns::CLIENT, &mut payload);
+                // The stream applies its limit to the written form.
+                let has_outgrown = may_skip && payload.len() - start > limits.stanza_bytes;
+                let outgrown = has_outgrown.then_some(LimitExceeded::StanzaBytes(limits.stanza_bytes));
+                if let Some(limit) = reader.take_exceeded().or(outgrown) {
+                    payload.truncate(start);
+                    write_element(&skipped::stub(element, limit)?, ns::CLIENT, &mut payload);
+                }
+            }
             Some(XmlEvent::StreamEnd) => break,
             Some(XmlEvent::StreamStart(_)) | None => return Err(bad_request("<body/> has no end")),
         }

@@ -129,8 +129,8 @@ impl<T: PartialEq> Session<T> {
         limits: Limits,
         now: Timestamp,
     ) -> Result<Self, Answer> {
-        let payload =
-            request::payload(body, limits).map_err(|refusal| refusal.answer(head.version.is_none()))?;
+        let payload = request::payload(body, limits, false)
+            .map_err(|refusal| refusal.answer(head.version.is_none()))?;
         let seconds = head.wait.unwrap_or(u64::MAX).min(MAX_WAIT.as_secs());
         let wait = Duration::from_secs(if head.hold == Some(0) { 0 } else { seconds });
         // The first answer waits for the features, also in a polling session.
@@ -164,7 +164,8 @@ impl<T: PartialEq> Session<T> {
     /// Takes a further request. `limits` are those of the stream.
     pub fn receive(&mut self, requester: T, body: &[u8], limits: Limits, now: Timestamp) {
         self.last_seen = now;
-        let read = Head::read(body).and_then(|head| Ok((head, request::payload(body, limits)?)));
+        let read =
+            Head::read(body).and_then(|head| Ok((head, request::payload(body, limits, self.is_bound)?)));
         let (head, payload) = match read {
             Ok(read) => read,
             Err(refusal) => return self.refuse(requester, refusal, now),

@@ -271,7 +271,7 @@ fn no_part_of_an_invalid_request_counts() {
         (body(11, "", "<a/><!-- -->"), "bad-request"),
         (body(11, "", "<a/>") + "<b/>", "bad-request"),
         (body(11, "wait='-1'", "<a/>"), "bad-request"),
-        (body(11, "", &"<a>".repeat(65)), "policy-violation"),
+        (body(11, "", &["<a>".repeat(65), "</a>".repeat(65)].concat()), "policy-violation"),
         (body(11, "", &" ".repeat(600_000)), "policy-violation"),
         (body(11, &prefix, &"<p:a/>".repeat(3_000)), "policy-violation"),
     ] {

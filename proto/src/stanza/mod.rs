@@ -6,6 +6,7 @@ mod forged;
 pub mod kind;
 mod parse;
 mod reply;
+pub(crate) mod skipped;
 mod wire;
 
 use std::sync::{Arc, OnceLock};

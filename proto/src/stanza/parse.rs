@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use minidom::Element;
 
 use super::{
-    Inner, IqType, Kind, MessageType, PresenceType, Stanza, StanzaCondition, StanzaError, error_for,
+    Inner, IqType, Kind, MessageType, PresenceType, Stanza, StanzaCondition, StanzaError, error_for, skipped,
 };
 use crate::jid::{self, FullJid, Jid};
 use crate::ns;
@@ -69,9 +69,14 @@ impl Stanza {
     ///
     /// # Errors
     /// See [`Stanza::parse`]. A `from` that is neither the full nor the bare JID of the sender ends the stream with
-    /// `invalid-from`. Error stanzas in the result are addressed to the sender.
+    /// `invalid-from`. Error stanzas in the result are addressed to the sender. A stanza that its stream has skipped for
+    /// exceeding a limit gets `policy-violation`.
     pub fn received(element: Element, sender: &FullJid) -> Result<Stanza, ParseError> {
-        let mut stanza = match Stanza::parse(element) {
+        let parsed = match skipped::refusal(&element) {
+            Some(error) => Err(refuse(element, error)),
+            None => Stanza::parse(element),
+        };
+        let mut stanza = match parsed {
             Ok(stanza) => stanza,
             Err(ParseError::Answer(error, condition)) => {
                 return Err(ParseError::Answer(Box::new(error.with_to(sender.clone())), condition));

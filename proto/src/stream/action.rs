@@ -95,7 +95,8 @@ pub enum Action {
     },
     /// Answer an IQ from a client that has not logged in (XEP-0077), with `PreLoginReply`.
     PreLogin(Element),
-    /// A first-level element from a client with a bound resource: a stanza, or an element of a negotiated feature.
+    /// A first-level element from a client with a bound resource: a stanza, or an element of a negotiated feature. A stanza that
+    /// exceeds a limit has lost its content, and [`Stanza::received`](crate::stanza::Stanza::received) returns the error for it.
     Element(Element),
     /// The peer has closed its stream normally. The machine closes its own stream after this.
     StreamClosed,

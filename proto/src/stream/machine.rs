@@ -18,10 +18,11 @@ use crate::entropy::Entropy;
 use crate::jid::{BareJid, DomainPart, FullJid};
 use crate::ns;
 use crate::sasl::{Mechanism, TlsInfo};
+use crate::stanza::skipped;
 use crate::time::Timestamp;
 use crate::xml::build::ElementExt as _;
 use crate::xml::limits::Limits;
-use crate::xml::reader::{StreamHeader, StreamReader, XmlEvent};
+use crate::xml::reader::{StreamHeader, StreamReader, XmlError, XmlEvent};
 
 /// Maximum number of bytes that are buffered while the machine waits for an answer. More bytes end the stream with
 /// `policy-violation`. The connection should therefore pause reading while [`wants_bytes`](StreamMachine::wants_bytes)
@@ -296,7 +297,8 @@ impl StreamMachine {
                 self.padding = input.is_empty();
             }
             let offered = input;
-            let event = self.reader.next(&mut input);
+            self.reader.set_skipping(self.jid().is_some());
+            let event = next_event(&mut self.reader, &mut input);
             if matches!(self.state, State::Header { .. }) && self.opening.len() <= MAX_OPENING_BYTES {
                 self.opening.extend_from_slice(&offered[..offered.len() - input.len()]);
             }
@@ -474,6 +476,16 @@ impl StreamMachine {
             out.push(Action::Close);
         }
     }
+}
+
+/// As [`StreamReader::next`], with a stub in place of a skipped stanza.
+pub(super) fn next_event(reader: &mut StreamReader, input: &mut &[u8]) -> Result<Option<XmlEvent>, XmlError> {
+    Ok(match (reader.next(input)?, reader.take_exceeded()) {
+        (Some(XmlEvent::Element(element)), Some(limit)) => {
+            Some(XmlEvent::Element(skipped::stub(element, limit)?))
+        }
+        (event, _) => event,
+    })
 }
 
 /// Creates the reader for a new stream.

@@ -6,7 +6,7 @@ use super::action::Output;
 use super::error::{StreamCondition, StreamError};
 use super::frames::{self, Frame, FrameReader};
 use super::framing::Framing;
-use super::machine::StreamMachine;
+use super::machine::{StreamMachine, next_event};
 use super::state::State;
 use crate::ns;
 use crate::xml::build::ElementExt as _;
@@ -43,14 +43,14 @@ impl WebSocket {
 impl StreamMachine {
     pub(super) fn read_frames(&mut self, mut input: &[u8], out: &mut Output<'_>) {
         let mut chunk = [0; CHUNK_BYTES];
-        let limit = |machine: &StreamMachine| machine.reader.limits().stanza_bytes;
         loop {
             match self.state {
                 State::Ended => return,
                 _ if self.state.waits() => return self.buffer_input(input, out),
                 _ => {}
             }
-            let limit = limit(self);
+            self.reader.set_skipping(self.jid().is_some());
+            let limit = self.reader.hard_limit();
             let Some(websocket) = &mut self.websocket else { return };
             match websocket.frames.next(&mut input, limit, &mut chunk) {
                 Ok(None) => return,
@@ -84,7 +84,7 @@ impl StreamMachine {
             return self.fail(error, out);
         }
         loop {
-            match self.reader.next(&mut bytes) {
+            match next_event(&mut self.reader, &mut bytes) {
                 Ok(None) => return,
                 Ok(Some(XmlEvent::Element(element))) => websocket.element = Some(element),
                 Ok(Some(_)) => {}

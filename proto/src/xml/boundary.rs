@@ -32,6 +32,8 @@ impl Boundary {
                 (Place::Text, b'<') => Place::Markup,
                 (Place::Markup, b'/') => Place::EndTag,
                 (Place::Markup, b'!') => Place::Section(0),
+                // The XML declaration of a WebSocket message.
+                (Place::Markup, b'?') => Place::StartTag,
                 (Place::Markup, _) => {
                     self.depth += 1;
                     Place::StartTag

@@ -2,8 +2,8 @@
 
 /// Limits for one first-level element of a stream, and for the stream header.
 ///
-/// Each limit is inclusive: a stanza at the limit is read, a larger one ends the stream with `policy-violation` (RFC
-/// 6120 §4.9.3.14). The limits apply while a stanza arrives, so an incomplete stanza never needs more memory than a
+/// Each limit is inclusive: a stanza at the limit is read, a larger one gets a stanza or stream error `policy-violation` (RFC
+/// 6120 §13.12). The limits apply while a stanza arrives, so an incomplete stanza never needs more memory than a
 /// complete one. Memory is limited in two ways: `stanza_bytes` limits names, values and text; `children` limits the
 /// tree, whose nodes need far more memory than their text form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +46,9 @@ impl Limits {
 
 /// An element that is skipped may have this many times [`Limits::stanza_bytes`]. It takes no memory, but nothing else is read meanwhile.
 pub(super) const SKIPPED_FACTOR: usize = 16;
+
+/// Nothing is skipped in a stream whose root has a longer qualified name, because the name is parsed again for each skipped element.
+pub(super) const SKIPPING_ROOT_BYTES: usize = 256;
 
 /// Maximum number of namespace declarations in scope, on all levels. Each prefixed name is searched among them, so this
 /// number limits the time that a hostile stanza costs.

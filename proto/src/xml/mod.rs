@@ -12,6 +12,8 @@ mod boundary;
 pub mod build;
 pub mod error;
 pub mod limits;
+#[cfg(test)]
+mod linear_time;
 pub mod own;
 #[cfg(test)]
 mod properties;
@@ -20,3 +22,4 @@ pub mod reader;
 mod refusals;
 mod scope;
 pub mod writer;
+mod written;

@@ -6,15 +6,29 @@
 use minidom::Element;
 
 use super::error::not_well_formed;
-use super::reader::{StreamReader, XmlError, XmlEvent};
+use super::limits::TOKEN_BYTES;
+use super::reader::{LimitExceeded, StreamReader, XmlError, XmlEvent};
+use super::written;
 
 /// Parses one element, as the [`writer`](super::writer) writes it for a client stream: the default namespace is
 /// `jabber:client`, and the prefix `stream` is declared. Input from the network must not be read with this function.
 ///
 /// # Errors
 /// The bytes are not exactly one well-formed element, so they are damaged.
-pub fn read(mut xml: &[u8]) -> Result<Element, XmlError> {
-    let mut reader = StreamReader::own(xml.len())?;
+pub fn read(xml: &[u8]) -> Result<Element, XmlError> {
+    written::read(xml).map_or_else(|| read_any_syntax(xml), Ok)
+}
+
+/// Also reads what other servers have stored. The tokenizer reserves its limit at each reference, so that is raised only if needed.
+pub(super) fn read_any_syntax(xml: &[u8]) -> Result<Element, XmlError> {
+    match read_tokens(xml, xml.len().min(TOKEN_BYTES)) {
+        Err(XmlError::Limit(LimitExceeded::TokenBytes(_))) => read_tokens(xml, xml.len()),
+        result => result,
+    }
+}
+
+fn read_tokens(mut xml: &[u8], token_bytes: usize) -> Result<Element, XmlError> {
+    let mut reader = StreamReader::own(token_bytes)?;
     let Some(XmlEvent::Element(element)) = reader.next(&mut xml)? else {
         return Err(not_well_formed("unexpected end"));
     };
@@ -35,6 +49,7 @@ mod tests {
         let wide = format!("<a>{}</a>", "<b/>".repeat(100_000));
         for xml in [&long, &wide, "<a><b xmlns=''><xml:c><d/></xml:c></b></a>", "<stream:a/>"] {
             assert_eq!(to_string(&read(xml.as_bytes()).unwrap(), ns::CLIENT), xml);
+            assert_eq!(read_any_syntax(xml.as_bytes()), read(xml.as_bytes()));
         }
     }
 

@@ -6,9 +6,9 @@ use proptest::test_runner::RngSeed;
 use rxml::{Namespace, NcName};
 
 use super::limits::Limits;
-use super::own;
 use super::reader::{LimitExceeded, StreamReader, XmlError, XmlEvent};
 use super::writer::{to_string, write_element};
+use super::{own, written};
 use crate::ns;
 use crate::stanza::Stanza;
 
@@ -281,6 +281,7 @@ fn accepted(content: &str, limits: Limits) -> Option<Element> {
 fn assert_is_read_again(message: &Element) {
     let stanza = Stanza::parse(message.clone()).unwrap();
     for xml in [&stanza.to_bytes()[..], &stanza.to_standalone()] {
+        assert!(written::read(xml).is_some(), "no user can choose the slower tokenizer");
         assert!(Stanza::from_own(xml).unwrap().element() == message, "{}", String::from_utf8_lossy(xml));
     }
     for payload in message.children() {
@@ -298,6 +299,24 @@ proptest! {
         let message = accepted(&content, Limits::AFTER_LOGIN);
         prop_assume!(message.is_some());
         assert_is_read_again(&message.unwrap());
+    }
+
+    #[test]
+    fn both_tokenizers_agree_on_damaged_xml(element in element(), place in any::<prop::sample::Index>()) {
+        let xml = to_string(&element, ns::CLIENT).into_bytes();
+        prop_assert_eq!(written::read(&xml), Some(element));
+        let reserved = [" xmlns", " xmlns:n"].map(|name| format!("{name}='{}'", ns::XML));
+        let pieces = [
+            "", "<", ">", "/", "'", "=", " ", ":", "1", "&", "&#10;", "\t", "\n", "\r", "\0", "\u{FFFE}", "]]>", "<a>", "</a>",
+            " b='' b=''", " xmlns:n=''", " xmlns:xml='u'", " xmlns:xmlns='u'", &reserved[0], &reserved[1],
+        ];
+        let (before, after) = xml.split_at(place.index(xml.len()));
+        for piece in pieces {
+            let damaged = [before, piece.as_bytes(), &after[usize::from(piece.is_empty())..]].concat();
+            if let Some(element) = written::read(&damaged) {
+                prop_assert_eq!(own::read_any_syntax(&damaged), Ok(element), "{}", String::from_utf8_lossy(&damaged));
+            }
+        }
     }
 
     /// The prefix `p` of the header is in scope again afterwards, and the end tag of the stream is recognized.

@@ -7,7 +7,7 @@ use rxml::{AttrMap, Namespace, NcName, Options, Parse, RawEvent, RawParser, With
 use super::boundary::Boundary;
 use super::error::not_well_formed;
 pub use super::error::{LimitExceeded, XmlError};
-use super::limits::{BINDINGS, Limits, SKIPPED_FACTOR, TOKEN_BYTES};
+use super::limits::{BINDINGS, Limits, SKIPPED_FACTOR, SKIPPING_ROOT_BYTES, TOKEN_BYTES};
 use super::scope::Scope;
 use crate::ns;
 
@@ -140,9 +140,9 @@ impl StreamReader {
         StreamReader::with_token_bytes(limits, TOKEN_BYTES)
     }
 
-    /// A reader for a document of `bytes` bytes that this server has written, see [`own`](super::own).
-    pub(super) fn own(bytes: usize) -> Result<Self, XmlError> {
-        let reader = StreamReader::with_token_bytes(Limits::OWN, bytes.max(64));
+    /// A reader for a document that this server has written, see [`own`](super::own).
+    pub(super) fn own(token_bytes: usize) -> Result<Self, XmlError> {
+        let reader = StreamReader::with_token_bytes(Limits::OWN, token_bytes.max(64));
         Ok(StreamReader { document: true, scope: Scope::of_own_xml()?, ..reader })
     }
 
@@ -217,6 +217,11 @@ impl StreamReader {
         self.may_skip = may_skip;
     }
 
+    /// The size of the largest first-level element that does not end the stream.
+    pub(crate) fn hard_limit(&self) -> usize {
+        self.limits.stanza_bytes.saturating_mul(if self.may_skip { SKIPPED_FACTOR } else { 1 })
+    }
+
     /// The limit that the element which was just returned has exceeded, if it is incomplete for this reason.
     pub fn take_exceeded(&mut self) -> Option<LimitExceeded> {
         self.exceeded.take()
@@ -249,6 +254,8 @@ impl StreamReader {
     }
 
     fn advance(&mut self, input: &mut &[u8]) -> Result<Option<XmlEvent>, XmlError> {
+        // The boundary catches up only when it is needed, so an element that arrives in one piece is scanned once.
+        let mut unscanned = *input;
         loop {
             if let Some(skipping) = self.skipping.take() {
                 return self.skip(skipping, input);
@@ -263,12 +270,16 @@ impl StreamReader {
                     Some(b'<') if self.phase != Phase::Ended => {}
                     Some(&byte) => return Err(self.stray(byte)),
                 }
-                self.boundary = (self.may_skip && self.phase == Phase::Stream).then(Boundary::default);
+                let is_skippable =
+                    self.document || self.phase == Phase::Stream && self.root.len() <= SKIPPING_ROOT_BYTES;
+                self.boundary = (self.may_skip && is_skippable).then(Boundary::default);
+                unscanned = *input;
             }
             // The tokenizer gets no bytes beyond the limit, so a longer stanza cannot complete.
             let limit = self.limits.stanza_bytes;
             let bytes_left = if self.drain { 0 } else { limit.saturating_sub(self.used) };
-            let mut window = &input[..bytes_left.min(input.len())];
+            // For each piece of a long text, the tokenizer searches all that it is offered.
+            let mut window = &input[..bytes_left.min(input.len()).min(TOKEN_BYTES)];
             let offered = window.len();
             let result = self.parser.parse(&mut window, false);
             let consumed = offered - window.len();
@@ -288,20 +299,22 @@ impl StreamReader {
                 // The tokenizer only returns this at the end of a file, which is never signalled here.
                 Ok(None) => Err(not_well_formed("unexpected end")),
             };
-            if let (Err(XmlError::Limit(exceeded)), Some(boundary)) = (&outcome, self.boundary) {
+            if let (Err(XmlError::Limit(exceeded)), Some(mut boundary)) = (&outcome, self.boundary) {
+                boundary.find_end(&unscanned[..unscanned.len() - input.len()]);
                 // The bytes of this step stay in `input`, since the element may end in them.
                 self.used = used_before;
                 self.begin_skipping(*exceeded, boundary)?;
                 continue;
             }
-            let (read, rest) = input.split_at(consumed);
-            *input = rest;
-            if let Some(boundary) = &mut self.boundary {
-                // The tokenizer reports the end of this element.
-                boundary.find_end(read);
-            }
+            *input = &input[consumed..];
             match outcome? {
-                None if !needs_bytes => {}
+                None if !needs_bytes || !input.is_empty() => {}
+                None => {
+                    if let Some(boundary) = &mut self.boundary {
+                        boundary.find_end(unscanned);
+                    }
+                    return Ok(None);
+                }
                 event => return Ok(event),
             }
         }
@@ -370,6 +383,9 @@ impl StreamReader {
         *input = &input[end.unwrap_or(window.len())..];
         if end.is_some() {
             (self.used, self.exceeded) = (0, Some(skipping.limit));
+            if self.document {
+                self.phase = Phase::Ended;
+            }
             return Ok(Some(XmlEvent::Element(skipping.element)));
         }
         if window.len() == bytes_left {
@@ -391,21 +407,22 @@ impl StreamReader {
                 self.attribute(prefix, name, value).map(|()| None)
             }
             RawEvent::ElementHeadClose(_) => self.head_complete(),
-            RawEvent::Text(_, text) => match self.open.last_mut() {
-                // An empty CDATA section is no text.
-                Some(_) if text.is_empty() => Ok(None),
-                Some(open) => {
-                    // Long text arrives in several events.
-                    open.element.append_text(text);
-                    Ok(None)
-                }
-                None => Err(XmlError::Format("text between stanzas")),
-            },
+            RawEvent::Text(_, text) => self.append_text(text).map(|()| None),
             RawEvent::ElementFoot(_) => Ok(self.end()),
         }
     }
 
-    fn begin(&mut self, prefix: Option<NcName>, name: NcName) -> Result<(), XmlError> {
+    /// Long text arrives in several pieces.
+    pub(super) fn append_text(&mut self, text: String) -> Result<(), XmlError> {
+        let open = self.open.last_mut().ok_or(XmlError::Format("text between stanzas"))?;
+        // An empty CDATA section is no text.
+        if !text.is_empty() {
+            open.element.append_text(text);
+        }
+        Ok(())
+    }
+
+    pub(super) fn begin(&mut self, prefix: Option<NcName>, name: NcName) -> Result<(), XmlError> {
         if self.document {
             self.phase = Phase::Stream;
         }
@@ -433,7 +450,12 @@ impl StreamReader {
         Ok(())
     }
 
-    fn attribute(&mut self, prefix: Option<NcName>, name: NcName, value: String) -> Result<(), XmlError> {
+    pub(super) fn attribute(
+        &mut self,
+        prefix: Option<NcName>,
+        name: NcName,
+        value: String,
+    ) -> Result<(), XmlError> {
         let Some(head) = &mut self.head else { return Err(not_well_formed("attribute outside a tag")) };
         if head.count >= self.limits.attributes {
             return Err(LimitExceeded::Attributes(self.limits.attributes).into());
@@ -456,7 +478,7 @@ impl StreamReader {
         }
     }
 
-    fn head_complete(&mut self) -> Result<Option<XmlEvent>, XmlError> {
+    pub(super) fn head_complete(&mut self) -> Result<Option<XmlEvent>, XmlError> {
         let Some(mut head) = self.head.take() else { return Err(not_well_formed("no tag to end")) };
         for PrefixedAttribute { prefix, name, value } in head.prefixed {
             let namespace = self.scope.prefixed(&prefix)?.clone();
@@ -505,7 +527,7 @@ impl StreamReader {
         }
     }
 
-    fn end(&mut self) -> Option<XmlEvent> {
+    pub(super) fn end(&mut self) -> Option<XmlEvent> {
         let Some(Open { element, mark }) = self.open.pop() else {
             self.phase = Phase::Ended;
             self.used = 0;

@@ -3,6 +3,8 @@
 //! The server does not use minidom's writer. This one omits namespaces that are already in scope, needs no state
 //! between elements, and allocates only if the namespace changes.
 
+use std::borrow::Cow;
+
 use minidom::{Element, Node};
 use rxml::Namespace;
 
@@ -46,11 +48,12 @@ pub fn write_attribute(name: &str, value: &str, out: &mut Vec<u8>) {
 ///
 /// Whitespace other than the space becomes a character reference, because readers normalise attribute values (XML 1.0
 /// §3.3.3). Characters that XML 1.0 does not allow become U+FFFD. Otherwise they would end the receiver's stream.
+/// `>` is always escaped, so that a tag ends at its first one.
 pub fn write_attr_value(value: &str, out: &mut Vec<u8>) {
     escape(value, true, out);
 }
 
-/// Writes text. A reader gets the same characters. `>` is escaped to avoid `]]>`. CR becomes a character reference,
+/// Writes text. A reader gets the same characters. `>` is escaped only after `]]` (XML 1.0 §2.4). CR becomes a character reference,
 /// because readers normalise line ends (XML 1.0 §2.11). Characters that XML 1.0 does not allow become U+FFFD.
 pub fn write_text(text: &str, out: &mut Vec<u8>) {
     escape(text, false, out);
@@ -145,7 +148,7 @@ fn escape(text: &str, attribute: bool, out: &mut Vec<u8>) {
         let (with, length): (&[u8], usize) = match byte {
             b'&' => (b"&amp;", 1),
             b'<' => (b"&lt;", 1),
-            b'>' => (b"&gt;", 1),
+            b'>' if attribute || ends_with_brackets(out, &bytes[plain..at]) => (b"&gt;", 1),
             b'\'' if attribute => (b"&apos;", 1),
             b'\t' if attribute => (b"&#9;", 1),
             b'\n' if attribute => (b"&#10;", 1),
@@ -160,6 +163,40 @@ fn escape(text: &str, attribute: bool, out: &mut Vec<u8>) {
         plain = at + length;
     }
     out.extend_from_slice(&bytes[plain..]);
+}
+
+/// Whether the output ends with `]]` once `pending` is added. An adjacent text node may have written the brackets.
+fn ends_with_brackets(out: &[u8], pending: &[u8]) -> bool {
+    matches!((out, pending), (_, [.., b']', b']']) | ([.., b']'], [b']']) | ([.., b']', b']'], []))
+}
+
+/// The writer's output with every `>` of its text escaped. Ids and digests are derived from this form, which must never change:
+/// they are stored, and nodes of different releases have to agree on them.
+#[doc(hidden)]
+#[must_use]
+pub fn hashed_form(xml: &[u8]) -> Cow<'_, [u8]> {
+    // Each tag has one bracket of each sort. Sums of one byte let the compiler count many with one instruction.
+    let surplus = |chunk: &[u8]| {
+        isize::from(
+            chunk.iter().fold(0_i8, |sum, byte| sum + i8::from(*byte == b'>') - i8::from(*byte == b'<')),
+        )
+    };
+    if xml.chunks(64).map(surplus).sum::<isize>() == 0 {
+        return Cow::Borrowed(xml);
+    }
+    let mut out = Vec::with_capacity(xml.len() + 64);
+    let mut is_in_tag = false;
+    for &byte in xml {
+        match byte {
+            b'>' if !is_in_tag => out.extend_from_slice(b"&gt;"),
+            b'<' | b'>' => {
+                is_in_tag = byte == b'<';
+                out.push(byte);
+            }
+            _ => out.push(byte),
+        }
+    }
+    Cow::Owned(out)
 }
 
 #[cfg(test)]
@@ -210,6 +247,19 @@ mod tests {
             "<a xml:lang='is' xmlns:a1='urn:a' a1:x='1' a1:y='2' xmlns:a2='urn:b' a2:x='3'/>"
         );
         assert_eq!(element.lang(), Some("is"));
+    }
+
+    #[test]
+    fn a_closing_bracket_is_escaped_only_where_needed_but_always_in_the_hashed_form() {
+        let mut element = Element::builder("a", ns::CLIENT).set(name!("b"), ">").build();
+        for text in ["> ]> ]]>> ]", "]> ]]", "> ]]&>"] {
+            element.append_text_node(text);
+        }
+        let xml = to_string(&element, ns::CLIENT);
+        assert_eq!(xml, "<a b='&gt;'>> ]> ]]&gt;> ]]&gt; ]]&gt; ]]&amp;></a>");
+        let hashed = b"<a b='&gt;'>&gt; ]&gt; ]]&gt;&gt; ]]&gt; ]]&gt; ]]&amp;&gt;</a>";
+        assert_eq!(&*hashed_form(xml.as_bytes()), hashed);
+        assert!(matches!(hashed_form(hashed), Cow::Borrowed(_)));
     }
 
     #[test]

@@ -172,7 +172,7 @@ impl Account {
 
     /// Returns the size of the record's XML, if it can be large.
     fn collect(&mut self, record: Record, context: &mut Context<'_>) -> Result<usize, Unusable> {
-        let size = |element: &Element| writer::to_string(element, ns::CLIENT).len();
+        let size = |element: &Element| stored_xml(element).len();
         match record {
             Record::Contact(item) => {
                 let (spelling, mut item) = (item.attr("jid").unwrap_or_default(), contact(&item)?);
@@ -276,11 +276,12 @@ impl Account {
         data.extend(self.default_list.filter(|_| has_default).map(ImportData::DefaultList));
         data.extend(self.blocked);
         data.extend(self.private.into_iter().map(|(key, query)| {
-            let value = writer::to_string(&query, ns::CLIENT).into();
+            let value = stored_xml(&query).into();
             ImportData::Private { namespace: ns::PRIVATE.to_owned(), key, value }
         }));
         data.extend(self.vcard.map(|vcard| {
             let NewDocument { content, note, words, shown } = vcard_document(&self.user, &vcard);
+            let content = writer::hashed_form(&content).into_owned().into();
             ImportData::Document { name: ns::VCARD.to_owned(), content, note, words, shown }
         }));
         data.extend(finish_nodes(self.nodes, context));
@@ -400,11 +401,17 @@ fn request(presence: Element, user: &BareJid) -> Result<(BareJid, Vec<u8>), Unus
     let stanza = Stanza::parse(presence).ok().filter(|stanza| stanza.kind() == kind);
     let stanza = stanza.ok_or("this is not a subscription request, or one of its addresses is not valid")?;
     let from = stanza.from().ok_or("the subscription request has no sender")?.to_bare();
-    let mut xml = stanza.with_from(from.clone()).with_to(user.clone()).to_standalone();
+    let xml = stanza.with_from(from.clone()).with_to(user.clone()).to_standalone();
+    let mut xml = writer::hashed_form(&xml).into_owned();
     if xml.len() > MAX_REQUEST_BYTES {
         let plain = Element::builder("presence", ns::CLIENT).set(name!("type"), "subscribe").build();
         xml = Stanza::from_parts(kind, Some(from.clone().into()), Some(user.clone().into()), plain)
             .to_standalone();
     }
     Ok((from, xml))
+}
+
+/// Imported XML is stored in its hashed form, because a later import recognizes unchanged data by the digest of these bytes.
+fn stored_xml(element: &Element) -> Vec<u8> {
+    writer::hashed_form(writer::to_string(element, ns::CLIENT).as_bytes()).into_owned()
 }

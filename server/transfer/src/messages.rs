@@ -6,6 +6,7 @@ use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::writer::hashed_form;
 use althing_proto::xml::{Element, name};
 use althing_storage::{ImportData, MAX_LARGE_MESSAGE_BYTES};
 
@@ -104,7 +105,11 @@ impl Message {
     fn id_text(&self, owner: &BareJid, stamp: Option<Timestamp>, position: u16) -> String {
         self.id.clone().unwrap_or_else(|| {
             let (stamp, xml) = (stamp.map_or(0, Timestamp::as_millis).to_be_bytes(), self.stanza.to_bytes());
-            StanzaId::derived(owner.as_str().as_bytes(), &[&stamp, &position.to_be_bytes(), &xml]).to_string()
+            StanzaId::derived(
+                owner.as_str().as_bytes(),
+                &[&stamp, &position.to_be_bytes(), &hashed_form(&xml)],
+            )
+            .to_string()
         })
     }
 

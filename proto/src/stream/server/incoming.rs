@@ -14,12 +14,10 @@ use crate::entropy::Entropy;
 use crate::jid::{BareJid, DomainPart, DomainRef, Jid};
 use crate::ns;
 use crate::sasl::{SaslCondition, SaslFailure};
-use crate::stanza::{ParseError, Stanza, StanzaCondition, StanzaError, error_for};
+use crate::stanza::{ParseError, Stanza, StanzaCondition, StanzaError, error_for, skipped};
 use crate::stream::error::{StreamCondition, StreamError};
 use crate::stream::management::{self, Count, Request};
-use crate::xml::build::ElementExt;
 use crate::xml::limits::Limits;
-use crate::xml::name;
 use crate::xml::reader::{LimitExceeded, StreamHeader, StreamReader, XmlEvent};
 use crate::xml::writer::{write_attribute, write_element};
 
@@ -440,28 +438,21 @@ impl IncomingMachine {
     /// off all others.
     fn refuse_excess(
         &mut self,
-        mut element: Element,
+        element: Element,
         limit: LimitExceeded,
         policy: &dyn Policy,
         out: &mut Actions,
     ) -> Result<(), StreamError> {
-        if !element.has_ns(ns::CLIENT) || !matches!(element.name(), "message" | "presence" | "iq") {
-            return Err(StreamError::new(StreamCondition::PolicyViolation, limit.to_string()));
-        }
+        let stub = skipped::stub(element, limit).map_err(|error| StreamError::from(&error))?;
         // A room can take an error for its stanzas as a reason to remove the receiver (XEP-0045 §18.1.2).
-        let is_answered = element.name() != "presence" && element.attr("type") != Some("groupchat");
-        let error = StanzaError::new(StanzaCondition::PolicyViolation, limit.to_string());
-        let is_answer = element.name() == "iq" && matches!(element.attr("type"), Some("result" | "error"));
-        let received = match error_for(&element, &error).filter(|_| is_answered) {
-            Some(answer) => self.address_refusal(answer),
-            // An answer gets no error (RFC 6120 §8.2.3), but is replaced by one, since a client waits for it.
-            None if is_answer => {
-                element.set(name!("type"), "error");
-                element.append_child(error.to_element());
-                self.check_stanza(element, policy).unwrap_or(Received::Dropped("it exceeds a limit"))
+        let is_answered = stub.name() != "presence" && stub.attr("type") != Some("groupchat");
+        let received = match skipped::refusal(&stub) {
+            Some(error) => {
+                error_for(&stub, &error).filter(|_| is_answered).map(|answer| self.address_refusal(answer))
             }
-            None => Received::Dropped("it exceeds a limit"),
+            None => self.check_stanza(stub, policy).ok(),
         };
+        let received = received.unwrap_or(Received::Dropped("it exceeds a limit"));
         self.counters.received = self.counters.received.next();
         out.push(IncomingAction::Received(received));
         Ok(())

@@ -156,6 +156,8 @@ impl ImportedNodes {
     ) -> usize {
         let (publisher, stamp) =
             (publisher.unwrap_or_else(|| self.owner.clone().into()), stamp.unwrap_or(self.now));
+        // A later import recognizes an unchanged item by the digest of these bytes.
+        let payload = writer::hashed_form(payload.as_bytes()).into_owned();
         let (bytes, node) = (payload.len(), self.node(name));
         let index = *node.indexes.entry(id.clone()).or_insert(node.items.len());
         let item = PubsubItem { id, publisher, stamp, payload: payload.into(), document_bytes: 0, number: 0 };

@@ -28,6 +28,7 @@ use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
+use althing_proto::xml::writer::hashed_form;
 use althing_storage::{SendKey, current_cause};
 
 use super::{failed_answer, host_of, record_lead};
@@ -365,7 +366,7 @@ fn fingerprint(
         None => message.from().filter(|from| node.is_remote(from))?.to_bare(),
     };
     let first = as_first_sent(message).as_ref().unwrap_or(message).with_from(author);
-    Some(StanzaId::derived(b"origin-id", &[&first.to_bytes()]))
+    Some(StanzaId::derived(b"origin-id", &[&hashed_form(&first.to_bytes())]))
 }
 
 /// Tells `room` whether the session is in it.

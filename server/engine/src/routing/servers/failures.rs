@@ -14,6 +14,7 @@ use althing_proto::ns;
 use althing_proto::stanza::{Kind, PresenceType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::writer::hashed_form;
 use althing_proto::xml::{Element, name};
 use althing_storage::{
     DeliverySession, InboxDelivery, MAX_PAGE, MessageOwner, OwnerOutcome, SettleOutbox, StoreMessage,
@@ -126,8 +127,9 @@ impl FailedRow {
     /// `None` if the sender needs no error.
     pub(super) fn new(node: &NodeContext, entry: &Entry, error: &StanzaError) -> Option<Self> {
         let stanza = entry.content.stanza()?;
+        let xml = stanza.to_bytes();
         let parts =
-            [&entry.number.to_be_bytes()[..], &entry.expires.as_millis().to_be_bytes(), &stanza.to_bytes()];
+            [&entry.number.to_be_bytes()[..], &entry.expires.as_millis().to_be_bytes(), &hashed_form(&xml)];
         let id = StanzaId::derived(b"outbox error", &parts);
         Some(FailedRow { number: entry.number, id, answer: error_for(node, &stanza, error)? })
     }

@@ -31,6 +31,7 @@ use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::management::Count;
 use althing_proto::xml::Element;
+use althing_proto::xml::writer::hashed_form;
 use althing_storage::{CommitPosition, Handled, StreamKey};
 
 use crate::core::faults;
@@ -223,6 +224,11 @@ impl ReceivedStanzas {
         (counter.freeze(), counter.handled())
     }
 
+    /// The number of the last received stanza.
+    pub(crate) fn last_received(&self) -> Count {
+        self.counter.lock().last_received()
+    }
+
     /// The number of the last handled stanza.
     #[must_use]
     pub fn handled(&self) -> Count {
@@ -408,7 +414,7 @@ impl AckGuard {
         let record = self.received.record.get()?;
         let xml =
             as_first_sent(message).map_or(Cow::Borrowed(xml), |first| Cow::Owned(first.to_standalone()));
-        let parts = [&record.key.hash[..], &self.number.0.to_be_bytes(), &xml];
+        let parts = [&record.key.hash[..], &self.number.0.to_be_bytes(), &hashed_form(&xml)];
         Some(StanzaId::derived(secret, &parts))
     }
 }

@@ -12,6 +12,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_proto::vcard::Photo;
 use althing_proto::xml::build::ElementExt;
+use althing_proto::xml::writer::hashed_form;
 use althing_proto::xml::{Element, name};
 use althing_storage::{AccountId, MAX_DOCUMENT_BYTES, RoomChange, RoomData, import_digest};
 
@@ -218,7 +219,11 @@ impl ImportedRoom {
     pub fn settings_digest(&self) -> anyhow::Result<u64> {
         let subject = self.settings.subject.as_ref().map_or("", |subject| &subject.text);
         let options = serde_json::to_vec(&self.settings.options)?;
-        Ok(import_digest(&[&options, subject.as_bytes(), self.vcard.as_deref().unwrap_or_default()]))
+        Ok(import_digest(&[
+            &options,
+            subject.as_bytes(),
+            &hashed_form(self.vcard.as_deref().unwrap_or_default()),
+        ]))
     }
 
     /// The changes that replace them in a room of an earlier import.

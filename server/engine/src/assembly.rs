@@ -94,6 +94,7 @@ impl NodeContext {
             uptime: clock::Stopwatch::default(),
             expiry_clock: clock::SteadyClock::default(),
             workers: OnceLock::new(),
+            background_writes: Default::default(),
             records: Records::default(),
             stream_secret: OnceLock::new(),
             requests: Requests::new(node_id, clock::now(), metrics.clone()),

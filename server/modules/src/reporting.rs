@@ -103,7 +103,9 @@ impl Module for Reporting {
             stanzas: Vec::new(),
         };
         let context = Arc::clone(node);
-        node.runtime.spawn(async move { file(&context, report, MAX_OPEN_REPORTS / 2).await });
+        node.runtime.spawn(
+            node.begin_write().during(async move { file(&context, report, MAX_OPEN_REPORTS / 2).await }),
+        );
     }
 }
 

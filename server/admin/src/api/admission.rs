@@ -143,14 +143,14 @@ impl Usage {
         if noted.is_none_or(|noted| noted.elapsed() >= USE_INTERVAL) {
             *noted = Some(Instant::now());
             let (node, id) = (Arc::clone(node), key.id);
-            boxed::spawn(async move {
+            boxed::spawn(node.begin_write().during(async move {
                 if let Err(error) = node.storage.run(NoteApiKeyUse { id, at }).await {
                     tracing::warn!(
                         %error,
                         "cannot store when an API key was last used: the displayed time may be outdated"
                     );
                 }
-            });
+            }));
         }
     }
 }

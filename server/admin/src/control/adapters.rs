@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use althing_engine::auth::devices::{self, Revoked};
 use althing_engine::auth::sources::explain_login;
+use althing_engine::routing::background_writes;
 use althing_modules::rooms::operator as rooms;
 use althing_modules::upload::copy_restored;
 use althing_proto::jid::{BareJid, Jid};
@@ -39,6 +40,16 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
     let progress = |Progress { waiting_for }| Answer::Progress { waiting_for };
     let done = |()| Answer::Done { changed: true };
     Ok(match request {
+        // For the test harnesses. It is not in the table of operations, so the API does not offer it.
+        Request::Operation { name, .. } if name == "poll_background_writes" => {
+            let node = &gate.read_only().context;
+            let is_done = background_writes::poll(node);
+            if is_done && node.storage.has_events() {
+                // Readers see an event or an audit record once it has its number.
+                althing_services::events::flush(node).await?;
+            }
+            Answer::Operation { output: is_done.into() }
+        }
         Request::Operation { name, input } => {
             Answer::Operation { output: serde_json::from_slice(&gate.run_named(&name, input.0).await?.json)? }
         }

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::timers::scaled;
 use althing_proto::jid::BareJid;
 use althing_storage::{
     AuditedAction, EventKind, GetEventSwitch, RecordAction, RecordFailedAction, StorageError,
@@ -141,7 +142,7 @@ impl Record {
     pub(crate) async fn finish(mut self, outcome: Outcome) {
         let is_outage = matches!(outcome, Outcome::Failed(ErrorKind::Unavailable | ErrorKind::Unknown));
         if let Some(writing) = self.submit(outcome).filter(|_| !is_outage) {
-            let _goes_on = timeout(ANSWER_DELAY, writing).await;
+            let _goes_on = timeout(scaled(ANSWER_DELAY), writing).await;
         }
     }
 
@@ -160,7 +161,7 @@ impl Record {
             return None;
         };
         let (runtime, record) = (node.runtime.clone(), RecordAction { action, time: node.now(), cause });
-        Some(runtime.spawn(async move {
+        Some(runtime.spawn(node.begin_write().during(async move {
             let (_permit, deadline) = (permit, Instant::now() + RECORD_TIMEOUT);
             while let Err(error) = write(&node, record.clone(), failure, is_forced).await {
                 if Instant::now() >= deadline || error == StorageError::Closed {
@@ -168,7 +169,7 @@ impl Record {
                 }
                 sleep(RETRY_DELAY).await;
             }
-        }))
+        })))
     }
 }
 

@@ -29,6 +29,7 @@ use althing_proto::privacy::SessionKey;
 use althing_proto::time::Timestamp;
 use althing_storage::{PrivacyLimits, RosterLimits, Storage};
 
+use super::activity::{Activity, Busy};
 pub use super::bounds::{Bound, Bounds};
 use super::directory_admins::DirectoryAdmins;
 use super::module::Statistic;
@@ -87,6 +88,7 @@ pub struct NodeContext {
     pub hashing: Semaphore,
     /// Becomes `true` when the node stops.
     pub stopping: watch::Sender<bool>,
+    pub(crate) background_writes: Activity,
     pub(crate) random: SystemRandom,
     /// Runtime state of the upper layers and the modules.
     pub(crate) state: State,
@@ -142,6 +144,12 @@ impl NodeContext {
     /// Spawns a finite task on [`runtime`](Self::runtime) whose panic stops the node.
     pub fn spawn_critical(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(self.links.supervisor().finite(name, task));
+    }
+
+    /// Marks work that writes to the store after its response, so that tests can wait for it.
+    #[doc(hidden)]
+    pub fn begin_write(&self) -> Busy {
+        self.background_writes.begin()
     }
 
     /// Wraps a task that restarts after a panic. Each call of `start` gets this context.

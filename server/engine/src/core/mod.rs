@@ -1,6 +1,8 @@
 //! The contract between modules and the node: the shared context of a node, the pipeline for modules, and effects. It performs no
 //! effects itself.
 
+#[doc(hidden)]
+pub mod activity;
 mod async_method;
 pub mod background;
 pub(crate) mod bounds;
@@ -22,3 +24,5 @@ pub mod screening;
 #[doc(hidden)]
 pub mod shares;
 pub mod statistics;
+#[doc(hidden)]
+pub mod timers;

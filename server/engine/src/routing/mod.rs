@@ -11,6 +11,7 @@
 //! | `messages/` | stores a message, and notifies the sessions |
 //! | `new_accounts.rs` | holds a message back until its recipient has an account |
 //! | `bots.rs` | the accounts whose inbox a plug-in reads |
+//! | `background_writes.rs` | tells tests when the writes that follow a response have ended |
 //! | `block_lists.rs` | the senders that real-time block lists name |
 //! | `presence/` | broadcasts and probes |
 //! | `nodes/` | takes stanzas to other nodes, in order |
@@ -22,6 +23,8 @@
 
 pub(crate) mod admission;
 pub mod background;
+#[doc(hidden)]
+pub mod background_writes;
 pub mod block_lists;
 #[doc(hidden)]
 pub mod bots;

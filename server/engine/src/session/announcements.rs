@@ -58,14 +58,14 @@ impl RowWriter {
     ) -> impl Future<Output = ()> + Send + use<> {
         *self.pending.lock() = Some(RecordAnnouncement { session, receivers });
         let (writer, node) = (Arc::clone(self), Arc::clone(node));
-        let written = tokio::spawn(async move {
+        let written = tokio::spawn(node.begin_write().during(async move {
             let _turn = writer.turn.lock().await;
             let Some(change) = writer.pending.lock().take() else { return };
             let jid = change.session.jid.clone();
             if let Err(error) = write(&node, change).await {
                 warn!(%jid, %error, "cannot store remote presence recipients: they may miss the logout");
             }
-        });
+        }));
         async move { drop(timeout(WRITE_TIMEOUT, written).await) }
     }
 

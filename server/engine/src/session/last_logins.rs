@@ -14,6 +14,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{MAX_ACCOUNTS_AT_ONCE, NoteLogins};
 
+use crate::core::activity::Busy;
 use crate::core::context::NodeContext;
 
 /// How long logins are collected after a write.
@@ -22,14 +23,14 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// The logins of this node that are not stored yet: at most one for each account.
 #[derive(Default)]
 pub struct LastLogins {
-    pending: Mutex<HashMap<BareJid, Timestamp>>,
+    pending: Mutex<HashMap<BareJid, (Timestamp, Busy)>>,
     has_pending: Notify,
 }
 
 /// Records that `user` has logged in now.
 pub fn record(node: &NodeContext, user: &BareJid) {
     let logins = node.state::<LastLogins>();
-    logins.pending.lock().insert(user.clone(), node.now());
+    logins.pending.lock().insert(user.clone(), (node.now(), node.begin_write()));
     logins.has_pending.notify_one();
 }
 
@@ -38,7 +39,9 @@ pub async fn run(node: Arc<NodeContext>) {
     let logins = node.state::<LastLogins>();
     loop {
         logins.has_pending.notified().await;
-        let pending = Vec::from_iter(std::mem::take(&mut *logins.pending.lock()));
+        let taken = std::mem::take(&mut *logins.pending.lock());
+        let (pending, busy): (Vec<_>, Vec<_>) =
+            taken.into_iter().map(|(user, (at, busy))| ((user, at), busy)).unzip();
         if node.storage.engine.supports(Feature::AccountActivity) {
             for some in pending.chunks(MAX_ACCOUNTS_AT_ONCE) {
                 if let Err(error) = node.storage.run_unhurried(NoteLogins { logins: some.to_vec() }).await {
@@ -47,6 +50,7 @@ pub async fn run(node: Arc<NodeContext>) {
                 }
             }
         }
+        drop(busy);
         sleep(WRITE_INTERVAL).await;
     }
 }

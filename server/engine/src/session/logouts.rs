@@ -20,6 +20,7 @@ use althing_proto::time::Timestamp;
 use althing_storage::{Logout, MAX_LOGOUT_BYTES, NoteLogouts};
 
 use crate::core::context::NodeContext;
+use crate::core::timers::scaled;
 
 /// Maximum number of accounts with a logout that is not stored yet. If the store does not answer, later ones are discarded.
 const MAX_WAITING: usize = if cfg!(test) { 5_000 } else { 65_536 };
@@ -105,7 +106,7 @@ impl Logouts {
             }
         };
         if begin {
-            boxed::spawn(node.restarting("logouts", write));
+            boxed::spawn(node.begin_write().during(node.restarting("logouts", write)));
         }
         async move {
             // An error means that the logout was discarded.
@@ -153,7 +154,7 @@ async fn write(node: Arc<NodeContext>) {
 /// Stores the logout of a client before its contacts are notified, because they may ask for its time. Waits for `RECORD_TIMEOUT` at
 /// most.
 pub async fn note_first(node: &Arc<NodeContext>, logout: Logout) {
-    let _ = timeout(RECORD_TIMEOUT, Logouts::note(node, logout)).await;
+    let _ = timeout(scaled(RECORD_TIMEOUT), Logouts::note(node, logout)).await;
 }
 
 /// Stores the logout of a session that ends, if its account has no other session, and then removes the route. A successor that

@@ -150,6 +150,7 @@ async fn run(node: Arc<NodeContext>, key: Key, added: Arc<Notify>, mut fresh: Op
                 let _is_early = timeout_at(time, added.notified()).await;
             }
             Some(Next::Examine(candidate)) => {
+                let _busy = node.begin_write();
                 if let Err(error) = Box::pin(examine(&node, &key, candidate, fresh.take())).await {
                     debug!(jid = %key.0, %error, "a push notification stays owed");
                     node.state::<Pushes>().queues.change(&key, |slot, _| slot.queue.postpone(Instant::now()));

@@ -24,7 +24,7 @@ const ACCOUNTS_PER_PAGE: usize = 200;
 pub fn remove_if_ended(node: &Arc<NodeContext>, user: BareJid) {
     if is_anonymous(&user) && node.routes.locate_account(&user).is_empty() {
         let node = Arc::clone(node);
-        boxed::spawn(async move {
+        boxed::spawn(node.begin_write().during(async move {
             if let Err(error) = remove_account(&node, &user).await {
                 tracing::debug!(
                     jid = %user,
@@ -32,7 +32,7 @@ pub fn remove_if_ended(node: &Arc<NodeContext>, user: BareJid) {
                     "cannot remove an anonymous account; it will be retried"
                 );
             }
-        });
+        }));
     }
 }
 

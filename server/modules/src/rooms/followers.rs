@@ -146,7 +146,9 @@ async fn run_indexing(node: Arc<NodeContext>, room: BareJid) {
 fn schedule(node: &Arc<NodeContext>, room: &BareJid, add: impl FnOnce(&mut Round)) {
     if node.state::<Rounds>().next.add(room, add) {
         let room = room.clone();
-        boxed::spawn(node.restarting("room_push", move |node| run(node, room.clone())));
+        boxed::spawn(
+            node.begin_write().during(node.restarting("room_push", move |node| run(node, room.clone()))),
+        );
     }
 }
 

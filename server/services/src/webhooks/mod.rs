@@ -20,6 +20,7 @@ use althing_cluster::routes::NodeState;
 use althing_cluster::supervisor::{Panic, catch_panic};
 use althing_cluster::task::ReloadWebhooks;
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::timers::scaled;
 use althing_engine::routing::servers::senders::hosts;
 use althing_storage::{ClaimWebhook, ListWebhooks, OutboxHolder, StorageError, Webhook};
 
@@ -50,7 +51,7 @@ pub fn reload_here(node: &NodeContext) {
 pub async fn reload_everywhere(node: &NodeContext) {
     let task = ReloadWebhooks {}.into();
     // A node that does not answer reads them after `RELOAD_INTERVAL`.
-    node.links.ask_each(node.nodes_up(), &task, ANNOUNCE_TIMEOUT).await;
+    node.links.ask_each(node.nodes_up(), &task, scaled(ANNOUNCE_TIMEOUT)).await;
 }
 
 /// The processes that can hold webhooks, sorted by node.

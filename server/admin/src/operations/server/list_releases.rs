@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::added::ReadRelease;
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::timers::scaled;
 
 use crate::control::status::MemberStatus;
 use crate::operations::prelude::*;
@@ -63,7 +64,7 @@ async fn release_of(node: &NodeContext, member: &MemberStatus) -> Option<String>
     }
     match node.links.older_release(id) {
         Some(release) => Some(release.to_owned()),
-        None if member.connected => node.links.request(id, ReadRelease {}, REPLY_TIMEOUT).await.ok(),
+        None if member.connected => node.links.request(id, ReadRelease {}, scaled(REPLY_TIMEOUT)).await.ok(),
         None => None,
     }
 }

@@ -26,6 +26,7 @@ use super::balance::{Domain, claim};
 use super::inbox::InboxItem;
 use super::{Ending, Inbox, QueuedStanza, Refused, Statistic};
 use crate::core::context::NodeContext;
+use crate::core::timers::scaled;
 
 /// How long a component may take to report its counters.
 const STATISTICS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -174,7 +175,7 @@ impl ComponentHandle {
         ];
         let (answer, own) = oneshot::channel();
         if self.inbox.push_notification(InboxItem::Asked(answer))
-            && let Ok(Ok(own)) = timeout(STATISTICS_TIMEOUT, own).await
+            && let Ok(Ok(own)) = timeout(scaled(STATISTICS_TIMEOUT), own).await
         {
             numbers.extend(own);
         }

@@ -54,10 +54,10 @@ pub(crate) async fn find_next_recipient(node: &Arc<NodeContext>, entry: &Entry) 
 pub fn spawn_find_next_recipient(node: &Arc<NodeContext>, entry: Arc<Entry>) {
     node.routing().in_flight.begin_announcement();
     let own = Arc::clone(node);
-    node.runtime.spawn(async move {
+    node.runtime.spawn(node.begin_write().during(async move {
         find_next_recipient(&own, &entry).await;
         own.routing().in_flight.end_announcement();
-    });
+    }));
 }
 
 /// How long another node may take to notify its sessions of pending messages.

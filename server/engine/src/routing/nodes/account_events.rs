@@ -31,6 +31,7 @@ use althing_proto::xml::Element;
 
 use crate::core::context::NodeContext;
 use crate::core::effect::{Audience, RosterChanged, UserEvent};
+use crate::core::timers::scaled;
 use crate::routing::components::privileges;
 use crate::routing::receivers::{self, Placement};
 
@@ -76,7 +77,7 @@ pub async fn notify_and_wait(node: &Arc<NodeContext>, account: &BareJid, event: 
         Ok(task) => send_and_wait(node, target, task, sessions).await,
         Err(problem) => cannot_send(node, account, &problem),
     });
-    let _in_time = join(timeout(ANSWER_TIMEOUT, here), join_all(elsewhere)).await;
+    let _in_time = join(timeout(scaled(ANSWER_TIMEOUT), here), join_all(elsewhere)).await;
 }
 
 fn notify_components(node: &Arc<NodeContext>, account: &BareJid, event: &UserEvent) {
@@ -86,7 +87,7 @@ fn notify_components(node: &Arc<NodeContext>, account: &BareJid, event: &UserEve
 }
 
 async fn send_and_wait(node: &Arc<NodeContext>, target: NodeId, task: ClusterTask, sessions: Vec<FullJid>) {
-    if node.links.ask(target, task.clone(), ANSWER_TIMEOUT).await.is_err() {
+    if node.links.ask(target, task.clone(), scaled(ANSWER_TIMEOUT)).await.is_err() {
         // The node may have handled the first task. Handling an event twice does no harm.
         node.routing().overflow.send_in_order(node, target, task);
         return;
@@ -94,7 +95,7 @@ async fn send_and_wait(node: &Arc<NodeContext>, target: NodeId, task: ClusterTas
     // A session answers this question after it has handled the event.
     let described = sessions.into_iter().map(|jid| {
         let task = DescribeSession { jid };
-        node.links.ask(target, task.into(), ANSWER_TIMEOUT)
+        node.links.ask(target, task.into(), scaled(ANSWER_TIMEOUT))
     });
     join_all(described).await;
 }

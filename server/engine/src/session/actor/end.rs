@@ -147,7 +147,7 @@ impl Session {
     /// The shutdown continues even if no caller waits for it.
     fn start_shutdown(&mut self, shutdown: BoxFuture<'static, ()>) -> Shutdown {
         let shutdown = self.shutdown.insert(shutdown.shared());
-        actix_rt::spawn(shutdown.clone());
+        actix_rt::spawn(self.node.begin_write().during(shutdown.clone()));
         shutdown.clone()
     }
 
@@ -201,6 +201,7 @@ impl Session {
         handed.more.last = self.delivery.position();
         handed.device = self.device;
         handed.rights = self.state.rights();
+        handed.sent_messages = self.state.sent_messages.lock().clone();
         handed.rooms = self.state.occupancies();
         handed.remote = self.state.remote().clone();
         let (queued, to_forward) = self.take_queued_for_transfer();

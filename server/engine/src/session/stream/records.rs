@@ -29,6 +29,7 @@ use althing_storage::{
 
 use super::acknowledgements::{ReceivedStanzas, RecordWriter};
 use crate::core::context::NodeContext;
+use crate::core::timers::scaled;
 
 /// Maximum delay until the number of handled stanzas is written if the stream stores no message.
 const WRITE_INTERVAL: Duration = Duration::from_secs(5);
@@ -97,7 +98,7 @@ impl RecordWriter for NodeContext {
     }
 
     fn write_now(&self) {
-        self.records.hurry.notify_one();
+        self.records.hurry();
     }
 }
 
@@ -121,7 +122,7 @@ impl Records {
             });
             return Box::pin(async move {
                 // After the timeout, the write continues without the caller.
-                let _ = timeout(END_WRITE_TIMEOUT, written).await;
+                let _ = timeout(scaled(END_WRITE_TIMEOUT), written).await;
             });
         }
         // A stopping node writes these changes in full batches.
@@ -134,6 +135,11 @@ impl Records {
         }
         state.start_writing(node);
         Box::pin(std::future::ready(()))
+    }
+
+    /// Starts the next write at once.
+    pub(crate) fn hurry(&self) {
+        self.hurry.notify_one();
     }
 
     fn take(&self) -> Batch {
@@ -197,7 +203,7 @@ fn submit(node: &NodeContext, write: impl Future<Output = ()> + Send + 'static) 
     let _entered = node.runtime.enter();
     let mut write = Box::pin(unconstrained(write));
     if (&mut write).now_or_never().is_none() {
-        node.runtime.spawn(write);
+        node.runtime.spawn(node.begin_write().during(write));
     }
 }
 
@@ -243,7 +249,8 @@ impl State {
         if !std::mem::replace(&mut self.is_writing, true) {
             node.spawn_critical(
                 "stream_records",
-                write_periodically(Arc::downgrade(node), Arc::clone(&node.records.hurry)),
+                node.begin_write()
+                    .during(write_periodically(Arc::downgrade(node), Arc::clone(&node.records.hurry))),
             );
         }
     }

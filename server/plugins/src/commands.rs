@@ -14,6 +14,7 @@ use althing_engine::routing::filters::Entrance;
 use althing_modules::rooms::commands::{Command, CommandCall, Commands};
 use althing_proto::jid::BareJid;
 
+use crate::fixture::{Fixture, tracker};
 use crate::handler::Handler;
 use crate::host::command_reply::{self, Reply};
 use crate::plugin::{Invocation, Plugin};
@@ -36,7 +37,7 @@ pub(crate) fn of_room<'a>(node: &'a Arc<NodeContext>, room: &'a BareJid) -> BoxF
                 let (node, plugin, own_name) = (Arc::clone(node), Arc::clone(plugin), name.clone());
                 let start = Arc::new(move |call| {
                     let work = run(Arc::clone(&node), Arc::clone(&plugin), position, own_name.clone(), call);
-                    node.runtime.spawn(work.boxed());
+                    node.runtime.spawn(tracker(Fixture::of(&node)).while_awake(work.boxed()));
                 });
                 commands.push(Command { name: name.clone(), description: description.clone(), start });
             }

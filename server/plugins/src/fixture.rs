@@ -1,5 +1,7 @@
 //! The simulated clock and the stubbed `fetch` responses of a plug-in under `althing plugin test`.
 
+mod idle;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -20,17 +22,21 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use althing_base::runtime::http_client::RequestBody;
+use althing_engine::core::activity::Activity;
 use althing_engine::core::context::NodeContext;
+use althing_engine::routing::background_writes;
 use althing_proto::time::Timestamp;
 
+pub(crate) use self::idle::Tracker;
 use crate::api::RequestError;
 use crate::duties::tick;
 use crate::handler::Handler;
 use crate::registry::{self, Plugins};
 use crate::routes::header_fields;
 
-/// Lets a handler that has just sent something set its next timer before the time jumps.
-const SETTLE_TIME: Duration = Duration::from_millis(200);
+/// How long a jump waits for the plug-in to become idle. One that polls the store in a loop never does.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a jump waits for the jobs that it has made due. One may be waiting for a later jump.
 const JOB_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of requests to one stub.
@@ -53,6 +59,7 @@ pub struct Fixture {
     /// How far the plug-in's time is ahead.
     offset: watch::Sender<Duration>,
     stubs: Mutex<Vec<Stub>>,
+    activity: Arc<Activity>,
 }
 
 /// The responses for the URLs with a prefix.
@@ -109,7 +116,7 @@ impl Fixture {
         self.stubs.lock().get(stub)?.requests.get(position).cloned()
     }
 
-    /// Moves the plug-in's time forward, and runs each job that is then due once.
+    /// Waits until the plug-in is idle, moves its time forward, and runs each job that is then due once.
     ///
     /// # Errors
     /// The store has failed.
@@ -117,9 +124,17 @@ impl Fixture {
     pub async fn advance(&self, node: &Arc<NodeContext>, time: Duration) -> anyhow::Result<()> {
         // A job's first interval must have begun.
         run_due_jobs(node).await?;
-        tokio::time::sleep(SETTLE_TIME).await;
+        let _is_idle = timeout(IDLE_TIMEOUT, self.until_idle(node)).await;
         self.offset.send_modify(|offset| *offset = offset.saturating_add(time));
         run_due_jobs(node).await
+    }
+
+    /// Lets messages reach their handlers, and handlers set their next timers.
+    async fn until_idle(&self, node: &NodeContext) {
+        // Twice, because the node and the plug-in pass work to each other.
+        while !(0..2).all(|_| background_writes::poll(node) && self.activity.count() == 0) {
+            tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
+        }
     }
 
     /// Waits until real time and jumps add up to `time`, counted from this call.
@@ -208,6 +223,11 @@ async fn run_due_jobs(node: &Arc<NodeContext>) -> anyhow::Result<()> {
         result??;
     }
     Ok(())
+}
+
+/// Counts work for a fixture, if there is one.
+pub(crate) fn tracker(fixture: Option<&Arc<Fixture>>) -> Tracker {
+    Tracker(fixture.map(|fixture| Arc::clone(&fixture.activity)))
 }
 
 /// The time as plug-ins see it.

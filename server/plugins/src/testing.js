@@ -11,6 +11,8 @@
   const now = Date.now;
   /** The addresses of the test's own clients in rooms. */
   const occupants = new Set();
+  /** For each client that has sent something since the last jump of the time, its `ping`. */
+  const senders = new Set();
   let offset = 0;
   shiftDate(() => offset);
   const escape = (text) => String(text).replace(/[&<>"]/g, (character) => `&#${character.charCodeAt(0)};`);
@@ -45,6 +47,7 @@
 
     function send(xml) {
       request("send", { client, xml });
+      senders.add(ping);
       return Promise.resolve();
     }
 
@@ -153,6 +156,14 @@
 
   function advance(milliseconds) {
     if (!Number.isSafeInteger(milliseconds) || milliseconds < 0) throw new TypeError("advance() needs a whole number of milliseconds");
+    for (const ping of senders) {
+      try {
+        ping();
+      } catch {
+        // The plug-in may have ended this session. The client's next use reports that.
+      }
+    }
+    senders.clear();
     request("advance", { milliseconds });
     offset += milliseconds;
     return Promise.resolve();

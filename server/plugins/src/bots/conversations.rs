@@ -34,6 +34,7 @@ use super::chat::{Chat, Halt};
 use super::question::{Conversation, Question};
 use super::{Bot, rooms};
 use crate::diagnostics::Problem;
+use crate::fixture::{Fixture, tracker};
 use crate::plugin::Invocation;
 
 /// Maximum number of conversations that a plug-in runs concurrently on a node.
@@ -82,6 +83,10 @@ struct Page {
 
 /// Serves the bot's conversations until `stop` is true, which aborts their handlers.
 pub(crate) async fn run(node: &Arc<NodeContext>, bot: &Bot, stop: watch::Receiver<bool>) {
+    tracker(Fixture::of(node)).while_awake(serve(node, bot, stop)).await;
+}
+
+async fn serve(node: &Arc<NodeContext>, bot: &Bot, stop: watch::Receiver<bool>) {
     let server = Server { node, bot, stop, queues: Mutex::default(), rooms: Mutex::default() };
     let mut turns = FuturesUnordered::new();
     let mut reading = Box::pin(server.next_page(None, true));
@@ -166,6 +171,7 @@ impl Server<'_> {
 
     /// Repeats a request until the store responds.
     async fn persist<T, F: Future<Output = Result<T, StorageError>>>(&self, request: impl Fn() -> F) -> T {
+        let _busy = tracker(Fixture::of(self.node)).begin();
         let began = Instant::now();
         loop {
             match request().await {
@@ -263,7 +269,10 @@ impl Server<'_> {
                     Ok((Arc::clone(&chat).finish_with(FAILURE_NOTICE).await, "failed"))
                 }
                 Some(_) => match self.call_handler(&question, &chat).await {
-                    Ok(()) => Ok((Arc::clone(&chat).finish().await, "handled")),
+                    Ok(()) => {
+                        let _busy = tracker(Fixture::of(node)).begin();
+                        Ok((Arc::clone(&chat).finish().await, "handled"))
+                    }
                     Err(halt) => Err(halt),
                 },
             };

@@ -26,10 +26,12 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use althing_engine::core::activity::Busy;
 use althing_engine::core::priority::WorkPriority;
 
 use crate::api::{Catalog, RequestError};
 use crate::diagnostics::Diagnostics;
+use crate::fixture::tracker;
 use crate::manifest::Description;
 
 /// The CPU time for which JavaScript may run without waiting for the node.
@@ -113,10 +115,11 @@ impl From<Failure> for Finished {
     }
 }
 
+/// Under test, an input counts as [`Busy`] until the thread has handled it.
 enum Input {
     /// The sender is for the results of the call's requests. So the thread ends when the handle and the last call are gone.
-    Call(u64, Call, oneshot::Sender<Finished>, mpsc::Sender<Input>),
-    Settle(engine::RequestId, Result<String, RequestError>),
+    Call(u64, Call, oneshot::Sender<Finished>, mpsc::Sender<Input>, Option<Busy>),
+    Settle(engine::RequestId, Result<String, RequestError>, Option<Busy>),
     Abort(u64),
 }
 
@@ -227,7 +230,10 @@ impl Runtime {
     async fn run(&self, id: u64, call: Call) -> Finished {
         let ((reply, finished), deadline) = (oneshot::channel(), call.deadline);
         let gone = || self.own_problem().unwrap_or(Failure::Stuck).into();
-        if self.is_stuck() || self.inputs.send(Input::Call(id, call, reply, self.inputs.clone())).is_err() {
+        let busy = tracker(self.setup.program.fixture.as_ref()).begin();
+        if self.is_stuck()
+            || self.inputs.send(Input::Call(id, call, reply, self.inputs.clone(), busy)).is_err()
+        {
             return gone();
         }
         match timeout_at(deadline, finished).await {

@@ -22,6 +22,7 @@ use super::engine::{Allowance, Ending, Engine, Output, Request, RequestId};
 use super::{CPU_LIMIT, Call, Failure, Finished, Host, Input, Program, Status};
 use crate::api::RequestError;
 use crate::diagnostics::Diagnostics;
+use crate::fixture::{Tracker, tracker};
 
 /// The CPU time for the top-level code of a module and its default export, for each `LOAD_UNIT_BYTES` of source or part of it.
 const LOAD_CPU_LIMIT: Duration = Duration::from_secs(1);
@@ -78,6 +79,7 @@ struct Worker<'a> {
     status: &'a Status,
     diagnostics: &'a Arc<Diagnostics>,
     tasks: &'a Handle,
+    tracker: Tracker,
     budget: Rc<Budget>,
     /// The engine for new calls.
     current: Option<Rc<Engine>>,
@@ -104,6 +106,7 @@ pub(super) fn run(
             status,
             diagnostics,
             tasks,
+            tracker: tracker(program.fixture.as_ref()),
             budget: Rc::new(Budget::new(Arc::clone(status))),
             current: None,
             is_spoiled: false,
@@ -131,9 +134,10 @@ impl Worker<'_> {
                 true => inputs.recv().map_err(RecvTimeoutError::from),
                 false => inputs.recv_timeout(SWEEP_INTERVAL),
             };
+            let _busy = self.tracker.begin();
             match input {
-                Ok(Input::Call(id, call, reply, inputs)) => self.start(id, call, reply, inputs),
-                Ok(Input::Settle(id, result)) => self.settle(id, &result),
+                Ok(Input::Call(id, call, reply, inputs, _queued)) => self.start(id, call, reply, inputs),
+                Ok(Input::Settle(id, result, _queued)) => self.settle(id, &result),
                 Ok(Input::Abort(id)) => self.end(id, Ending::Aborted),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -166,7 +170,9 @@ impl Worker<'_> {
             for id in std::mem::take(&mut self.woken) {
                 let result = Ok("null".to_owned());
                 match self.calls.get(&id.call) {
-                    Some(call) if is_late => drop(call.inputs.send(Input::Settle(id, result))),
+                    Some(call) if is_late => {
+                        drop(call.inputs.send(Input::Settle(id, result, self.tracker.begin())))
+                    }
                     _ => self.settle(id, &result),
                 }
             }
@@ -262,7 +268,7 @@ impl Worker<'_> {
             self.budget.run(limit, || run(&call.engine, allowance));
         call.cpu += spent.cpu;
         for request in requests {
-            call.spawn(id, request, self.tasks);
+            call.spawn(id, request, self.tasks, self.tracker.clone());
         }
         // An abort rejects promises that nothing needs to await.
         unhandled.retain(|failure| *failure == Failure::Memory || !matches!(call.host, Err(Ending::Aborted)));
@@ -333,19 +339,32 @@ impl Worker<'_> {
 
 impl OpenCall {
     /// Runs a request on the node.
-    fn spawn(&mut self, call: u64, Request { id: request, kind, input }: Request, tasks: &Handle) {
+    fn spawn(
+        &mut self,
+        call: u64,
+        Request { id: request, kind, input }: Request,
+        tasks: &Handle,
+        tracker: Tracker,
+    ) {
         let Ok(host) = &self.host else { return };
         let work = Arc::clone(host).request(&kind, &input);
         let (inputs, deadline) = (self.inputs.clone(), self.deadline);
         // A timer cannot fail, so the sweep ends it.
         let is_timer = ["sleep", "timeout"].contains(&kind.as_str());
-        let task = tasks.spawn(async move {
+        // These may be waiting for a jump of the time, so the jump cannot wait for their end.
+        let can_stall = is_timer || ["fetch", "open", "read", "lock"].contains(&kind.as_str());
+        let busy = tracker.begin().filter(|_| !can_stall);
+        let task = tasks.spawn(tracker.clone().while_awake(async move {
             let late = |_| Err(RequestError::new("outcome-unknown", Ending::Expired.text()));
             let result =
                 if is_timer { work.await } else { timeout_at(deadline, work).await.unwrap_or_else(late) };
             // This only fails if the thread has panicked.
-            drop(inputs.send(Input::Settle(RequestId { call, request }, result)));
-        });
+            drop(inputs.send(Input::Settle(
+                RequestId { call, request },
+                result,
+                busy.or_else(|| tracker.begin()),
+            )));
+        }));
         let task = task.abort_handle();
         let pending = match kind.as_str() {
             "sleep" => {

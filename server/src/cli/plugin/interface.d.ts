@@ -272,7 +272,7 @@ export interface TestContext {
   register(name: string): Promise<ReceivedStanza>;
   /** Waits for up to 30 seconds of real time. */
   sleep(milliseconds: number): Promise<void>;
-  /** Moves `Date` forward for the plug-in and the test, fires pending timeouts, and runs each due `every` job once. The server's clock does not change. */
+  /** Waits until the plug-in is idle. Then moves `Date` forward for the plug-in and the test, fires pending timeouts, and runs each due `every` job once. The server's clock does not change. */
   advance(milliseconds: number): Promise<void>;
   /** Responds to requests for URLs with this prefix. The last response repeats, and later stubs take precedence. Requests without a stub then fail. */
   stub(prefix: string, ...responses: StubResponse[]): Stub;

@@ -209,7 +209,7 @@ impl Established {
             // XEP-0198 §4: the response is not withheld. Clients use `<r/>` to check their connection.
             if search.responses.take_ack_request()
                 && self.outbox.is_managed()
-                && self.outbox.push_answer().is_err()
+                && self.outbox.push_early_answer().is_err()
             {
                 self.outbox.hang_up();
             }

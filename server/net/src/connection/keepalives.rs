@@ -32,7 +32,7 @@ pub(super) fn respond<'a>(
             *element = Work::placeholder();
         }
     }
-    if has_ack_request && outbox.is_managed() && outbox.push_answer().is_err() {
+    if has_ack_request && outbox.is_managed() && outbox.push_early_answer().is_err() {
         outbox.hang_up();
     }
 }

@@ -16,6 +16,7 @@ use althing_proto::xml::Element;
 
 use super::{Entry, Full, Outbox, Piece, State, StoredAs};
 use crate::core::context::Bound;
+use crate::session::stream::ack_pacer::AckPacer;
 use crate::session::stream::acknowledgements::ReceivedStanzas;
 use crate::session::stream::resend_buffer::SentStanzas;
 use crate::session::transfer::handover::UnacknowledgedStanza;
@@ -49,6 +50,7 @@ pub struct HandedOver {
 #[derive(Debug)]
 pub(super) struct Managed {
     received: Arc<ReceivedStanzas>,
+    pacer: AckPacer,
     pub(super) sent: SentStanzas<UnacknowledgedStanza>,
     /// Whether `<enabled/>` was written. Stanzas are counted from then on.
     counting: bool,
@@ -72,6 +74,7 @@ impl Managed {
     ) -> Self {
         Managed {
             received: Arc::clone(received),
+            pacer: AckPacer::default(),
             sent: SentStanzas::after(last),
             counting: true,
             most,
@@ -205,6 +208,7 @@ impl Outbox {
         let Some(managed) = managed.as_mut() else { return HandedOver::default() };
         let mut stanzas = managed.change(SentStanzas::take_for_resending);
         managed.stored_behind.clear();
+        managed.pacer = AckPacer::default();
         let sent = stanzas.len();
         let acknowledged = managed.sent.last();
         self.change(Queue::forget_inactive);
@@ -220,11 +224,28 @@ impl Outbox {
         HandedOver { acknowledged, stanzas, sent }
     }
 
-    /// Answers the client's request for an acknowledgement. The answer is sent in order with the stanzas.
+    /// Answers the client's request for an acknowledgement. The answer follows the queued stanzas. While stanzas of the client are
+    /// unhandled, one that repeats the previous count waits for progress, for up to a second.
     ///
     /// # Errors
     /// [`Full`].
     pub fn push_answer(&self) -> Result<(), Full> {
+        self.queue_answer(false)
+    }
+
+    /// As [`push_answer`](Self::push_answer), for a request behind stanzas that the session has not counted yet.
+    ///
+    /// # Errors
+    /// [`Full`].
+    #[doc(hidden)]
+    pub fn push_early_answer(&self) -> Result<(), Full> {
+        self.queue_answer(true)
+    }
+
+    fn queue_answer(&self, is_early: bool) -> Result<(), Full> {
+        if let Some(managed) = self.managed.borrow_mut().as_mut() {
+            managed.pacer.set_early(is_early);
+        }
         self.append(Entry::Stanza(None), Piece::Answer, self.answer_length()).map(|_| ())
     }
 
@@ -337,7 +358,9 @@ impl Outbox {
     /// When the writer has to check the stream again, even if nothing is queued. The client has `ack_timeout` to acknowledge.
     #[must_use]
     pub fn next_check(&self, ack_timeout: Duration) -> Option<Instant> {
-        self.managed.borrow().as_ref()?.sent.next_check(ack_timeout)
+        let managed = self.managed.borrow();
+        let managed = managed.as_ref()?;
+        managed.sent.next_check(ack_timeout).into_iter().chain(managed.pacer.deadline()).min()
     }
 
     /// Whether the client was asked for an acknowledgement and has not answered within `ack_timeout`.
@@ -439,10 +462,14 @@ impl Outbox {
                     }
                     Piece::Ready(bytes) => out.extend_from_slice(&bytes),
                     Piece::Answer => {
-                        let answer = management::answer(managed.received.answer_request());
-                        let spare = self.answer_length().saturating_sub(self.framing.length(&answer));
+                        let count = managed.received.answer_request();
+                        let mut spare = self.answer_length();
+                        if !is_open || managed.pacer.admit(count, managed.received.last_received(), now) {
+                            let answer = management::answer(count);
+                            spare = spare.saturating_sub(self.framing.length(&answer));
+                            self.framing.write(&answer, out);
+                        }
                         self.count(self.bytes.get().saturating_sub(spare));
-                        self.framing.write(&answer, out);
                     }
                 }
                 !(is_open && managed.is_full())
@@ -459,7 +486,7 @@ impl Outbox {
             self.framing.write(element, out);
         };
         if is_open && managed.counting {
-            if let Some(handled) = managed.received.take_due() {
+            if let Some(handled) = managed.pacer.take_due(managed.received.take_due(), now) {
                 write(&management::answer(handled));
             }
             if managed.sent.request_if_due(now, is_full) {
@@ -573,6 +600,31 @@ mod tests {
         let mut out = Vec::new();
         assert!(outbox.take(&mut out).await);
         assert_eq!(out, b"<a xmlns='urn:xmpp:sm:3' h='1'/>");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_repeated_count_waits_for_progress_or_for_a_second() {
+        let (outbox, received) = managed(9);
+        let ack = |count: u32| format!("<a xmlns='urn:xmpp:sm:3' h='{count}'/>");
+        let request = || {
+            outbox.push_answer().unwrap();
+            taken(&outbox)
+        };
+        assert_eq!(taken(&outbox), "<enabled/>");
+        let guard = received.begin();
+        assert_eq!([request(), request(), request()], [ack(0), String::new(), String::new()]);
+        push(&outbox, "1", None);
+        assert_eq!(taken(&outbox), "1", "stanzas do not wait");
+        outbox.acknowledged(Count(1)).unwrap();
+        let second = Duration::from_secs(1);
+        assert_eq!(outbox.next_check(ACK_TIMEOUT), Some(Instant::now() + second));
+        tokio::time::advance(second).await;
+        assert_eq!([taken(&outbox), request()], [ack(0), String::new()]);
+        drop(guard);
+        assert_eq!([taken(&outbox), request()], [ack(1), ack(1)], "a complete count never waits");
+        assert_eq!(outbox.next_check(ACK_TIMEOUT), None);
+        outbox.push_early_answer().unwrap();
+        assert_eq!((taken(&outbox), outbox.bytes.get()), (String::new(), 0));
     }
 
     /// An answer that waits, because the client acknowledges nothing, has no lower number than answers that were sent meanwhile.

@@ -19,12 +19,12 @@ use tracing::debug;
 
 use althing_base::runtime::wait;
 use althing_cluster::executor::TaskSource;
-use althing_cluster::link::frame::Lane;
 use althing_cluster::link::{LinkError, LinkTimes};
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::NodeState;
 use althing_cluster::task::{ClusterTask, ConfirmRelay, EndRelay, RelayBytes, TaskReply};
 use althing_engine::core::context::NodeContext;
+use althing_engine::session::transfer::resume::is_linked;
 
 use crate::socket::{ByteStream, linger, read_with};
 
@@ -165,11 +165,6 @@ impl Relays {
         }
         closed
     }
-}
-
-/// Whether tasks can be sent to a node now.
-pub(crate) fn is_linked(node: &NodeContext, peer: NodeId) -> bool {
-    node.links.status(peer).iter().any(|status| status.lane == Lane::Tasks && status.version.is_some())
 }
 
 /// Ends the tunnels to nodes that are down or unreachable, and all of them if this node loses its lease. Never returns.

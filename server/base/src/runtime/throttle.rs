@@ -31,6 +31,9 @@ const MIN_PERMITS_PER_SECOND: u128 = 1_000;
 /// Maximum number of permits in one pass. It limits the delay of a message at each step to a few milliseconds.
 const MAX_PERMITS_PER_PASS: usize = 64;
 
+/// After this many permits, the thread first [catches up](yield_to_remote_wakeups) with the work that other threads have sent it.
+const PERMITS_PER_CATCH_UP: usize = 32;
+
 /// PURE: the number of permits in this pass. `passed` is the duration of the last pass, and `waits` is how long the first task
 /// has been waiting.
 fn due(passed: Duration, waits: Duration) -> usize {
@@ -136,6 +139,7 @@ struct PermitTask(Arc<Queue>);
 impl PermitTask {
     async fn give(self) {
         let mut last = Instant::now();
+        let mut granted = 0;
         loop {
             let now = Instant::now();
             let first = self.0.waiting.lock().front().map(|waiter| waiter.since);
@@ -146,10 +150,14 @@ impl PermitTask {
                 if let PermitState::Waiting(waker) = before {
                     waiter.metrics.granted(now.saturating_duration_since(waiter.since));
                     waker.wake();
+                    granted += 1;
                 }
             }
             last = now;
-            if self.0.waiting.lock().is_empty() {
+            if granted >= PERMITS_PER_CATCH_UP {
+                granted = 0;
+                yield_to_remote_wakeups().await;
+            } else if self.0.waiting.lock().is_empty() {
                 self.0.filled.notified().await;
                 last = Instant::now();
             } else {
@@ -158,6 +166,24 @@ impl PermitTask {
             }
         }
     }
+}
+
+/// Continues after the tasks that other threads have woken so far, for example with a message or a result from the store.
+///
+/// Tokio's `LocalSet` has a separate queue for them, which gets one turn in 31 while sockets and permits keep the local queue
+/// filled. `yield_now` passes only through the local queue, so a burst would starve them. A task can enter the other queue only by
+/// being woken from another thread.
+async fn yield_to_remote_wakeups() {
+    let mut has_yielded = false;
+    poll_fn(|cx| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        let waker = cx.waker().clone();
+        tokio::task::spawn_blocking(move || waker.wake());
+        Poll::Pending
+    })
+    .await;
 }
 
 impl Drop for PermitTask {
@@ -196,6 +222,32 @@ mod tests {
         }
         // On a slow machine, tasks wait for long and get more permits.
         assert!((1..=2 * MAX_PERMITS_PER_PASS).contains(&most), "{most} in one pass");
+    }
+
+    /// P11: messages and results from other threads do not queue up while a burst goes on.
+    #[actix_rt::test]
+    async fn p11_a_storm_waits_for_work_from_other_threads() {
+        const DELIVERIES: usize = 5_000;
+        let metrics = ThrottleMetrics::for_tests();
+        let logins = Rc::new(Cell::new(0));
+        let mut senders = Vec::new();
+        let mut deliveries = Vec::new();
+        for _ in 0..DELIVERIES {
+            let (sender, message) = tokio::sync::oneshot::channel::<()>();
+            let logins = Rc::clone(&logins);
+            senders.push(sender);
+            deliveries.push(actix_rt::spawn(async move { message.await.map(|()| logins.get()) }));
+        }
+        // Tasks start in order, so all deliveries are waiting after this one.
+        actix_rt::spawn(async {}).await.unwrap();
+        let send_all = move || senders.into_iter().try_for_each(|sender| sender.send(()));
+        std::thread::spawn(send_all).join().unwrap().unwrap();
+        for _ in 0..1_000 {
+            let logins = Rc::clone(&logins);
+            actix_rt::spawn(BurstThrottle::here(&metrics).each(async move { logins.set(logins.get() + 1) }));
+        }
+        let earlier_logins = deliveries.pop().unwrap().await.unwrap().unwrap();
+        assert!(earlier_logins <= PERMITS_PER_CATCH_UP + MAX_PERMITS_PER_PASS, "{earlier_logins}");
     }
 
     #[test]

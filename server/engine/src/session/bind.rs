@@ -30,7 +30,7 @@ use crate::session::handle::{ClientConnection, EndReason, Progress, SessionHandl
 /// reaches it.
 const END_REPLACED_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a login waits until the sessions of the node are notified of all lost nodes.
+/// How long a login waits until the sessions of the node have processed the losses of other nodes.
 const NODE_LOSSES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a bind waits if the node is suspended.
@@ -141,7 +141,7 @@ pub async fn bind_with(
     }
     // New messages of this user must arrive after those that a lost node had stored. After the timeout, the login continues
     // anyway.
-    let _ = timeout(NODE_LOSSES_TIMEOUT, node.announced_losses().all(node)).await;
+    let _ = timeout(NODE_LOSSES_TIMEOUT, node.announced_losses().wait_until_processed(node)).await;
     let begun = session.advance(first).await;
     drop(permit);
     match begun {

@@ -1,5 +1,6 @@
 //! The interface of a session for other parts of the node: its handle, and the inputs of its actor.
 
+mod deferred_losses;
 mod registry;
 
 use std::collections::{HashMap, VecDeque};
@@ -42,6 +43,7 @@ use crate::core::message_entry::Entry;
 use crate::core::pipeline::Effects;
 use crate::core::rights::Rights;
 use crate::core::screening::Screening;
+use deferred_losses::DeferringMailbox;
 pub use registry::{SessionRegistry, StartAction};
 
 /// If about this many bytes of presence wait in a row, that of a contact replaces its previous one.
@@ -192,7 +194,7 @@ pub struct SessionHandle {
     pub rights: Rights,
     /// The last passwords that this session has set, newest first. Several changes can be in progress.
     pub(crate) own_passwords: Mutex<Vec<PasswordStamp>>,
-    mailbox: Box<dyn Mailbox>,
+    mailbox: DeferringMailbox,
     /// The last connection that was attached to the running actor.
     pub(super) attached: Mutex<Option<Box<ClientConnection>>>,
     /// Serializes attachments and transfers. A drain ends a session that it cannot transfer, so it must not meet one halfway.
@@ -239,7 +241,7 @@ impl SessionHandle {
             device,
             rights: Rights::default(),
             own_passwords: Mutex::default(),
-            mailbox,
+            mailbox: DeferringMailbox::new(mailbox),
             attached: Mutex::default(),
             claim_turn: tokio::sync::Mutex::default(),
             pressure,
@@ -416,6 +418,18 @@ impl SessionHandle {
     /// [`Refused`].
     pub fn notify_lost(&self, lost: Arc<Lost>) -> Result<(), Refused> {
         self.post(Input::Lost(lost))
+    }
+
+    /// As [`notify_lost`](Self::notify_lost), but the session is not woken before its next input or
+    /// [`flush_losses`](Self::flush_losses).
+    pub(super) fn defer_loss(&self, lost: Arc<Lost>) {
+        self.mailbox.defer(lost);
+        *self.last_occupants.lock() = Weak::new();
+    }
+
+    /// Wakes the session for its deferred losses, if it has any.
+    pub(super) fn flush_losses(&self) -> Result<(), Refused> {
+        self.mailbox.flush()
     }
 
     /// Notifies the session of an event that concerns other servers.

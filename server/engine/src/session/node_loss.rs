@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
+use althing_base::metrics::NodeMetrics;
 use althing_base::rules::known_presences::Lost;
-use althing_cluster::boxed;
 use althing_cluster::routes::table::is_session;
 use althing_cluster::routes::{Ended, NodeState};
 use althing_proto::jid::FullJid;
@@ -19,13 +20,24 @@ use crate::routing::components::attach;
 use crate::routing::deliver;
 use crate::session::handle::{EndReason, Refused, SessionHandle};
 
-/// After an orderly stop of another node, this many sessions without a connection are notified per [`STEP_INTERVAL`].
-const SLEEPERS_PER_STEP: usize = 128;
-const STEP_INTERVAL: Duration = Duration::from_millis(10);
+/// This many sessions are woken for a loss at a time. Each needs a presence for every lost contact, so a step takes milliseconds.
+/// The number is prime, so that steps end on different threads even if the threads have taken turns at accepting the sessions.
+const SESSIONS_PER_STEP: usize = 61;
 
-/// The number of lost nodes of which the sessions of this node were notified.
+/// How long the next step waits for the previous one. A single session may be blocked, for example by the store.
+const STEP_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// After a loss, logins wait at most this long for the sessions to process it.
+const MAX_LOGIN_DELAY: Duration = Duration::from_secs(5);
+
+/// How far the sessions of this node are with the losses of other nodes.
 #[derive(Debug, Default)]
-pub struct NodeLossWatch(watch::Sender<u64>);
+pub struct NodeLossWatch {
+    /// The number of losses that precede all further inputs of the sessions.
+    announced: watch::Sender<u64>,
+    /// Has a receiver for each loss that logins have to wait for.
+    in_progress: watch::Sender<()>,
+}
 
 impl NodeContext {
     /// The losses of which the sessions of this node were notified.
@@ -42,14 +54,21 @@ impl NodeLossWatch {
         let all = node.routes.losses();
         if !self.is_all(node) {
             // This cannot fail, because `self` has the sender.
-            let _ = self.0.subscribe().wait_for(|told| *told >= all).await;
+            let _ = self.announced.subscribe().wait_for(|told| *told >= all).await;
         }
+    }
+
+    /// As [`all`](Self::all), and waits until the sessions have processed the losses. Each login wakes its contacts, so the lost
+    /// node's clients would otherwise make all sessions do that work at once.
+    pub(super) async fn wait_until_processed(&self, node: &NodeContext) {
+        self.all(node).await;
+        self.in_progress.closed().await;
     }
 
     /// Whether all losses were announced. A node that is stopping announces none, so nobody has to wait for it.
     #[must_use]
     pub fn is_all(&self, node: &NodeContext) -> bool {
-        *self.0.borrow() >= node.routes.losses() || *node.stopping.borrow()
+        *self.announced.borrow() >= node.routes.losses() || *node.stopping.borrow()
     }
 }
 
@@ -68,44 +87,51 @@ pub async fn announce(node: Arc<NodeContext>, mut ended: mpsc::Receiver<Ended>) 
             lost.is_crash = true;
             notify_all(&node, lost);
         } else if !matches!(node.routes.node_state(lost), Some(NodeState::Up(_))) {
-            notify_of_stop(&node);
+            // Sessions then only repeat their requests to rooms.
+            notify_all(&node, Lost::new([], &node.seen_keys));
         }
-        node.announced_losses().0.send_modify(|told| *told += 1);
+        node.announced_losses().announced.send_modify(|told| *told += 1);
         if !sessions.is_empty() {
             logouts::note_lost(&node, sessions);
         }
     }
 }
 
-/// Notifies all sessions and components of this node. A session with a full mailbox is closed, because its client would show the
-/// lost contacts as available forever.
+/// Notifies all sessions and components of this node. Each session processes the loss before any later input. Idle sessions are
+/// woken for it a few at a time, connected ones first, because messages would wait for seconds behind all of them.
 pub fn notify_all(node: &NodeContext, lost: Lost) {
     let lost = Arc::new(lost);
     node.components().notify_lost(&lost);
-    for session in node.sessions.all() {
-        notify(node, &session, &lost);
+    let (mut sessions, sleeping) = node.sessions.connected_and_sleeping();
+    sessions.extend(sleeping);
+    for session in &sessions {
+        session.defer_loss(Arc::clone(&lost));
     }
+    let has_sessions = lost.sessions().next().is_some();
+    let login_hold = has_sessions.then(|| node.announced_losses().in_progress.subscribe());
+    node.spawn_critical("node_loss_wakeups", wake_in_steps(sessions, login_hold, node.metrics.clone()));
 }
 
-/// As [`notify_all`], for a node that has lost neither sessions nor messages. Sessions then only repeat their requests to rooms,
-/// as they do when they are resumed. So those without a connection can wait.
-fn notify_of_stop(node: &Arc<NodeContext>) {
-    let (node, lost) = (Arc::clone(node), Arc::new(Lost::new([], &node.seen_keys)));
-    node.components().notify_lost(&lost);
-    let (connected, sleeping) = node.sessions.connected_and_sleeping();
-    connected.iter().for_each(|session| notify(&node, session, &lost));
-    boxed::spawn(async move {
-        for step in sleeping.chunks(SLEEPERS_PER_STEP) {
-            step.iter().for_each(|session| notify(&node, session, &lost));
-            tokio::time::sleep(STEP_INTERVAL).await;
+/// Wakes the sessions as fast as their threads process them. A session with a full mailbox is closed, because its client would
+/// show the lost contacts as available forever.
+async fn wake_in_steps(
+    sessions: Vec<Arc<SessionHandle>>,
+    mut login_hold: Option<watch::Receiver<()>>,
+    metrics: NodeMetrics,
+) {
+    let began = Instant::now();
+    for step in sessions.chunks(SESSIONS_PER_STEP) {
+        for session in step {
+            if session.flush_losses() == Err(Refused::Full) {
+                metrics.mailbox_full();
+                deliver::close_congested(session);
+            }
         }
-    });
-}
-
-fn notify(node: &NodeContext, session: &Arc<SessionHandle>, lost: &Arc<Lost>) {
-    if session.notify_lost(Arc::clone(lost)) == Err(Refused::Full) {
-        node.metrics.mailbox_full();
-        deliver::close_congested(session);
+        // Sessions are spread over the threads, so a slow thread soon has the last session of a step.
+        if let Some(last) = step.last() {
+            let _blocked = timeout(STEP_TIMEOUT, last.caught_up()).await;
+        }
+        login_hold.take_if(|_| began.elapsed() >= MAX_LOGIN_DELAY);
     }
 }
 

@@ -25,7 +25,7 @@ use althing_proto::stream::{Resumption, StreamMachine};
 
 use super::established::Established;
 use super::{Connection, Start};
-use crate::relay::{Role, Tunnel, is_linked};
+use crate::relay::{Role, Tunnel};
 use crate::socket::{ByteStream, Socket};
 
 /// How long the session's node has to respond. Its actor waits 6 s at most.
@@ -73,7 +73,7 @@ impl Connection {
             .await?;
             node.metrics.streams.resumed(Resumed::Here);
             (Destination::Local(sender), handled)
-        } else if !is_linked(node, route.node) {
+        } else if !resume::is_linked(node, route.node) {
             // The move waits for the link too, and the client should not wait twice.
             return None;
         } else {

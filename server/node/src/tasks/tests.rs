@@ -16,6 +16,7 @@ mod pubsub;
 mod rooms;
 mod sleepers;
 mod store;
+mod storm;
 mod streams;
 mod support;
 

@@ -1,12 +1,13 @@
 //! Resumption of a stream (XEP-0198 §5): finds the session to attach the new connection to, or moves the session to it.
 
+use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
 use althing_base::metrics::Resumed;
@@ -25,6 +26,7 @@ use crate::core::context::NodeContext;
 use crate::routing::deliver;
 use crate::routing::messages::waiting_messages;
 use crate::session::actor::Session;
+use crate::session::admission::BindPermit;
 use crate::session::bind::is_futile;
 use crate::session::handle::{Attach, AttachRequest, ClientConnection, Serve, SessionHandle};
 use crate::session::outbox::Outbox;
@@ -41,6 +43,9 @@ const ROUTE_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait if another connection resumes the same session at the same time.
 const CONCURRENT_RESUME_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// How often a waiting resumption checks whether the session's node can still be reached.
+const LINK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
 /// How often the session is looked up if other connections resume it at the same time.
 const ATTEMPTS: u32 = 4;
 
@@ -53,6 +58,13 @@ const UNKNOWN: ResumeError = ResumeError::Unknown { handled: None };
 #[must_use]
 pub fn attaches(node: &NodeContext) -> bool {
     node.links.supports(Feature::Relay)
+}
+
+/// Whether tasks can be sent to a node now.
+#[doc(hidden)]
+#[must_use]
+pub fn is_linked(node: &NodeContext, peer: NodeId) -> bool {
+    node.links.status(peer).iter().any(|status| status.lane == Lane::Tasks && status.version.is_some())
 }
 
 /// A session that a connection may try to attach to.
@@ -167,7 +179,7 @@ pub async fn resume(
         node.metrics.streams.resumed(Resumed::Failed);
         return Err(UNKNOWN);
     };
-    let _permit = node.admission().enter().await.map_err(|_| ResumeError::Unavailable)?;
+    let mut permit = Some(node.admission().enter().await.map_err(|_| ResumeError::Unavailable)?);
     if is_futile(node, outbox) {
         return Err(ResumeError::Unavailable);
     }
@@ -177,7 +189,15 @@ pub async fn resume(
         return Err(UNKNOWN);
     }
     let claim = Claim { hash: hash(previd, &jid), handled };
-    let fetched = find(node, &jid, claim, outbox.opened()).await;
+    let fetched = tokio::select! {
+        biased;
+        fetched = find(node, &jid, claim, outbox.opened()) => fetched,
+        never = release_if_unreachable(node, &jid, &mut permit) => match never {},
+    };
+    if permit.is_none() && fetched.is_err() {
+        // All clients of a dead node continue at the same moment, and each needs a commit.
+        permit.replace(node.admission().enter().await.map_err(|_| ResumeError::Unavailable)?);
+    }
     node.metrics.streams.resumed(match &fetched {
         Ok(handed) if handed.from == node.node_id => Resumed::Here,
         Ok(_) => Resumed::Elsewhere,
@@ -201,6 +221,24 @@ pub async fn resume(
     let session = Session::resume(node, jid, handed, outbox, connection);
     handoff::register(node, &session).await;
     Ok((session, handled))
+}
+
+/// Releases the permit once the session's node cannot be reached. The resumption then waits until that node is declared down,
+/// so a few of its clients would block all logins for seconds.
+async fn release_if_unreachable(
+    node: &NodeContext,
+    jid: &FullJid,
+    permit: &mut Option<BindPermit>,
+) -> Infallible {
+    while node
+        .routes
+        .locate(jid)
+        .is_none_or(|route| route.node == node.node_id || is_linked(node, route.node))
+    {
+        sleep(LINK_CHECK_INTERVAL).await;
+    }
+    *permit = None;
+    std::future::pending().await
 }
 
 /// Fetches the session from its node. If another connection has resumed it in the meantime, the session is fetched from there:

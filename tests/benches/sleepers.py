@@ -193,6 +193,14 @@ def show(name: str, figures: str) -> None:
     print(f"{name}: {figures}", flush=True)
 
 
+def push_service_keys(address: str) -> str:
+    """The configuration that lets the `PushService` connect to the node at this address."""
+    return f"""
+        components.listen = ["{address}:5347"]
+        components.external = [{{ domain = "{PUSH_SERVICE}", secret = "{SECRET}" }}]
+        """
+
+
 def start(lab: BenchLab, nodes: int, are_phones: bool) -> BenchServer:
     keys = lab.directory / "keys.json"
     keys.write_text(json.dumps({"keys": [{"kty": "oct", "alg": "HS256", "k": base64url(KEY)}]}))
@@ -204,14 +212,7 @@ def start(lab: BenchLab, nodes: int, are_phones: bool) -> BenchServer:
     # Phones are kept for `push.sleep_s`.
     if not are_phones:
         variables["ALTHING__LIMITS__RESUME_S"] = str(DAY_S)
-
-    def keys_of(address: str) -> str:
-        return f"""
-            components.listen = ["{address}:5347"]
-            components.external = [{{ domain = "{PUSH_SERVICE}", secret = "{SECRET}" }}]
-            """
-
-    return lab.start_althing(nodes, variables=variables, keys_of=keys_of)
+    return lab.start_althing(nodes, variables=variables, keys_of=push_service_keys)
 
 
 class Benchmark:

@@ -65,6 +65,10 @@ bench-sleepers: bench-binary $(VENV)/.installed ## measure sessions without a co
 	$(BENCH_BIN) $(WITH_HARNESS) tests/benches/sleepers.py \
 		$(call option,sessions,SESSIONS) $(call option,nodes,NODES) $(call option,seconds,SECONDS) $(OPTIONS)
 
+bench-storm: bench-binary $(VENV)/.installed ## measure chats while the 13,000 phones of a killed node reconnect (root); SESSIONS, KILL, BASELINE, CACHE
+	$(BENCH_BIN) PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/benches/storm/run.py $(call option,baseline,BASELINE) \
+		$(call option,sessions,SESSIONS) $(call option,kill,KILL) $(call option,cache,CACHE) $(OPTIONS)
+
 bench-age: bench-binary $(VENV)/.installed ## measure throughput, written bytes and latency while the store grows (root); MESSAGES, NODES, BASELINE
 	$(BENCH_BIN) $(WITH_HARNESS) tests/benches/age.py \
 		$(call option,baseline,BASELINE) $(call option,messages,MESSAGES) $(call option,nodes,NODES) $(OPTIONS)

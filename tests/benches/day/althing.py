@@ -34,17 +34,22 @@ def keys_of(address: str) -> str:
         """
 
 
+def export_account(contacts: list[int]) -> str:
+    """The credentials and the roster of a user (XEP-0227)."""
+    items = "".join(f"<item jid='{stanzas.jid(one)}' name='User {one}' subscription='both'/>" for one in contacts)
+    return (
+        "<scram-credentials xmlns='urn:xmpp:pie:0#scram' mechanism='SCRAM-SHA-1'>"
+        f"<iter-count>{ITERATIONS}</iter-count><salt>{b64(SALT)}</salt><server-key>{b64(KEYS.server)}</server-key>"
+        f"<stored-key>{b64(KEYS.stored)}</stored-key></scram-credentials>"
+        f"<query xmlns='jabber:iq:roster'>{items}</query>"
+    )
+
+
 def export_user(population: Population, user: int) -> Iterator[str]:
     """XEP-0227."""
-    yield (
-        f"<user name='user{user}'><scram-credentials xmlns='urn:xmpp:pie:0#scram' mechanism='SCRAM-SHA-1'>"
-        f"<iter-count>{ITERATIONS}</iter-count><salt>{b64(SALT)}</salt><server-key>{b64(KEYS.server)}</server-key>"
-        f"<stored-key>{b64(KEYS.stored)}</stored-key></scram-credentials><query xmlns='jabber:iq:roster'>"
-    )
-    for contact in population.contacts(user):
-        yield f"<item jid='{stanzas.jid(contact)}' name='User {contact}' subscription='both'/>"
+    yield f"<user name='user{user}'>{export_account(population.contacts(user))}"
     profile, form = stanzas.Profile(), stanzas.form(f"{stanzas.PUBSUB}#node_config", stanzas.NODE_OPTIONS)
-    yield f"</query><pubsub xmlns='{stanzas.PUBSUB}#owner'>"
+    yield f"<pubsub xmlns='{stanzas.PUBSUB}#owner'>"
     yield from (f"<configure node='{node}'>{form}</configure>" for node in profile.ids)
     yield f"</pubsub><pubsub xmlns='{stanzas.PUBSUB}'>"
     yield from (f"<items node='{node}'>{profile.item(node)}</items>" for node in profile.ids)

@@ -6,6 +6,7 @@ import contextlib
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from typing import TypeVar
 
 from day import stanzas
 from day.ledger import Delivery, Ledger
@@ -27,6 +28,7 @@ class Phone:
     def __init__(self, user: int, endpoints: list[Endpoint], ledger: Ledger) -> None:
         self.user, self._endpoints, self._ledger = user, endpoints, ledger
         self.capabilities = stanzas.WITHOUT_NOTIFICATIONS
+        self.has_tls = True
         self._is_online = False
         self.logins = 0
         self._is_active = False
@@ -97,8 +99,8 @@ class Phone:
         # Sleepers have odd numbers. Without the shift, they would use only half of an even number of nodes.
         shift = self.user // nodes
         endpoint = self._endpoints[(self.user + shift + self._connections) % nodes]
-        stream = TlsStream(self._handle, endpoint.domain)
-        await stream.connect(endpoint.address, endpoint.c2s_tls)
+        stream = TlsStream(self._handle, endpoint.domain) if self.has_tls else Stream(self._handle)
+        await stream.connect(endpoint.address, endpoint.c2s_tls if self.has_tls else endpoint.c2s)
         self._stream = stream
         account = Account(stanzas.jid(self.user), PASSWORD)
         header, scram = xmpp.stream_header(account.domain), xmpp.Scram(account, "SCRAM-SHA-1")
@@ -247,7 +249,10 @@ class Phone:
                 ledger.errors.append(f"user{self.user} has got a second copy of {element[:500]}")
 
 
-async def for_each(phones: Iterable[Phone], work: Callable[[Phone], Awaitable[None]]) -> None:
+AnyPhone = TypeVar("AnyPhone", bound=Phone)
+
+
+async def for_each(phones: Iterable[AnyPhone], work: Callable[[AnyPhone], Awaitable[None]]) -> None:
     remaining = iter(phones)
 
     async def take_turns() -> None:

@@ -15,7 +15,7 @@ GATE_NAMES += raft::tests:: cluster_init:: cluster_kept:: cluster_log:: cluster_
 	cluster_version:: lagging_device:: late_resumption:: one_order:: a_backup_of_a_cluster nodes_change_to_another_ca
 # Heavy load:
 GATE_NAMES += catch_up:: crowd:: hostile:: shares:: a_large_file_takes downloads_that_nobody_reads idle_strangers_cost
-# Timeouts of a few seconds, which a busy machine can miss:
+# These wait for a timeout of a few seconds to expire, or measure one, so a busy machine can fail them:
 GATE_NAMES += remote_rooms:: silence:: sleep:: tasks::tests::lease:: a_node_stops_quickly web::a_connection_serves web::http2_ \
 	senders_learn_why a_lost_server remote_occupants_are_limited any_answer_to_a_ping a_silent_target wrong_handshakes_are \
 	stalled_and_broken_requests only_an_unknown_node answers_to_one_who_does_not_read

@@ -1,11 +1,15 @@
 """Test levels, and fixtures: one node for all tests that do not kill it, and own nodes for those that do."""
 
 import asyncio
+import os
 
 import pytest
 
 from harness.node import Cluster, Node
 from harness.wait import TIMEOUT_S
+
+# Stretches the short fixed timeouts of all nodes. A test can override it in `Node.environment`.
+os.environ.setdefault("ALTHING_TEST_TIMER_FACTOR", "4")
 
 # Parameters that repeat a test on a more expensive server.
 GATE_VARIANTS = ("postgres", "three nodes")

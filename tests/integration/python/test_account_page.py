@@ -153,7 +153,8 @@ def test_devices_are_listed_as_text_and_revoked(node, provider, browser):
         records = (event["data"] for event in node.rows("events", "--kind", "audit"))
         return {record["operation"] for record in records if phone.jid in str(record)}
 
-    until(lambda: audited() >= {"create_device_password", "revoke_devices"}, "the audit records")
+    node.until_written()
+    assert audited() >= {"create_device_password", "revoke_devices"}
 
 
 @pytest.mark.parametrize("count", [1, pytest.param(120, marks=pytest.mark.slow)])

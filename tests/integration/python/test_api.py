@@ -39,7 +39,8 @@ def test_a_key_works_on_all_nodes_until_it_is_revoked(cluster):
     assert (listed()["scopes"], listed()["last_used"]) == (["users:read"], None)
     apis = [Api(node, key) for node in cluster.nodes]
     assert [api.request("GET", "/v1/users").status for api in apis] == [200] * 3
-    until(lambda: listed()["last_used"], "the use is listed")
+    cluster.until_written()
+    assert listed()["last_used"]
     refused = apis[0].request("GET", "/v1/keys")
     assert refused.error == "forbidden" and "scope all" in refused.json["detail"]
     assert "revoke it" in first.run("api-key", "create", "shop", "--scope", "all", fails=True)

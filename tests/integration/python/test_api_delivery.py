@@ -61,7 +61,8 @@ def test_a_failing_push_service_is_shown_without_its_node(node):
     with closing(session(node, sleeper, xmpp.bind2())) as client:
         enable = f"<enable xmlns='urn:xmpp:push:0' jid='gateway.{DOMAIN}' node='the-token'/>"
         assert xmpp.outcome(client.ask("set", enable)) == "result"
-    until(lambda: api.get(f"/v1/users/{sleeper.jid}")["sessions"] == 0, "the user is offline")
+    node.until_written()
+    assert api.get(f"/v1/users/{sleeper.jid}")["sessions"] == 0
     push = lambda: api.get(f"/v1/users/{sleeper.jid}/delivery")["push"]
     assert [(item["service"], item["failing_since"]) for item in push()] == [(f"gateway.{DOMAIN}", None)]
     with closing(session(node, sender, xmpp.bind2())) as client:

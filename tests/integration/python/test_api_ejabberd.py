@@ -9,7 +9,6 @@ from harness.api import API, Api, create_key
 from harness.client import Client
 from harness.endpoint import DOMAIN, Account
 from harness.node import Node
-from harness.wait import until
 
 OTHER = "other.test"
 SERVICE = f"conference.{DOMAIN}"
@@ -189,7 +188,8 @@ def test_sessions(api):
     client.sync()
     assert call(api, "kick_user", **named(ann)) == "1"
     client.stream_error()
-    until(lambda: call(api, "get_last", **named(ann))["status"] == "bye", "the last status is stored")
+    api.node.until_written()
+    assert call(api, "get_last", **named(ann))["status"] == "bye"
 
 
 def test_messages_arrive_or_are_refused(api):

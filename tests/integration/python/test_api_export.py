@@ -9,7 +9,6 @@ import pytest
 from harness.api import API, Api, create_key
 from harness.endpoint import DOMAIN, Account
 from harness.node import Cluster
-from harness.wait import until
 
 OTHER, ADMIN = "other.test", Account(f"root@{DOMAIN}", "the password of root")
 SCOPES = ["messages:read", "users:read", "users:login"]
@@ -71,7 +70,8 @@ def test_a_disabled_user_is_exported_like_by_the_command_and_audited(nodes, tmp_
         found = (event["data"] for event in node.rows("events", "--kind", "audit"))
         return [(one["operation"], one["role"], one["outcome"], one["targets"]) for one in found]
 
-    until(lambda: ("export_user", "key", "ok", [ann]) in records(), "the audit record")
+    node.until_written()
+    assert ("export_user", "key", "ok", [ann]) in records()
 
 
 def test_an_export_needs_the_scopes_the_domain_and_an_account(nodes):

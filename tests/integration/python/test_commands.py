@@ -147,8 +147,7 @@ def busy_user(node):
         pass
     client.sync()
     client.close()
-    eventually(lambda: node.rows("session", "list", user.jid), lambda rows: not rows, "the session ends")
-    eventually(lambda: node.rows("user", "show", user.jid)[0], lambda row: row["last_login"], "the login is stored")
+    node.until_written()
     return user.jid, room
 
 

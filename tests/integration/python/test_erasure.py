@@ -267,7 +267,8 @@ def test_exports_for_a_user_and_of_rooms_and_groups(nodes, tmp_path):
     upload(bens, "of ben", b"ben")
     first.run("room", "set", room, "--password-stdin", stdin="door key")
     # While it is pending, the export has the chat twice.
-    until(lambda: api.get(f"/v1/users/{ann.jid}/delivery")["waiting"] == 0, "the chat is acknowledged")
+    first.until_written()
+    assert api.get(f"/v1/users/{ann.jid}/delivery")["waiting"] == 0
 
     folder = tmp_path / "ann"
     third.run("export", "--user", ann.jid, "--personal", folder)

@@ -240,7 +240,8 @@ def test_only_contacts_send_links_and_strangers_are_reported(node):
         send(ann, chat(ben.bare, link), message(ben.jid, f"<body>{link}</body>", "groupchat"))
         == ["policy-violation"] * 2
     )
-    report = until(lambda: node.rows("report", "list"))[0]
+    node.until_written()
+    report = node.rows("report", "list")[0]
     assert (report["rule"], report["text"]) == ("report-links", link) and report["about"].startswith(ann.bare)
     ben.ask("set", f"<query xmlns='jabber:iq:roster'><item jid='{ann.bare}'/></query>")
     ann.chat(ben.bare, link)

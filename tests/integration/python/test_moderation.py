@@ -91,7 +91,9 @@ def test_operators_list_and_close_the_reports_of_users_and_rules(nodes):
     for number in range(3):
         report(anns, f"spammer{number}@spam.example", "buy &lt;now&gt;&#10;&#x9b;31m")
     anns.chat(ben.jid, "cheap pills")
-    until(lambda: len(api.items("/v1/reports")) == 4, "the report of the rule")
+    anns.sync()
+    second.until_written()
+    assert len(api.items("/v1/reports")) == 4
     *of_user, of_rule = reports = api.items("/v1/reports", limit=1)
     assert [item["about"] for item in of_user] == [f"spammer{number}@spam.example" for number in range(3)]
     expected = {"reporter": ann.jid, "rule": None, "reason": "spam", "text": "buy <now>\n\x9b31m", "domain": DOMAIN}

@@ -155,10 +155,10 @@ def test_users_find_everything_and_keep_their_changes(stopped, tmp_path):
 
         juliet.ask("set", f"<query xmlns='jabber:iq:roster'><item jid='{ROMEO}' subscription='remove'/></query>")
         node.execute("user", "delete", f"stranger@{DOMAIN}")
-        is_inbox_empty = lambda: "<offline-messages>" not in node.execute("export", "-", "--user", JULIET).stdout
-        until(is_inbox_empty, "the delivered messages leave the inbox")
+        node.until_written()
         assert new_data(node, path) == {}
-        assert ROMEO not in juliet.roster() and is_inbox_empty()
+        assert ROMEO not in juliet.roster()
+        assert "<offline-messages>" not in node.execute("export", "-", "--user", JULIET).stdout
         assert new_data(node, path, "--only", f"stranger@{DOMAIN}") == {"accounts": 1, "passwords": 1}
 
         # With the password, the server makes the missing keys.

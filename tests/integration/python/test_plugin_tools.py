@@ -235,6 +235,25 @@ def test_a_test_controls_timeouts_and_sees_requests_and_warnings(tmp_path):
     assert "but did not return it" in plugin(tmp_path, "test", "notes.js")
 
 
+def test_time_jumps_only_after_a_slow_handler_has_set_its_timer(tmp_path):
+    (tmp_path / "notes.js").write_text("""export const manifest = { api: 1 };
+        export default (plugin) => plugin.bot({ user: "bot@localhost" }, async ({ body }, chat) => {
+          if (body === "hello") return chat.reply("hello");
+          for (const end = Date.now() + 600; Date.now() < end; ) await plugin.store.set("key", Date.now());
+          for (const minutes of [1, 2]) await new Promise((done) => setTimeout(done, minutes * 60_000));
+          await chat.reply("tea is ready");
+        });""")
+    (tmp_path / "notes.test.js").write_text("""export default (test) => test("time", async (t) => {
+        const [ann, bot] = [await t.user("ann"), "bot@localhost"];
+        await ann.ask(bot, "hello");
+        await ann.message(bot, "tea");
+        await t.advance(60_000);
+        await t.advance(120_000);
+        t.equal((await ann.answer(bot)).body, "tea is ready");
+    });""")
+    assert "1 passed, 0 failed" in plugin(tmp_path, "test", "notes.js")
+
+
 @pytest.mark.parametrize("test", sorted(path.name for path in EXAMPLES.glob("*.test.js")))
 def test_an_example_passes_its_tests(test):
     assert " 0 failed" in plugin(EXAMPLES, "test", test.replace(".test.js", ".js"))

@@ -161,6 +161,10 @@ class Node(Endpoint):
         assert "output" in response, response
         return response["output"]
 
+    def until_written(self) -> None:
+        """Waits until the node has finished the writes that follow its responses so far, such as login times."""
+        until(lambda: self.operate("poll_background_writes"), "the node's background writes")
+
     def members(self) -> list[Table]:
         """The cluster members as this node sees them."""
         return self._ask("cluster_status.1")["members"]
@@ -277,6 +281,12 @@ class Cluster:
             # The upload service attaches up to a second after its node is ready.
             if tomllib.loads(node.config_file.read_text()).get("upload", {}).get("enabled", True):
                 node.until_metric("althing_components")
+
+    def until_written(self) -> None:
+        """Waits for the background writes of the nodes that run."""
+        for node in self.nodes:
+            if node.process:
+                node.until_written()
 
     def end(self) -> None:
         """Ends the nodes that run."""

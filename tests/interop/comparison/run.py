@@ -10,6 +10,7 @@ import traceback
 from collections.abc import Callable
 
 import accounts
+import iphone
 import messages
 import rooms
 from harness.lab import PACKAGES, Lab, enter_namespaces
@@ -18,7 +19,7 @@ from known import FILE, Known
 from player import Play
 
 SCRIPTS: dict[str, Callable[[Play], None]] = {
-    script.__name__: script for module in (accounts, messages, rooms) for script in module.SCRIPTS
+    script.__name__: script for module in (accounts, messages, rooms, iphone) for script in module.SCRIPTS
 }
 # It is only announced.
 TURN = "turn.example.org"

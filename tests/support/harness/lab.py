@@ -331,7 +331,8 @@ class Lab:
             listen:
               - {{ip: {address}, port: 5281, module: ejabberd_http, tls: true,
                   request_handlers: {{/upload: mod_http_upload}}}}
-              - {{ip: {address}, port: 5222, module: ejabberd_c2s, backlog: 128, starttls_required: true}}
+              - {{ip: {address}, port: 5222, module: ejabberd_c2s, backlog: 128, starttls_required: true,
+                  max_stanza_size: 262144}}
               - {{ip: {address}, port: 5269, module: ejabberd_s2s_in, backlog: 128, max_stanza_size: 524288}}
               - {{ip: {address}, port: 5347, module: ejabberd_service,
                   hosts: {{push.{domain}: {{password: {SECRET}}}}}}}

@@ -198,6 +198,11 @@ features! {
     Bots since 8,
     /// A plug-in can have more than 256 KiB of source.
     LargePlugins since 8,
+
+    /// The store reports duplicates, and a moving session remembers what its client has sent.
+    Duplicates since 9,
+    /// A claim spares the messages of new sessions, and a purge can spare those that the archive does not replace.
+    InboxGuards since 9,
 }
 
 impl Feature {

@@ -27,6 +27,7 @@ pub(crate) mod directories;
 pub(crate) mod documents;
 pub(crate) mod domain_settings;
 pub(crate) mod domains;
+pub(crate) mod duplicates;
 pub(crate) mod events;
 pub(crate) mod future_tails;
 pub(crate) mod groups;
@@ -253,6 +254,7 @@ concerns! {
     } { 50 ReadInbox, 51 ListInbox, 52 GetInboxMessage, 53 GetInboxSummary }
     shares since InboxShares { 60 StoreOfflineMessage } {}
     receipts since Receipts { 680 StoreReceipt } { 680 GetInboxUsage }
+    duplicates since Duplicates {} {}
     archive since 1 { 57 SetArchivePreferences } { 54 ReadArchive, 55 GetArchiveEnds, 56 GetArchivePreferences }
     retention since 1 { 58 SweepMessages }
         { 57 FindDue, 58 ListMailboxes since RetentionShares, 59 FindDueAmong since RetentionShares }

@@ -16,6 +16,7 @@ pub const LADDER: Ladder = Ladder::new(&[
     Step::new(6, 4, 2),
     Step::new(7, 5, 3),
     Step::new(8, 6, 4),
+    Step::new(9, 7, 5),
 ]);
 
 const _: () =

@@ -1,5 +1,6 @@
 //! Work that takes several changes or queries, so that other changes run between its steps.
 
+use althing_cluster::delays;
 use althing_cluster::feature::Feature;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::BareJid;
@@ -9,8 +10,8 @@ use bytes::Bytes;
 use crate::concern::within;
 use crate::concerns::documents::{PART_BYTES, new_upload};
 use crate::concerns::*;
-use crate::outcomes::{DrainedRows, ItemsChanged};
-use crate::{Change as _, Storage, StorageError};
+use crate::outcomes::{DrainedRows, ItemsChanged, Purged};
+use crate::{Change, Storage, StorageError};
 
 /// How often an upload is started again after another upload of the same document has cancelled it.
 const DOCUMENT_ATTEMPTS: usize = 3;
@@ -144,7 +145,32 @@ impl Storage {
     /// # Errors
     /// The same as for every write.
     pub async fn drain_inbox(&self, user: &BareJid, drain: InboxRead) -> Result<Drained, StorageError> {
-        let DrainedRows { seqs, next } = self.run(ClaimInbox { user: user.clone(), drain }).await?;
+        let drain = InboxRead { limit: delays::size(drain.limit as usize) as u32, ..drain };
+        let claimed = self.run(ClaimInbox { user: user.clone(), drain }).await?;
+        self.read_claimed(user, claimed).await
+    }
+
+    /// As [`drain_inbox`](Self::drain_inbox), by the rule of [`ClaimFromEnded`] once all nodes know it.
+    ///
+    /// # Errors
+    /// The same as for every write.
+    #[doc(hidden)]
+    pub async fn drain_from_ended(
+        &self,
+        user: &BareJid,
+        drain: InboxRead,
+        ended: EndedSessions,
+    ) -> Result<Drained, StorageError> {
+        if !self.engine.supports(Feature::InboxGuards) {
+            return self.drain_inbox(user, drain).await;
+        }
+        let claim = ClaimInbox { user: user.clone(), drain };
+        let claimed = self.run(ClaimFromEnded { claim, ended }).await?;
+        self.read_claimed(user, claimed).await
+    }
+
+    async fn read_claimed(&self, user: &BareJid, claimed: DrainedRows) -> Result<Drained, StorageError> {
+        let DrainedRows { seqs, next } = claimed;
         let messages = match seqs.is_empty() {
             true => Vec::new(),
             false => self.ask(ReadInbox { user: user.clone(), seqs }).await?,
@@ -164,10 +190,38 @@ impl Storage {
         device: Option<DeviceId>,
         live: Vec<BindIndex>,
     ) -> Result<u32, StorageError> {
+        self.purge_in_steps(user, device, live, |step| step).await
+    }
+
+    /// As [`purge_inbox`](Self::purge_inbox), by the rule of [`PurgeArchived`]. Until all nodes know it, every message stays.
+    ///
+    /// # Errors
+    /// The same as for every write.
+    #[doc(hidden)]
+    pub async fn purge_archived(
+        &self,
+        user: &BareJid,
+        device: Option<DeviceId>,
+        live: Vec<BindIndex>,
+    ) -> Result<u32, StorageError> {
+        if !self.engine.supports(Feature::InboxGuards) {
+            return Ok(0);
+        }
+        self.purge_in_steps(user, device, live, PurgeArchived).await
+    }
+
+    async fn purge_in_steps<C: Change<Outcome = Purged>>(
+        &self,
+        user: &BareJid,
+        device: Option<DeviceId>,
+        live: Vec<BindIndex>,
+        step: fn(PurgeInbox) -> C,
+    ) -> Result<u32, StorageError> {
         let (mut after, mut count) = (0, 0_u32);
         loop {
             let (user, live) = (user.clone(), live.clone());
-            let purged = self.run(PurgeInbox { user, device, live, after, limit: PURGED_AT_ONCE }).await?;
+            let purged =
+                self.run(step(PurgeInbox { user, device, live, after, limit: PURGED_AT_ONCE })).await?;
             count = count.saturating_add(purged.count);
             match purged.next {
                 Some(next) => after = next,

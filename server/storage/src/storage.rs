@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use althing_cluster::delays::{self, Seam};
 use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
@@ -19,9 +20,9 @@ use crate::reply::Outcome as _;
 use crate::request::{Asked, Change, Paged};
 use crate::{
     EmbeddedOptions, Engine, GetInboxSummary, GetInboxUsage, Handled, InboxShares, InboxUsage,
-    MAX_RECEIPT_BYTES, MessageChange, MessageOwner, OwnerOutcome, SendKey, StorageError, StoreMessage,
-    StoreMessageOnce, StoreOfflineMessage, StoreOutbound, StoreReceipt, StoreStreamMessage, embedded,
-    postgres, replicated,
+    MAX_RECEIPT_BYTES, MessageChange, MessageOwner, OwnerOutcome, Repetition, SendKey, StorageError,
+    StoreDeduplicated, StoreMessage, StoreMessageOnce, StoreOfflineMessage, StoreOutbound, StoreReceipt,
+    StoreStreamMessage, embedded, postgres, replicated,
 };
 
 /// A pending store operation for a message. Its output says for each owner whether the message was stored.
@@ -155,6 +156,7 @@ impl Storage {
     /// # Errors
     /// The reason why there is no answer.
     pub async fn ask<Q: Asked>(&self, question: Q) -> Result<Q::Answer, StorageError> {
+        delays::pause(Seam::Store).await;
         let answer = measure(self.meter.as_deref(), Work::Read, self.backend.ask(question.into())).await?;
         let name = answer.name();
         Q::answer(answer).ok_or_else(|| wrong_answer(name))
@@ -197,6 +199,22 @@ impl Storage {
             None => message.into(),
         };
         self.submit_message(command, is_durable)
+    }
+
+    /// As [`store_stream_message`](Self::store_stream_message), with the outcome of [`StoreDeduplicated`] once all nodes know it.
+    #[doc(hidden)]
+    pub fn store_deduplicated(
+        &self,
+        message: StoreMessage,
+        options: StoreOptions,
+        repetition: Option<Repetition>,
+    ) -> StoreMessageFuture {
+        if !self.engine.supports(Feature::Duplicates) {
+            return self.store_stream_message(message, options);
+        }
+        let StoreOptions { handled, is_durable, shares } = options;
+        let shares = self.has_shares(&message, shares).then_some(shares);
+        self.submit_message(StoreDeduplicated { message, handled, shares, repetition }.into(), is_durable)
     }
 
     /// As [`store_message`](Self::store_message), for a stanza to another server.

@@ -98,6 +98,16 @@ async fn the_copy_arrives_after_the_recipient_has_logged_out() {
 /// XEP-0198 §4. The chat is too recent to get a `<delay/>` for its age.
 #[tokio::test]
 async fn a_chat_that_its_recipient_left_unacknowledged_arrives_with_a_timestamp() {
+    expect_timestamp_behind(0).await;
+}
+
+/// The session's buffer has no space for the chat, so it is read from the store twice.
+#[tokio::test]
+async fn a_redirected_chat_keeps_its_timestamp_behind_a_long_backlog() {
+    expect_timestamp_behind(70).await;
+}
+
+async fn expect_timestamp_behind(backlog: usize) {
     let node = TestNode::start(LIMITS).await.unwrap();
     let phone = Resumable::newcomer(&node.endpoint()).await.unwrap();
     let desk = connect(&node.endpoint(), &phone.account, "desk").await.unwrap();
@@ -106,6 +116,8 @@ async fn a_chat_that_its_recipient_left_unacknowledged_arrives_with_a_timestamp(
     let (phone, desk) = (scene.phone.client.jid().to_owned(), scene.desk.client.jid().to_owned());
 
     scene.congest_desk().await;
+    let filler = format!("<message type='chat' to='{desk}'><body>?</body></message>");
+    scene.sender.send(&filler.repeat(backlog)).await.unwrap();
     scene.send(&phone, "left", "?").await;
     scene.send(&desk, "last", "?").await;
     scene.phone.message("left").await.unwrap();

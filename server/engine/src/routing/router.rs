@@ -35,6 +35,7 @@ use crate::core::message_entry::CopyDirection;
 use crate::core::own_requests::is_answer_for_domain;
 use crate::core::pipeline::{Effects, Packet, Pass, View};
 use crate::core::{message_entry, pipeline};
+use crate::session::state::sent_messages::SharedSentMessages;
 use crate::session::stream::acknowledgements::AckGuard;
 
 /// Routes a stanza as soon as it is admitted.
@@ -54,10 +55,12 @@ fn admit_and_route(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>) 
         Err(Delay::Permit(admitted)) => admitted,
     };
     let brake = matches!(origin, Origin::Client(_) | Origin::Server(_)).then(|| origin.brake());
+    let sent_messages = origin.session().map(|session| Arc::clone(&session.sent_messages));
     let node = Arc::clone(node);
     Next::Wait(Box::pin(async move {
         let next = admitted.await.map_or_else(Next::Effects, |admitted| {
-            RoutingAttempt::first(&node, brake.map_or(Origin::Elsewhere, Origin::AfterTurn)).route(admitted)
+            let attempt = RoutingAttempt::first(&node, brake.map_or(Origin::Elsewhere, Origin::AfterTurn));
+            RoutingAttempt { sent_messages: sent_messages.as_ref(), ..attempt }.route(admitted)
         });
         next.resolve().await
     }))
@@ -65,7 +68,8 @@ fn admit_and_route(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>) 
 
 /// Routes a stanza again, because its receiver has ended. The session `excluded` counts as absent.
 pub fn reroute(node: &Arc<NodeContext>, stanza: Stanza, excluded: Option<BindIndex>) -> Next {
-    let attempt = RoutingAttempt { node, origin: Origin::Elsewhere, is_first: false, excluded };
+    let attempt =
+        RoutingAttempt { node, origin: Origin::Elsewhere, is_first: false, excluded, sent_messages: None };
     attempt.route(Admitted { stanza, permit: None, ack_guard: None })
 }
 
@@ -77,11 +81,14 @@ struct RoutingAttempt<'a> {
     is_first: bool,
     /// A session that is in the route table, but does not exist.
     excluded: Option<BindIndex>,
+    /// The earlier messages of the session that has caused the stanza.
+    sent_messages: Option<&'a SharedSentMessages>,
 }
 
 impl<'a> RoutingAttempt<'a> {
     fn first(node: &'a Arc<NodeContext>, origin: Origin<'a>) -> Self {
-        RoutingAttempt { node, origin, is_first: true, excluded: None }
+        let sent_messages = origin.session().map(|session| &session.sent_messages);
+        RoutingAttempt { node, origin, is_first: true, excluded: None, sent_messages }
     }
 
     fn route(&self, routable: Admitted) -> Next {
@@ -379,7 +386,12 @@ impl<'a> RoutingAttempt<'a> {
             // A message that cannot be stored is not delivered either.
             return Err(Next::Effects(bounce::storage_full(node, stanza)));
         }
-        Ok(Some(permit.prepare(node, stanza, account.cloned(), self.ack_guard(routable))))
+        let ack_guard = self.ack_guard(routable);
+        let mut message = permit.prepare(node, stanza, account.cloned(), ack_guard);
+        if let Some(sent_messages) = self.sent_messages {
+            message.record_in_session(node, sent_messages, ack_guard);
+        }
+        Ok(Some(message))
     }
 
     /// The guard that delays the acknowledgement until the stanza is stored. A stanza that has waited gives away its own guard

@@ -9,7 +9,7 @@ pub mod recent_ids;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +25,8 @@ use althing_storage::Mailbox;
 use crate::core::faults::{self, Fault};
 use crate::core::message_entry::{self, CopyDirection, Entry};
 use crate::core::pipeline::Effects;
+use crate::core::timers::scaled;
+use crate::routing::messages::inbox::is_delayed;
 pub use althing_base::rules::queues::reorder_buffer;
 use recent_ids::RecentIds;
 use reorder_buffer::{Item, ReorderBuffer};
@@ -221,6 +223,8 @@ pub(crate) struct Delivery {
     /// The cursor, and what is ahead of it.
     buffer: ReorderBuffer<Queued, Unnumbered>,
     late: BTreeMap<u64, Queued>,
+    /// The numbers ahead of the cursor whose messages were claimed with a `<delay/>`. The buffer may have dropped them.
+    delayed: BTreeSet<u64>,
     /// The highest number of a late message that came as a notification. Its sender may have sent more after it.
     last_late_notification: u64,
     /// Until then, more such notifications are collected, because they can arrive in any order.
@@ -364,6 +368,20 @@ impl Delivery {
         self.buffer.position()
     }
 
+    /// The numbers of the messages that must keep their `<delay/>` if they are read again. After a claim, the store no longer knows
+    /// that a message was redirected.
+    pub(crate) fn delayed_numbers(&self) -> BTreeSet<u64> {
+        self.delayed.clone()
+    }
+
+    fn remember_delayed(&mut self, claimed: &[Entry]) {
+        let has_delay =
+            |entry: &&Entry| entry.message.as_ref().is_some_and(|it| is_delayed(it, &entry.account));
+        self.delayed.extend(claimed.iter().filter(has_delay).filter_map(|entry| entry.number));
+        let position = self.position();
+        self.delayed.retain(|number| Some(*number) > position);
+    }
+
     /// Whether messages or stanzas are queued.
     pub(crate) fn has_pending(&self) -> bool {
         self.buffer.has_pending() || !self.late.is_empty()
@@ -433,7 +451,7 @@ impl Delivery {
             return Some(response);
         }
         catch_up.held.push(response);
-        catch_up.deadline.get_or_insert(now + CATCH_UP_TIMEOUT);
+        catch_up.deadline.get_or_insert(now + scaled(CATCH_UP_TIMEOUT));
         if catch_up.held.len() >= MAX_HELD_RESPONSES {
             catch_up.deadline = Some(now);
         }
@@ -453,6 +471,9 @@ impl Delivery {
     /// Applies the result of the read that is in progress.
     pub(crate) fn on_read(&mut self, result: ReadResult, around: &impl Surroundings, now: Instant) {
         let Reading::Busy(read) = std::mem::take(&mut self.reading) else { return };
+        if let ReadResult::Page { messages, .. } = &result {
+            self.remember_delayed(messages);
+        }
         match (read, result) {
             (Read::Mailbox { after_crash }, ReadResult::Mailbox(Mailbox { last, pending })) => {
                 self.expect_up_to(last);

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use althing_base::rules::own_xml;
+use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stanza::Stanza;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    AcknowledgeMessages, DeliverySession, Drained, GetInboxSummary, InboxAck, InboxMessage, InboxRead,
-    ListInbox, MAX_PAGE, MAX_PAGE_BYTES, NumberedMessage, NumberedPage, ReadInbox, ReadNumbers, RecordDevice,
-    StorageError,
+    AcknowledgeMessages, DeliverySession, Drained, EndedSessions, GetInboxSummary, InboxAck, InboxEntry,
+    InboxMessage, InboxRead, ListInbox, MAX_PAGE, MAX_PAGE_BYTES, NumberedMessage, NumberedPage, ReadInbox,
+    ReadNumbers, RecordDevice, StorageError,
 };
 
 use super::delivery::{DELAY_AFTER, Page, ReadResult};
@@ -24,12 +25,27 @@ use crate::routing::rooms;
 /// Maximum number of messages of one page.
 const PAGE_MESSAGES: u32 = 50;
 
-fn with_delay(node: &NodeContext, account: &BareJid, stanza: Stanza, stamp: Timestamp) -> Stanza {
-    if node.now() >= stamp.after(DELAY_AFTER) { inbox::delayed(&stanza, account, stamp) } else { stanza }
+/// Adds the time of arrival to a message that is old, or `is_late` for another reason.
+fn with_delay(
+    node: &NodeContext,
+    account: &BareJid,
+    stanza: Stanza,
+    stamp: Timestamp,
+    is_late: bool,
+) -> Stanza {
+    if is_late || node.now() >= stamp.after(DELAY_AFTER) {
+        inbox::delayed(&stanza, account, stamp)
+    } else {
+        stanza
+    }
 }
 
-/// Reads the messages of a gap.
-pub(super) async fn gap(node: Arc<NodeContext>, read: ReadNumbers) -> Result<ReadResult, StorageError> {
+/// Reads the messages of a gap. Those with the `delayed` numbers get a `<delay/>`, however recent they are.
+pub(super) async fn gap(
+    node: Arc<NodeContext>,
+    read: ReadNumbers,
+    delayed: BTreeSet<u64>,
+) -> Result<ReadResult, StorageError> {
     let account = read.user.clone();
     let NumberedPage { messages, through } = node.storage.ask(read).await?;
     let entry = |NumberedMessage { number, id, stamp, xml, sent, owed }| {
@@ -43,7 +59,7 @@ pub(super) async fn gap(node: Arc<NodeContext>, read: ReadNumbers) -> Result<Rea
             way: if sent { CopyDirection::Sent } else { CopyDirection::Received },
             is_pending: owed.is_some(),
             owed: owed.unwrap_or_default(),
-            message: Some(with_delay(&node, &account, stanza, stamp)),
+            message: Some(with_delay(&node, &account, stanza, stamp, delayed.contains(&number))),
         })
     };
     Ok(ReadResult::Gap { messages: messages.into_iter().filter_map(entry).collect(), through })
@@ -53,21 +69,22 @@ pub(super) async fn gap(node: Arc<NodeContext>, read: ReadNumbers) -> Result<Rea
 #[derive(Default)]
 struct Claimed {
     drained: Drained,
-    /// The numbers ahead of the cursor whose messages were pending only for other sessions.
+    /// The numbers of the messages that were pending only for other sessions.
     redirected: BTreeSet<u64>,
 }
 
-/// Reads a page of pending messages for a session whose cursor is at `position`.
+/// Reads a page of pending messages for a session whose cursor is at `position`. See [`gap`] for `delayed`.
 pub(super) async fn page(
     node: Arc<NodeContext>,
     jid: FullJid,
     recipient: DeliverySession,
     page: Page,
     position: Option<u64>,
+    delayed: BTreeSet<u64>,
 ) -> Result<ReadResult, StorageError> {
     let account = jid.to_bare();
     let Claimed { drained: Drained { mut messages, next }, redirected } =
-        claim_page(&node, &account, recipient, page, position).await?;
+        claim_page(&node, &account, recipient, page).await?;
     // The store does not have the latest acknowledgements yet.
     messages.retain(|message| !node.routing().acks.is_acknowledged(&account, message.id, recipient.device));
     let entry = |InboxMessage { id, seq, stamp, xml, retracted }| Entry {
@@ -81,10 +98,9 @@ pub(super) async fn page(
             // XEP-0198 §4: a redirected message has a timestamp, however recent it is. One to this session's own address has
             // only followed it to a new bind.
             let is_own = stanza.to().is_some_and(|to| to.as_str() == jid.as_str());
-            match Some(seq) <= position || redirected.contains(&seq) && !is_own {
-                true => inbox::delayed(&stanza, &account, stamp),
-                false => with_delay(&node, &account, stanza, stamp),
-            }
+            let is_redirected = redirected.contains(&seq) && !is_own && !faults::makes(Fault::DelayOmitted);
+            let is_late = Some(seq) <= position || is_redirected || delayed.contains(&seq);
+            with_delay(&node, &account, stanza, stamp, is_late)
         }),
     };
     Ok(ReadResult::Page { messages: messages.into_iter().map(entry).collect(), next })
@@ -95,7 +111,6 @@ async fn claim_page(
     account: &BareJid,
     recipient: DeliverySession,
     Page { pass, after, takes_own, .. }: Page,
-    position: Option<u64>,
 ) -> Result<Claimed, StorageError> {
     let storage = &node.storage;
     if let (Some(device), None) = (recipient.device, after) {
@@ -117,16 +132,18 @@ async fn claim_page(
         return Ok(Claimed::default());
     }
     let lock = node.routing().claims.lock(account).await;
+    // The inbox is listed first, so a session that it names and the route table lacks has certainly ended.
+    let list = ListInbox { user: account.clone(), device: recipient.device, after, limit: u32::MAX };
+    let entries = storage.ask(list).await?;
     let mut live = inbox::live(node, account).await?;
-    // The claim makes the store forget the sessions that have ended.
-    let redirected = pending_for_others(node, account, recipient, after.max(position)).await?;
+    let ended = ended_sessions(&entries, &live);
     live.retain(|bind| !takes_own || *bind != recipient.bind);
     let read = InboxRead { recipient, pass, live, after, limit: PAGE_MESSAGES };
     let (store, user, claimed) = (storage.clone(), account.clone(), read.clone());
     // A task of its own keeps the lock if the session ends.
     let claim = tokio::spawn(async move {
         let _lock = lock;
-        store.drain_inbox(&user, claimed).await
+        store.drain_from_ended(&user, claimed, ended).await
     });
     let drained = claim.await.map_err(|_| StorageError::Closed)??;
     if faults::makes(Fault::DrainDeletes) {
@@ -137,20 +154,28 @@ async fn claim_page(
         };
         storage.run(AcknowledgeMessages { messages: drained.messages.iter().map(arrived).collect() }).await?;
     }
-    Ok(Claimed { drained: merge(drained, read_shared(node, account, &read).await?), redirected })
+    let shared = read_shared(node, account, &read).await?;
+    let mut redirected = pending_for_others(&entries, recipient);
+    redirected.extend(shared.messages.iter().map(|message| message.seq));
+    Ok(Claimed { drained: merge(drained, shared), redirected })
 }
 
-/// The numbers of the next messages that are pending for some session, live or ended, but not for `recipient`.
-async fn pending_for_others(
-    node: &NodeContext,
-    account: &BareJid,
-    recipient: DeliverySession,
-    after: Option<u64>,
-) -> Result<BTreeSet<u64>, StorageError> {
-    let list = ListInbox { user: account.clone(), device: recipient.device, after, limit: u32::MAX };
-    let mut entries = node.storage.ask(list).await?;
-    entries.retain(|entry| !entry.sessions.is_empty() && !entry.is_pending(None, &[recipient.bind]));
-    Ok(entries.iter().map(|entry| entry.seq).collect())
+/// The sessions that the first `entries` are pending for, and that are not `live`.
+fn ended_sessions(entries: &[InboxEntry], live: &[BindIndex]) -> EndedSessions {
+    let mut ended = Vec::new();
+    for session in entries.iter().flat_map(|entry| &entry.sessions) {
+        if ended.len() < MAX_PAGE && !live.contains(&session.bind) && !ended.contains(&session.bind) {
+            ended.push(session.bind);
+        }
+    }
+    EndedSessions { binds: ended, listed_to: entries.last().map_or(0, |entry| entry.seq) }
+}
+
+/// The numbers of the messages that are pending for some session, live or ended, but not for `recipient`.
+fn pending_for_others(entries: &[InboxEntry], recipient: DeliverySession) -> BTreeSet<u64> {
+    let is_for_others =
+        |entry: &&InboxEntry| !entry.sessions.is_empty() && !entry.is_pending(None, &[recipient.bind]);
+    entries.iter().filter(is_for_others).map(|entry| entry.seq).collect()
 }
 
 /// Whether another device may get a message. One for a single resource follows the rules for carbon copies (XEP-0280 §6.1), which

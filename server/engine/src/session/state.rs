@@ -14,6 +14,7 @@ pub mod reception;
 pub mod remote;
 mod rooms;
 pub mod roster_pushes;
+pub(crate) mod sent_messages;
 pub mod sleep;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -103,6 +104,8 @@ pub struct SessionState {
     rooms: rooms::Rooms,
     /// Receivers, contacts and rooms on other servers.
     remote: remote::Remote,
+    /// Tells the client's repetitions from its resends.
+    pub(crate) sent_messages: sent_messages::SharedSentMessages,
 }
 
 impl SessionState {
@@ -146,6 +149,7 @@ impl SessionState {
             reception: PendingMessageMode::default(),
             rooms: rooms::Rooms::default(),
             remote: remote::Remote::default(),
+            sent_messages: Arc::default(),
         }
     }
 

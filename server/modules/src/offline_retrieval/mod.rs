@@ -127,10 +127,14 @@ fn perform(
             Outcome::later(async move { or_refusal(&packet, remove(&reader, &packet, &positions).await) })
         }
         // Later requests of the client wait until the messages are removed.
-        RetrievalRequest::Purge => Outcome::later(async move {
-            let purged = reader.purge().await;
-            or_refusal(&packet, purged.map(|_count| vec![Effect::Route(packet.stanza.result(None))]))
-        }),
+        RetrievalRequest::Purge => {
+            // Monal and Conversations purge without looking, and expect to find the messages in the archive.
+            let is_blind = !session.fetches();
+            Outcome::later(async move {
+                let purged = if is_blind { reader.purge_archived().await } else { reader.purge().await };
+                or_refusal(&packet, purged.map(|_count| vec![Effect::Route(packet.stanza.result(None))]))
+            })
+        }
     }
 }
 

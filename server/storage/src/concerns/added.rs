@@ -126,6 +126,9 @@ added! {
         1122 ImportBindings since SignOn;
         1160 SetGroupVisible since VisibleGroups;
         1240 BuildPushIndex since PushIndex;
+        1300 StoreDeduplicated since Duplicates;
+        1301 ClaimFromEnded since InboxGuards;
+        1302 PurgeArchived since InboxGuards;
         65000 SwapSample since LargeMessages, if test;
     }
     queries {

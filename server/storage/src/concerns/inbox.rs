@@ -5,7 +5,7 @@ use althing_proto::jid::Jid;
 use althing_proto::stanza_id::StanzaId;
 use bytes::Bytes;
 
-use super::archive::find_archived;
+use super::archive::{ArchiveRow, find_archived};
 use super::messages::{
     ARCHIVES, DeviceId, INBOXES, InboxDelivery, InboxQuota, MAILBOXES, MAX_PAGE, MailboxTotals, MessageOwner,
     PageFill, Scope, change_totals, number_of, text_key, text_of,
@@ -24,6 +24,9 @@ pub(crate) const MAX_EXAMINED_ROWS: usize = 2_000;
 /// The start of an inbox is scanned after this many messages, so that the engine learns to skip the deleted rows. Otherwise
 /// the next login would step over those of a whole session at once.
 const SCAN_INTERVAL_MESSAGES: u64 = 2_048;
+
+/// How many of an archive's first messages are searched for one that the user has received.
+const MAX_EXAMINED_ARCHIVE_ROWS: usize = 64;
 
 /// A session to which messages are being delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -384,8 +387,19 @@ impl Apply for ClaimInbox {
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<DrainedRows, Refusal> {
+        self.claim(rows, |_, _| true)
+    }
+}
+
+impl ClaimInbox {
+    /// Claims a page. It ends before the first message that would be taken from a session for which `is_known` is false.
+    fn claim(
+        &self,
+        rows: &mut Tx<'_, '_>,
+        is_known: impl Fn(&BindIndex, u64) -> bool,
+    ) -> Result<DrainedRows, Refusal> {
         Scope::of(rows, |rows| {
-            let ClaimInbox { user, drain } = &self;
+            let ClaimInbox { user, drain } = self;
 
             let mut last = drain.after.unwrap_or(0);
             let (mut fill, mut drained) = (PageFill::default(), DrainedRows { seqs: Vec::new(), next: None });
@@ -394,10 +408,11 @@ impl Apply for ClaimInbox {
             }
             let (mut inbox, mut looked) = (InboxCursor::after(last), 0);
             while let Some((seq, mut row)) = inbox.next(rows, user)? {
+                let has_new_session = row.sessions.iter().any(|(session, _)| !is_known(&session.bind, seq));
                 let take = row.take(drain);
                 let fits = take == ClaimResult::Left
                     || fill.takes(drain.limit, usize::try_from(row.size).unwrap_or(usize::MAX));
-                if looked == MAX_EXAMINED_ROWS || !fits {
+                if looked == MAX_EXAMINED_ROWS || !fits || take == ClaimResult::Taken && has_new_session {
                     drained.next = Some(last);
                     break;
                 }
@@ -410,6 +425,43 @@ impl Apply for ClaimInbox {
                 }
             }
             Ok(drained)
+        })
+    }
+}
+
+/// As [`ClaimInbox`], but takes messages only from sessions that are known to have ended. Any other session may have bound since the
+/// live ones were listed, so the page ends before its message, and the caller lists them again.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClaimFromEnded {
+    pub(crate) claim: ClaimInbox,
+    pub(crate) ended: EndedSessions,
+}
+
+/// The ended sessions that a listing of an inbox has shown.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndedSessions {
+    /// At most [`MAX_PAGE`] sessions.
+    pub binds: Vec<BindIndex>,
+    /// The last listed number. The sessions keep their later messages for now, so the caller knows which ones it has redirected.
+    pub listed_to: u64,
+}
+
+impl Apply for ClaimFromEnded {
+    type Outcome = DrainedRows;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
+
+    fn check(&self) -> Result<(), StorageError> {
+        self.claim.check()?;
+        check_ids(self.ended.binds.len())
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<DrainedRows, Refusal> {
+        let InboxRead { recipient, live, .. } = &self.claim.drain;
+        self.claim.claim(rows, |bind, seq| {
+            let has_ended = seq <= self.ended.listed_to && self.ended.binds.contains(bind);
+            *bind == recipient.bind || live.contains(bind) || has_ended
         })
     }
 }
@@ -570,8 +622,19 @@ impl Apply for PurgeInbox {
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Purged, Refusal> {
+        self.purge(rows, |_, _| Ok(true))
+    }
+}
+
+impl PurgeInbox {
+    /// Removes the messages for whose numbers `may_remove` is true.
+    fn purge(
+        &self,
+        rows: &mut Tx<'_, '_>,
+        may_remove: impl Fn(&Tx<'_, '_>, u64) -> Result<bool, Fault>,
+    ) -> Result<Purged, Refusal> {
         Scope::of(rows, |rows| {
-            let PurgeInbox { user, device, live, after, limit } = &self;
+            let PurgeInbox { user, device, live, after, limit } = self;
             let mut purged = Purged { count: 0, next: None };
             let (mut last, mut looked) = (*after, 0);
             let mut inbox = InboxCursor::after(last);
@@ -581,12 +644,37 @@ impl Apply for PurgeInbox {
                     break;
                 }
                 (last, looked) = (seq, looked + 1);
-                if !row.is_pending(*device, live) {
+                if !row.is_pending(*device, live) && may_remove(rows, seq)? {
                     purged.count += u32::from(rows.mark_received(user, seq, row, *device)?);
                 }
             }
             Ok(purged)
         })
+    }
+}
+
+/// As [`PurgeInbox`], for a client that reads the archive after the last message that it has received. Unarchived messages stay.
+/// All stay if the archive has no incoming message that is older than the inbox, because the client then has nowhere to start.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PurgeArchived(pub(crate) PurgeInbox);
+
+impl Apply for PurgeArchived {
+    type Outcome = Purged;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
+
+    fn check(&self) -> Result<(), StorageError> {
+        self.0.check()
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Purged, Refusal> {
+        let user = &self.0.user;
+        let oldest_pending = waiting_after(rows, user, 0, 1)?.first().map_or(0, |(seq, _)| *seq);
+        let archived = rows.numbered::<ArchiveRow>((&ARCHIVES, user), 0, MAX_EXAMINED_ARCHIVE_ROWS)?;
+        if !archived.iter().any(|(seq, row)| *seq < oldest_pending && !row.outgoing) {
+            return Ok(Purged { count: 0, next: None });
+        }
+        self.0.purge(rows, |rows, seq| Ok(rows.get(&ARCHIVES.numbered(user, seq))?.is_some()))
     }
 }
 
@@ -715,7 +803,12 @@ impl Lookup for GetInboxSummary {
 mod tests {
     use super::*;
     use crate::concerns::messages::*;
+    use crate::conformance::messages::{JULIET, message};
+    use crate::conformance::{jid, on_every_backend, with_users};
+    use crate::tagged::assert_golden;
     use crate::*;
+
+    on_every_backend!(a_claim_spares_the_message_of_a_session_that_has_just_bound);
 
     const PHONE: Option<DeviceId> = Some(DeviceId(1));
     const DESK: Option<DeviceId> = Some(DeviceId(2));
@@ -736,6 +829,38 @@ mod tests {
         let recipient = DeliverySession { bind: BindIndex(bind), device };
         let live = live.iter().map(|bind| BindIndex(*bind)).collect();
         InboxRead { recipient, pass, live, after: None, limit: 9 }
+    }
+
+    async fn a_claim_spares_the_message_of_a_session_that_has_just_bound(storage: Storage) {
+        with_users(&storage).await;
+        // Session 1 has ended, 2 reads the inbox, and 3 has bound since the live sessions were listed.
+        for (number, bind) in [(1, 1), (2, 3), (3, 1)] {
+            let mut message = message(number, 0);
+            let session = DeliverySession { bind: BindIndex(bind), device: None };
+            message.owners[1].inbox.as_mut().unwrap().sessions = vec![session];
+            storage.run(message).await.unwrap();
+        }
+        let claim = async |read| {
+            let ended = EndedSessions { binds: vec![BindIndex(1)], listed_to: 3 };
+            let page = storage.drain_from_ended(&jid(JULIET), read, ended).await.unwrap();
+            (Vec::from_iter(page.messages.iter().map(|message| message.seq)), page.next)
+        };
+        assert_eq!(claim(drain(2, None, 1, &[2])).await, (vec![1], Some(1)));
+        assert_eq!(claim(InboxRead { after: Some(1), ..drain(2, None, 1, &[2, 3]) }).await, (vec![3], None));
+    }
+
+    #[test]
+    fn golden_bytes() {
+        let claim = ClaimInbox { user: jid("a@b"), drain: drain(2, None, 1, &[2]) };
+        let ended = EndedSessions { binds: vec![BindIndex(7)], listed_to: 8 };
+        let purge = PurgeInbox { user: jid("a@b"), device: None, live: Vec::new(), after: 4, limit: 5 };
+        assert_golden!(
+            Command,
+            [
+                ("05150361406202000101020009010708", Command::from(ClaimFromEnded { claim, ended })),
+                ("05160361406200000405", Command::from(PurgeArchived(purge))),
+            ]
+        );
     }
 
     #[test]

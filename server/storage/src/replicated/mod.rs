@@ -46,17 +46,17 @@
 //! - `StoreMessageOnce` finds its record and returns the same outcome. `ForgetSends` finds no records.
 //! - `ClaimOutbox` and `SettleOutbox` lead to the same rows.
 //! - `RetractMessage` finds the tombstone and returns `false`.
-//! - `ClaimInbox` with the same `pass` returns the same messages again, except those that were received since.
+//! - `ClaimInbox` or `ClaimFromEnded` with the same `pass` returns the same messages again, except those that were received since.
 //! - `ReleaseMessages` also releases messages that a session has read since, so a message may be delivered twice.
 //! - `AcknowledgeMessages` finds no messages, so the returned number is lower.
 //! - `AcknowledgeEarlyMessages` and `AcknowledgeAndSettle` return more messages as unknown.
 //! - `MoveToInbox` puts the message into the inbox again, even if it was received since.
-//! - `PurgeInbox` also removes messages that arrived since.
+//! - `PurgeInbox` and `PurgeArchived` also remove messages that arrived since.
 //! - `RecordDevice` and `SetArchivePreferences` write the same data again.
 //! - `SweepMessages` deletes further expired messages.
 //! - `StoreStreamMessage` leaves the number of handled stanzas unchanged. A message with the same position in its stream is
 //!   not stored again, even if it was deleted since. Otherwise it has the effect of `StoreMessage`.
-//! - `StoreOfflineMessage` and `StoreReceipt` have the effect of one of these two.
+//! - `StoreOfflineMessage`, `StoreReceipt` and `StoreDeduplicated` have the effect of one of these two.
 //! - `ChangeStreams` leads to the same records, since numbers only increase. Without reading first, it could restore
 //!   the record of a stream that has ended since.
 //! - `BeginRestore`, `RestoreRows` and `FinishRestore` have the same effect again. They are refused if another restore
@@ -97,6 +97,7 @@ use althing_cluster::store_log::{StoreLog, StoreLogError};
 use async_trait::async_trait;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::concerns::added::AddedCommand;
 use super::embedded::Embedded;
 use super::{Answer, Command, Query, Reply, StorageBackend, StorageError};
 
@@ -345,7 +346,7 @@ pub(crate) fn is_in_order(command: &Command) -> bool {
             | Command::StoreOutbound(_)
             | Command::StoreMessageOnce(_)
             | Command::ChangeStreams(_)
-    )
+    ) || matches!(command.innermost().added(), Some(AddedCommand::StoreDeduplicated(_)))
 }
 
 /// The error for a change or a query that nodes of an older release do not know.

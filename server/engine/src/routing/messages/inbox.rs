@@ -179,7 +179,7 @@ impl Reader {
     /// # Errors
     /// [`StorageError`].
     pub async fn has_some(&self) -> Result<bool, StorageError> {
-        if self.node.storage.ask(GetInboxSummary { user: self.account.clone() }).await?.messages == 0 {
+        if self.is_empty().await? {
             return Ok(false);
         }
         let (live, mut after) = (self.live().await?, None);
@@ -223,7 +223,7 @@ impl Reader {
     /// # Errors
     /// [`StorageError`].
     pub async fn count(&self) -> Result<usize, StorageError> {
-        if self.node.storage.ask(GetInboxSummary { user: self.account.clone() }).await?.messages == 0 {
+        if self.is_empty().await? {
             return Ok(0);
         }
         let live = self.live().await?;
@@ -292,12 +292,30 @@ impl Reader {
     /// # Errors
     /// [`StorageError`].
     pub async fn purge(&self) -> Result<u32, StorageError> {
-        // Some clients purge at every login, usually with nothing pending. A read is cheaper than a commit.
-        if self.node.storage.ask(GetInboxSummary { user: self.account.clone() }).await?.messages == 0 {
+        if self.is_empty().await? {
             return Ok(0);
         }
         let live = self.live().await?;
         self.node.storage.purge_inbox(&self.account, self.device, live).await
+    }
+
+    /// As [`purge`](Self::purge), but spares the messages that the client would not find in the archive.
+    ///
+    /// # Errors
+    /// [`StorageError`].
+    #[doc(hidden)]
+    pub async fn purge_archived(&self) -> Result<u32, StorageError> {
+        let has_archive = self.node.config().settings_of(self.account.domain().as_str()).archive;
+        // Some clients purge at every login, usually with nothing pending. A read is cheaper than a commit.
+        if !has_archive || self.is_empty().await? {
+            return Ok(0);
+        }
+        let live = self.live().await?;
+        self.node.storage.purge_archived(&self.account, self.device, live).await
+    }
+
+    async fn is_empty(&self) -> Result<bool, StorageError> {
+        Ok(self.node.storage.ask(GetInboxSummary { user: self.account.clone() }).await?.messages == 0)
     }
 
     /// Waits for a slow client, with a timeout, and returns whether it keeps up now. So a client that requests more and more gets
@@ -380,12 +398,19 @@ pub fn with_id_and_delay(message: &InboxMessage, account: &BareJid) -> Option<St
 /// Adds the time of arrival to a message for this account (XEP-0203 §2), unless this server has already added one.
 #[must_use]
 pub fn delayed(stanza: &Stanza, account: &BareJid, stamp: Timestamp) -> Stanza {
-    let domain = account.domain().as_str();
-    let says_when = |child: &Element| child.is("delay", ns::DELAY) && child.attr("from") == Some(domain);
-    if stanza.element().children().any(says_when) {
+    if is_delayed(stanza, account) {
         return stanza.clone();
     }
-    stanza.with_child(delay_element(domain, stamp))
+    stanza.with_child(delay_element(account.domain().as_str(), stamp))
+}
+
+/// Whether this server has added the time of arrival to a message for this account.
+pub(crate) fn is_delayed(stanza: &Stanza, account: &BareJid) -> bool {
+    let domain = account.domain().as_str();
+    stanza
+        .element()
+        .children()
+        .any(|child| child.is("delay", ns::DELAY) && child.attr("from") == Some(domain))
 }
 
 /// The `<delay/>` with which `domain` states the time of arrival.

@@ -9,6 +9,8 @@
 //! notices the other. The sender cannot tell an absent user from one that is disabled or has blocked it. Only registered users of
 //! the same domain learn that an account does not exist.
 
+mod duplicates;
+
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +26,8 @@ use althing_base::rules::delivery_rules;
 use althing_base::rules::delivery_rules::policy_of;
 use althing_base::runtime::workers;
 use althing_cluster::backoff::Backoff;
-use althing_cluster::feature::Feature;
+use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{BareJid, FullJid, Jid};
-use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::error::{StreamCondition, StreamError};
@@ -54,7 +55,8 @@ use crate::routing::servers::sending::OutboxTicket;
 use crate::routing::servers::{failures, refusals, sending};
 use crate::routing::{bots, bounce, drive, failover};
 use crate::session::handle::EndReason;
-use crate::session::stream::acknowledgements::{AckGuard, as_first_sent};
+use crate::session::stream::acknowledgements::AckGuard;
+use duplicates::{SameId, repeatable_id, unique_id};
 
 /// How long a message is retried while the store is unavailable. After that, its sender gets an error.
 const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -166,26 +168,6 @@ pub fn random_id(node: &NodeContext) -> Option<StanzaId> {
     })
 }
 
-/// The id of a message that has an origin-id (XEP-0359). It depends only on sender and content, so the message is stored once if
-/// a client or a remote server resends it on a new stream. `xml` is the message as a standalone document.
-fn repeatable_id(node: &NodeContext, message: &Stanza, xml: &[u8]) -> Option<StanzaId> {
-    let from = message.from().filter(|_| message.element().has_child("origin-id", ns::STANZA_ID))?;
-    let first = if node.is_remote(from) {
-        as_first_sent(message)
-    } else if is_ours(node, from)
-        && message.to().is_none_or(|to| is_ours(node, to))
-        && node.storage.engine.supports(Feature::LocalOriginIds)
-    {
-        // The new session can have another resource.
-        Some(as_first_sent(message).as_ref().unwrap_or(message).with_from(from.to_bare()))
-    } else {
-        // A message to a remote server stays in its sender's archive if it bounces, so the user's retry would never be sent.
-        return None;
-    };
-    let first = first.map(|first| first.to_standalone());
-    Some(StanzaId::derived(node.stream_secret.get()?, &[b"origin-id", first.as_deref().unwrap_or(xml)]))
-}
-
 /// The application that has submitted a message. It gets the result of the commit, and the sender gets no error.
 #[derive(Debug)]
 pub(super) struct Submitter {
@@ -202,6 +184,7 @@ pub(super) struct Submitter {
 #[derive(Debug)]
 pub struct PreparedMessage {
     id: StanzaId,
+    same_id: SameId,
     stamp: Timestamp,
     since: Instant,
     xml: Bytes,
@@ -230,20 +213,10 @@ impl PreparedMessage {
     ) -> PreparedMessage {
         let xml = Bytes::from(stanza.to_standalone());
         let stamp = node.now();
-        // If the system provides no randomness, a hash that is unique in practice is good enough for an id.
-        let derived = || {
-            let parts = [&node.node_id.get().to_be_bytes()[..], &stamp.as_millis().to_be_bytes(), &xml];
-            StanzaId::derived(&node.decoy_secret, &parts)
-        };
-        // If the store has a record of the sender's stream, the id is derived from it. A stanza that is sent again is then stored
-        // once.
-        let known = ack_guard.zip(node.stream_secret.get());
-        let id = repeatable_id(node, stanza, &xml)
-            .or_else(|| known.and_then(|(ack_guard, secret)| ack_guard.stanza_id(secret, stanza, &xml)))
-            .or_else(|| random_id(node))
-            .unwrap_or_else(derived);
+        let repeatable = repeatable_id(node, stanza, &xml);
         PreparedMessage {
-            id,
+            id: repeatable.unwrap_or_else(|| unique_id(node, stanza, &xml, ack_guard, stamp)),
+            same_id: if repeatable.is_some() { SameId::Duplicate } else { SameId::Impossible },
             stamp,
             since: Instant::now(),
             xml,
@@ -275,7 +248,7 @@ impl PreparedMessage {
 
     /// Makes it the message of an application, with this id. Its commit is durable, whatever the configuration says.
     pub(super) fn with_submitter(self, id: StanzaId, submitter: Submitter) -> Self {
-        PreparedMessage { id, submitter: Some(Box::new(submitter)), ..self }
+        PreparedMessage { id, same_id: SameId::Impossible, submitter: Some(Box::new(submitter)), ..self }
     }
 
     fn key(&self) -> Option<SendKey> {
@@ -325,7 +298,13 @@ impl PreparedMessage {
             return match self.key() {
                 key if self.has_receipt_quota() => node.storage.store_receipt(key, message, options),
                 Some(key) => node.storage.store_message_once(key, message, options.shares),
-                None => node.storage.store_stream_message(message, options),
+                None => match self.same_id {
+                    SameId::Impossible => node.storage.store_stream_message(message, options),
+                    SameId::Duplicate => node.storage.store_deduplicated(message, options, None),
+                    SameId::Repetition(repetition) => {
+                        node.storage.store_deduplicated(message, options, Some(repetition))
+                    }
+                },
             };
         };
         let (pair, from, limits) = (ticket.pair.clone(), from.clone(), sending::outbox_limits(node));
@@ -590,6 +569,7 @@ impl PreparedMessage {
             }
             Ok(mut outcome) => {
                 guard.mark_committed();
+                let is_duplicate = self.take_duplicate_report(&mut outcome);
                 if let Some(ticket) = &self.outbox
                     && let Some(OwnerOutcome::At(number)) = outcome.pop()
                 {
@@ -599,7 +579,12 @@ impl PreparedMessage {
                     // Sessions cannot put messages into order without a number.
                     guard.wait_until_first().await;
                 }
-                let notified = self.notify(node, &outcome, &recipients);
+                let chosen = recipients.iter().map(|recipient| recipient.bind).collect();
+                let owed = match is_duplicate {
+                    true => Box::pin(self.replace_with_stored(node, &outcome, chosen)).await,
+                    false => Some(chosen),
+                };
+                let notified = owed.and_then(|owed| self.notify(node, &outcome, owed));
                 if self.is_returned(node, &outcome) {
                     // The error follows the carbon copies of the message, and precedes the acknowledgement.
                     Box::pin(drive(node, bounce::unavailable(node, &self.stanza))).await;
@@ -610,7 +595,7 @@ impl PreparedMessage {
                 self.answer_submitter(Ok(outcome));
                 drop(self.permit);
                 let Some((entry, notified)) = notified else { return };
-                if recipients.is_empty() {
+                if entry.owed.is_empty() {
                     return waiting_messages::spawn_find_next_recipient(node, entry);
                 }
                 let recipient = notified.recipient().await;
@@ -686,7 +671,7 @@ impl PreparedMessage {
         &self,
         node: &Arc<NodeContext>,
         outcome: &[OwnerOutcome],
-        recipients: &[DeliverySession],
+        owed: Vec<BindIndex>,
     ) -> Option<(Arc<Entry>, Notified)> {
         if outcome.is_empty() {
             // Only the outbox has the stanza.
@@ -720,7 +705,6 @@ impl PreparedMessage {
             return None;
         }
         let (is_returned, outcome) = (self.is_returned(node, outcome), outcome.last());
-        let owed: Vec<_> = recipients.iter().map(|recipient| recipient.bind).collect();
         if outcome == Some(&OwnerOutcome::UnknownUser) || number(outcome).is_none() && owed.is_empty() {
             if !is_returned {
                 node.metrics.dropped(Dropped::Rule);

@@ -175,11 +175,22 @@ impl Session {
             Read::Page(page) => {
                 let recipient = DeliverySession { bind: self.state.index(), device: self.device() };
                 let jid = self.state.jid().clone();
-                inbox_reads::page(node, jid, recipient, page, self.delivery.position()).boxed_local()
+                inbox_reads::page(
+                    node,
+                    jid,
+                    recipient,
+                    page,
+                    self.delivery.position(),
+                    self.delivery.delayed_numbers(),
+                )
+                .boxed_local()
             }
-            Read::Gap { first, last } => {
-                inbox_reads::gap(node, ReadNumbers { user: account, first, last }).boxed_local()
-            }
+            Read::Gap { first, last } => inbox_reads::gap(
+                node,
+                ReadNumbers { user: account, first, last },
+                self.delivery.delayed_numbers(),
+            )
+            .boxed_local(),
         };
         self.spawn(reading, |session, result| {
             let result = result.unwrap_or_else(|error| {

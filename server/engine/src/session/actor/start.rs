@@ -106,6 +106,7 @@ impl Session {
         outbox.allow_burst(outbox.held_bytes().saturating_sub(node.bounds.outbox_bytes.get()));
         outbox.set_acknowledger(session.acknowledger());
         session.state.set_rights(handed.rights);
+        *session.state.sent_messages.lock() = std::mem::take(&mut handed.sent_messages);
         if let Some(connection) = connection {
             handed.more.interests.nodes.retain(|name| connection.rights.may_read_node(name));
         }

@@ -26,6 +26,7 @@ use althing_proto::time::Timestamp;
 use crate::core::rights::Rights;
 use crate::session::state::occupants::KnownOccupants;
 use crate::session::state::remote::Remote;
+use crate::session::state::sent_messages::SentMessages;
 
 /// How long the transfer of a session from another node may take. Longer than the timeout for a change of the route table.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(28);
@@ -215,6 +216,9 @@ pub struct TransferredSession {
     /// The rights of the session. An older node drops them, and then those of the resuming login apply.
     #[serde(skip)]
     pub rights: Rights,
+    /// The client's last messages with an origin-id.
+    #[serde(skip)]
+    pub(crate) sent_messages: SentMessages,
     /// The rest.
     pub carried: Carried,
 }
@@ -250,6 +254,7 @@ impl TransferredSession {
             device: None,
             sleep: None,
             rights: Rights::default(),
+            sent_messages: SentMessages::default(),
             carried,
         }
     }
@@ -292,6 +297,9 @@ impl TransferredSession {
             if Feature::Rights.is_in(version) {
                 bytes.extend(wire::encode(&self.rights)?);
             }
+            if Feature::Duplicates.is_in(version) {
+                bytes.extend(wire::encode(&self.sent_messages)?);
+            }
         }
         Ok(bytes.into())
     }
@@ -310,8 +318,9 @@ impl TransferredSession {
             true => (None, sleep),
             false => wire::decode_first::<SleepFields>(sleep).map(|(sleep, rest)| (Some(sleep), rest))?,
         };
-        let rights = if rights.is_empty() { Rights::default() } else { wire::decode(rights)? };
-        Ok(TransferredSession { more, rooms, remote, queued, device, sleep, rights, ..handed })
+        let (rights, sent) = if rights.is_empty() { Default::default() } else { wire::decode_first(rights)? };
+        let sent_messages = if sent.is_empty() { SentMessages::default() } else { wire::decode(sent)? };
+        Ok(TransferredSession { more, rooms, remote, queued, device, sleep, rights, sent_messages, ..handed })
     }
 }
 
@@ -403,6 +412,12 @@ mod tests {
         assert_eq!(handed.encode(5).unwrap(), longest);
         let newest = handed.encode(6).unwrap();
         assert_eq!(newest[longest.len()..], [1, 1, 9]);
-        assert_eq!(TransferredSession::decode(&newest), Ok(handed));
+        assert_eq!(TransferredSession::decode(&newest).as_ref(), Ok(&handed));
+        let mut handed = handed;
+        handed.sent_messages.record(StanzaId::from_bytes([0; 16]), Some(Count(3)), Timestamp::from_millis(4));
+        assert_eq!(handed.encode(8).unwrap(), newest);
+        let with_sent = handed.encode(9).unwrap();
+        assert_eq!(with_sent[newest.len()..], [1, 0, 1, 1, 3, 4, 0]);
+        assert_eq!(TransferredSession::decode(&with_sent), Ok(handed));
     }
 }

@@ -45,6 +45,9 @@ impl Scene {
             report
                 .violations
                 .retain(|violation| !is_missing(violation) || violation.sent_ms >= excused_before);
+            if super::has_earlier_release() {
+                report.violations.retain(|violation| violation.kind != ViolationKind::Undated);
+            }
             let is_waiting = report.violations.iter().any(|it| it.kind == ViolationKind::Outstanding);
             if is_waiting && began.elapsed() < ARRIVAL_TIMEOUT {
                 sleep(CHECK_INTERVAL).await;

@@ -1,7 +1,8 @@
 //! `make test-nemesis SEED=… SECONDS=…`: five nodes have one fault or change of members after another, derived from a seed. Meanwhile, clients send
 //! messages to each other and to rooms, and resume their streams on any node. Then their logs are checked
 //! (`src/nemesis/checker.rs`, `src/nemesis/room_checker.rs`). Sleeping phones have to get an alert after each text
-//! (`src/nemesis/phones.rs`). Accounts with several devices have to get each chat on all of them (`carbons.rs`).
+//! (`src/nemesis/phones.rs`). Accounts with several devices have to get each chat on all of them (`carbons.rs`), and the users of
+//! iPhones have to see each chat once. The seed also varies buffer sizes, and delays inside the nodes (`cluster/src/delays.rs`).
 //!
 //! The last line contains the statistics. With root, `ip` and `nft`, there are also network faults. With
 //! `ALTHING_NEMESIS_SCENE=fixed` there are three nodes that never change; with `slow` they are only starved or get a slow disk;
@@ -18,7 +19,8 @@ mod relays;
 mod upgrade;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::fmt::Debug;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,17 +31,20 @@ use althing_tests::deadline::{number, within_time};
 use althing_tests::lab::Lab;
 use althing_tests::login::{Account, connect};
 use althing_tests::members::FOUNDERS;
+use althing_tests::nemesis::buffers::Buffers;
 use althing_tests::nemesis::checker::{Figures, Rules, Violation, check};
 use althing_tests::nemesis::crowd::{Behaviour, Crowd, Stage};
 use althing_tests::nemesis::device_checker;
 use althing_tests::nemesis::devices::{self, Devices};
+use althing_tests::nemesis::iphone_checker;
+use althing_tests::nemesis::iphones::{IPHONES, IPhones};
 use althing_tests::nemesis::log::Log;
 use althing_tests::nemesis::phones::{PHONES, Phones};
 use althing_tests::nemesis::plan::{Fault, Kind, Plan};
 use althing_tests::nemesis::room_checker::Report;
 use althing_tests::nemesis::room_log::check_at_rest;
 use althing_tests::nemesis::slowness::{can_delay_flushes, delay_flushes, starve};
-use althing_tests::nemesis::user::User;
+use althing_tests::nemesis::user::{User, chat_rate};
 use althing_tests::postgres::{self, ReplicatedDatabase};
 use althing_tests::rooms;
 use althing_tests::setup::DOMAIN;
@@ -61,8 +66,8 @@ const ROOM_INTERVAL: Duration = Duration::from_millis(400);
 const HEAL_TIMEOUT: Duration = Duration::from_secs(90);
 /// Minimum number of faults and of acknowledged messages. A run continues until it has reached them, for at most twice its time.
 const LEAST_FAULTS: usize = 5;
-const LEAST_ACKNOWLEDGED: usize = 5_000;
 const LEAST_ACKNOWLEDGED_IN_ROOMS: usize = 100;
+const LEAST_SHOWN_ON_IPHONES: usize = 50;
 /// Additional time for an election and for a busy machine.
 const MARGIN: Duration = Duration::from_secs(8);
 /// Time between two checks of a condition.
@@ -111,6 +116,11 @@ impl Script {
         !matches!(self, Script::Journey | Script::Upgrade)
     }
 
+    /// Whether the nodes have seeded delays. The gate runs `fixed`, whose result should not depend on luck.
+    fn has_delays(self) -> bool {
+        matches!(self, Script::Members | Script::Relays)
+    }
+
     fn nodes(self) -> usize {
         match self {
             Script::Fixed | Script::Relays | Script::Slow | Script::Upgrade => FOUNDERS,
@@ -118,6 +128,16 @@ impl Script {
             Script::Journey => journey::NODES,
         }
     }
+}
+
+/// Minimum number of acknowledged chats.
+fn least_acknowledged() -> usize {
+    200 * chat_rate()
+}
+
+/// Whether a node runs an earlier release. Those before 0.8 omit some timestamps, and purge chats that an iPhone has not seen.
+fn has_earlier_release() -> bool {
+    Script::chosen() == Script::Upgrade || std::env::var_os("ALTHING_BIN_NODE_0").is_some()
 }
 
 fn main() -> ExitCode {
@@ -154,6 +174,7 @@ async fn report(network: Option<Lab>) -> ExitCode {
     let began = Instant::now();
     let (mut in_rooms, mut of_database, mut hits) = (Report::default(), None, Hits::default());
     let mut on_devices = device_checker::Report::default();
+    let mut on_iphones = iphone_checker::Report::default();
     let (faults, outcome) = match Scene::open(network, seed).await {
         Ok(mut scene) => {
             let outcome = Box::pin(scene.run(Duration::from_secs(seconds))).await;
@@ -165,6 +186,7 @@ async fn report(network: Option<Lab>) -> ExitCode {
             }
             in_rooms = std::mem::take(&mut scene.in_rooms);
             on_devices = std::mem::take(&mut scene.on_devices);
+            on_iphones = std::mem::take(&mut scene.on_iphones);
             hits = std::mem::take(&mut scene.hits);
             of_database = scene.database_faults;
             (std::mem::take(&mut scene.faults), outcome)
@@ -182,7 +204,7 @@ async fn report(network: Option<Lab>) -> ExitCode {
                 println!("the logs cannot be written: {error}");
             }
             let enough = faults.len() >= LEAST_FAULTS
-                && figures.acknowledged >= LEAST_ACKNOWLEDGED
+                && figures.acknowledged >= least_acknowledged()
                 && in_rooms.acknowledged >= LEAST_ACKNOWLEDGED_IN_ROOMS
                 && on_devices.owed >= carbons::LEAST_OWED
                 && hits.is_enough()
@@ -201,8 +223,10 @@ async fn report(network: Option<Lab>) -> ExitCode {
             if is_disrupted {
                 println!("BREACH a rolling restart has ended a stream or refused a message");
             }
-            let is_clean =
-                violations.is_empty() && in_rooms.violations.is_empty() && on_devices.violations.is_empty();
+            let is_clean = violations.is_empty()
+                && in_rooms.violations.is_empty()
+                && on_devices.violations.is_empty()
+                && on_iphones.violations.is_empty();
             (figures, enough && !is_disrupted && is_clean)
         }
         Err(error) => {
@@ -215,7 +239,7 @@ async fn report(network: Option<Lab>) -> ExitCode {
     let of_database = of_database.map(|faults| format!("; database: {faults}")).unwrap_or_default();
     println!(
         "nemesis {word}: seed {seed} seconds {time} faults {faults} {figures}; in rooms: {in_rooms}; \
-         on devices: {on_devices}; {hits}{of_database}"
+         on devices: {on_devices}; on iPhones: {on_iphones}; {hits}{of_database}"
     );
     if held { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -268,10 +292,14 @@ fn folder() -> Option<PathBuf> {
 fn write(logs: &[Log]) -> Result<()> {
     let Some(folder) = folder() else { return Ok(()) };
     for (client, log) in logs.iter().enumerate() {
-        let lines: Vec<String> = log.0.iter().map(|(at, entry)| format!("{at} {entry:?}\n")).collect();
-        std::fs::write(folder.join(format!("client-{client}")), lines.concat())?;
+        write_log(&folder.join(format!("client-{client}")), &log.0)?;
     }
     Ok(())
+}
+
+fn write_log(file: &Path, entries: &[(u64, impl Debug)]) -> Result<()> {
+    let lines: Vec<String> = entries.iter().map(|(at, entry)| format!("{at} {entry:?}\n")).collect();
+    Ok(std::fs::write(file, lines.concat())?)
 }
 
 struct Scene {
@@ -285,6 +313,7 @@ struct Scene {
     users: Vec<JoinHandle<Log>>,
     phones: Phones,
     devices: Devices,
+    iphones: Option<IPhones>,
     progress: JoinHandle<()>,
     plan: Plan,
     /// The number of members: the first nodes.
@@ -295,6 +324,7 @@ struct Scene {
     owner: Account,
     in_rooms: Report,
     on_devices: device_checker::Report,
+    on_iphones: iphone_checker::Report,
     hits: Hits,
     /// The beginning and the end of each fault, in milliseconds.
     faults: Vec<(u64, u64)>,
@@ -317,7 +347,10 @@ impl Scene {
         };
         let storage = database.as_ref().map(ReplicatedDatabase::overlay).unwrap_or_default();
         let times = if script == Script::Upgrade { LONG_LEASES } else { SHORT_TIMES };
-        let overlay = format!("{storage}{times}{keys}{}", rooms::UNLIMITED);
+        let buffers = script.is_random().then(|| Buffers::small(seed));
+        let limits = buffers.map(Buffers::overlay).unwrap_or_default();
+        let buffers = buffers.unwrap_or(Buffers::DEFAULT);
+        let overlay = format!("{storage}{times}{keys}{limits}{}", rooms::UNLIMITED);
         let cluster = if script == Script::Journey {
             TestCluster::start_single(script.nodes(), &overlay).await?
         } else {
@@ -330,6 +363,11 @@ impl Scene {
                     node.set_binary(Some(PathBuf::from(&released)));
                 }
             }
+            if script.has_delays() {
+                for (index, node) in cluster.nodes_mut().iter_mut().enumerate() {
+                    node.set_variable("ALTHING_DELAY_SEED", &format!("{seed}-{index}"));
+                }
+            }
             cluster.start_all().await?;
             cluster
         };
@@ -337,10 +375,15 @@ impl Scene {
         let owner = Account::fresh("owner");
         let sleepers: Vec<Account> = (0..PHONES).map(|_| Account::fresh("phone")).collect();
         let with_devices: Vec<Account> = (0..devices::ACCOUNTS).map(|_| Account::fresh("devices")).collect();
-        for account in accounts.iter().chain(&sleepers).chain(&with_devices).chain([&owner]) {
+        let with_iphones: Vec<Account> = (0..IPHONES).map(|_| Account::fresh("iphone")).collect();
+        for account in
+            accounts.iter().chain(&sleepers).chain(&with_iphones).chain(&with_devices).chain([&owner])
+        {
             let (data, jid) = (cluster.node(0).setup().data(), account.bare(DOMAIN));
             admin::add_user(&data, &jid, &account.password).await?;
         }
+        let has_delays = cluster.node(0).log().contains("seeded delays are active");
+        println!("{buffers:?}, {} seeded delays", if has_delays { "with" } else { "without" });
         let mut creator = connect(&cluster.endpoint(0), &owner, "creator").await?;
         for room in 0..ROOMS {
             rooms::create(&mut creator, room).await?;
@@ -352,10 +395,14 @@ impl Scene {
         rooms.resize(CLIENTS, Vec::new());
         let behaviour = Behaviour { rooms, room_interval: ROOM_INTERVAL, is_steady: false };
         let crowd = Arc::new(Crowd::new(cluster.endpoints(), accounts, seed, behaviour));
+        let iphones = match script.is_random() && !has_earlier_release() {
+            true => Some(Box::pin(IPhones::start(Arc::clone(&crowd), with_iphones, &owner)).await?),
+            false => None,
+        };
         let (stage, stages) = watch::channel(Stage::Talk);
         let user = |own| tokio::spawn(User::new(own, Arc::clone(&crowd), stages.clone()).run());
         let users = (0..CLIENTS).map(user).collect();
-        let devices = Devices::start(Arc::clone(&crowd), with_devices);
+        let devices = Devices::start(Arc::clone(&crowd), with_devices, buffers);
         let observed = Arc::clone(&crowd);
         let progress = tokio::spawn(async move {
             loop {
@@ -381,6 +428,7 @@ impl Scene {
             users,
             phones,
             devices,
+            iphones,
             progress,
             plan,
             nodes: if script == Script::Journey { 1 } else { script.nodes() },
@@ -388,6 +436,7 @@ impl Scene {
             owner,
             in_rooms: Report::default(),
             on_devices: device_checker::Report::default(),
+            on_iphones: iphone_checker::Report::default(),
             hits: Hits::default(),
             faults: Vec::new(),
         };
@@ -400,7 +449,7 @@ impl Scene {
         let began = Instant::now();
         let is_enough = |scene: &Self| {
             scene.faults.len() >= LEAST_FAULTS
-                && scene.crowd.progress().acknowledged >= LEAST_ACKNOWLEDGED
+                && scene.crowd.progress().acknowledged >= least_acknowledged()
                 && scene.hits.is_enough()
         };
         while began.elapsed() < time
@@ -437,6 +486,7 @@ impl Scene {
         self.stage.send_replace(Stage::Settle);
         self.phones.stop_writing();
         self.devices.settle();
+        self.iphones.iter().for_each(IPhones::settle);
         self.until(HEAL_TIMEOUT, "all that was written acknowledged", |crowd| {
             let behind = crowd.behind(Stage::Settle);
             (!behind.is_empty()).then(|| format!("clients {behind:?} are not there"))
@@ -470,8 +520,29 @@ impl Scene {
             logs.push(within_time(HEAL_TIMEOUT, "leaving", async { Ok(user.await?) }).await?);
         }
         self.on_devices = Box::pin(self.check_devices()).await?;
+        self.on_iphones = self.check_iphones().await?;
         self.until_alerted().await?;
         Ok(logs)
+    }
+
+    /// Waits until the iPhones show all chats, and prints the violations.
+    async fn check_iphones(&self) -> Result<iphone_checker::Report> {
+        let Some(iphones) = &self.iphones else { return Ok(iphone_checker::Report::default()) };
+        let began = Instant::now();
+        loop {
+            let report = iphone_checker::check(&iphones.logs());
+            let is_waiting =
+                report.violations.iter().any(|it| matches!(it, iphone_checker::Violation::Unseen(_)));
+            if is_waiting && began.elapsed() < HEAL_TIMEOUT / 3 {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            for violation in report.violations.iter().take(SHOWN) {
+                println!("BREACH on an iPhone: {violation:?}");
+            }
+            ensure!(report.shown >= LEAST_SHOWN_ON_IPHONES, "too little happened on the iPhones: {report}");
+            return Ok(report);
+        }
     }
 
     /// Waits until an alert has followed the last text for each phone.
@@ -608,13 +679,13 @@ impl Scene {
             std::fs::write(folder.join("primary"), database.primary.log())?;
         }
         for (device, log) in self.devices.logs().iter().enumerate() {
-            let lines: Vec<String> = log.iter().map(|(at, event)| format!("{at} {event:?}\n")).collect();
-            std::fs::write(folder.join(format!("device-{device}")), lines.concat())?;
+            write_log(&folder.join(format!("device-{device}")), log)?;
+        }
+        for (phone, log) in self.iphones.iter().flat_map(IPhones::logs).enumerate() {
+            write_log(&folder.join(format!("iphone-{phone}")), &log)?;
         }
         for log in self.crowd.room_logs() {
-            let lines: Vec<String> =
-                log.entries.iter().map(|(at, entry)| format!("{at} {entry:?}\n")).collect();
-            std::fs::write(folder.join(format!("room-{}-client-{}", log.room, log.client)), lines.concat())?;
+            write_log(&folder.join(format!("room-{}-client-{}", log.room, log.client)), &log.entries)?;
         }
         Ok(())
     }

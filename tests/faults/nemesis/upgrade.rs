@@ -7,7 +7,7 @@ use althing_tests::nemesis::crowd::Redirection;
 use althing_tests::nemesis::plan::Kind;
 use anyhow::{Result, ensure};
 
-use super::{CLIENTS, HEAL_TIMEOUT, LEAST_ACKNOWLEDGED, Scene};
+use super::{CLIENTS, HEAL_TIMEOUT, Scene, least_acknowledged};
 
 /// Version 0.3 sends each push notification only once, so it cannot promise an alert for each text.
 fn release_retries_pushes() -> Result<bool> {
@@ -50,7 +50,7 @@ impl Scene {
         }
         self.until(HEAL_TIMEOUT, "enough messages", |crowd| {
             let progress = crowd.progress();
-            (progress.acknowledged < LEAST_ACKNOWLEDGED).then(|| progress.to_string())
+            (progress.acknowledged < least_acknowledged()).then(|| progress.to_string())
         })
         .await
     }

@@ -9,6 +9,8 @@
 //!
 //! - An original can arrive after newer chats if another device has disconnected without acknowledging it.
 //! - An original can follow its copy if the session no longer remembers that copy.
+//!
+//! An original needs a `<delay/>` if it was routed to another device (XEP-0198 §4), or is older than the stream (XEP-0160 §3).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,6 +22,8 @@ use super::log::Number;
 pub const DEVICES_PER_ACCOUNT: usize = 3;
 /// The number of carbon copies that a session remembers.
 const REMEMBERED_COPIES: usize = 1_024;
+/// After this time from its initial presence, the route tables of all nodes have a session.
+const ROUTE_REPLICATION_MS: u64 = 500;
 /// The explanation of a violation includes the events this long before and after it.
 const CONTEXT_MS: u64 = 3_000;
 
@@ -34,10 +38,18 @@ pub fn account_of(device: usize) -> usize {
 pub enum Form {
     /// The message itself.
     Original,
+    /// The message itself, with a `<delay/>` (XEP-0203).
+    DelayedOriginal,
     /// A carbon copy in `<received/>`.
     ReceivedCopy,
     /// A carbon copy in `<sent/>`.
     SentCopy,
+}
+
+impl Form {
+    fn is_original(self) -> bool {
+        matches!(self, Form::Original | Form::DelayedOriginal)
+    }
 }
 
 /// The JID to which a chat is sent.
@@ -112,6 +124,8 @@ pub enum ViolationKind {
     OutOfOrder,
     /// The chat is not in the account's archive, has the wrong form, or has returned to its sender.
     Stray,
+    /// The chat was redirected or stored offline, but has no `<delay/>`.
+    Undated,
 }
 
 /// A violation on one stream.
@@ -142,6 +156,8 @@ pub struct Report {
     pub owed: usize,
     /// Number of carbon copies that have arrived.
     pub copies: usize,
+    /// Number of originals that needed a `<delay/>`.
+    pub late: usize,
     /// Number of arrivals that one of the exceptions explains.
     pub excused: usize,
     /// The violations, stream by stream.
@@ -150,10 +166,10 @@ pub struct Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { streams, resumed, lags, owed, copies, excused, violations } = self;
+        let Report { streams, resumed, lags, owed, copies, late, excused, violations } = self;
         write!(
             f,
-            "streams {streams} resumed {resumed} lags {lags} owed {owed} copies {copies} excused {excused} breaches {}",
+            "streams {streams} resumed {resumed} lags {lags} owed {owed} copies {copies} late {late} excused {excused} breaches {}",
             violations.len()
         )
     }
@@ -179,6 +195,8 @@ struct Outage {
 #[derive(Default)]
 struct Stream {
     device: usize,
+    /// When its first connection was authenticated.
+    began: u64,
     available: Option<u64>,
     arrivals: Vec<Arrival>,
     outages: Vec<Outage>,
@@ -202,7 +220,9 @@ fn streams_of(device: usize, log: &[(u64, Event)]) -> Vec<Stream> {
     for (at, event) in log {
         match event {
             Event::Connected(_) => connected = *at,
-            Event::Bound => streams.push(Stream { device, is_connected: true, ..Stream::default() }),
+            Event::Bound => {
+                streams.push(Stream { device, began: connected, is_connected: true, ..Stream::default() })
+            }
             Event::Available(_) => {
                 for outage in streams.iter_mut().flat_map(|stream| &mut stream.outages) {
                     outage.until.get_or_insert(*at);
@@ -242,6 +262,8 @@ struct Account<'a> {
     streams: Vec<Stream>,
     /// When each chat was first sent.
     sent: &'a BTreeMap<Number, u64>,
+    /// The chats to full JIDs.
+    directed: &'a BTreeSet<Number>,
     rules: Rules<'a>,
 }
 
@@ -260,7 +282,7 @@ impl Account<'_> {
         let mut copied = BTreeMap::new();
         let (mut seen, mut copies, mut newest) = (BTreeSet::new(), 0, 0);
         for &Arrival { at, chat, form, is_available } in &stream.arrivals {
-            let is_original = form == Form::Original;
+            let is_original = form.is_original();
             let party = if form == Form::SentCopy { chat.from } else { chat.to };
             let belongs = account_of(party) == account_of(stream.device) && chat.from != stream.device;
             let Some(&position) = self.positions.get(&chat).filter(|_| belongs) else {
@@ -290,6 +312,34 @@ impl Account<'_> {
     fn is_left_by_other(&self, stream: &Stream, chat: Number, now: u64) -> bool {
         let mut others = self.streams.iter().filter(|other| other.device != stream.device);
         others.any(|other| other.may_have_left(chat, self.sent_at(chat), now, self.rules))
+    }
+
+    /// Checks that the client can tell late originals from live ones.
+    fn check_timestamps(&self, stream: &Stream, report: &mut Report) {
+        let before = self.streams.iter().flat_map(|other| &other.arrivals);
+        let before =
+            before.filter(|arrival| self.rules.whole(arrival.at, stream.began) > self.rules.settle_ms);
+        let last_offline = before.filter_map(|arrival| self.positions.get(&arrival.chat)).max();
+        for &Arrival { at, chat, form, .. } in stream.arrivals.iter().filter(|it| it.form.is_original()) {
+            let is_offline = self.positions.get(&chat).is_some_and(|position| Some(position) <= last_offline);
+            if is_offline || chat.to != stream.device && self.is_routed_to_addressee(chat) {
+                report.late += 1;
+                if form == Form::Original {
+                    report.violations.push(self.violation(ViolationKind::Undated, stream, chat, at));
+                }
+            }
+        }
+    }
+
+    /// Whether the session that the chat names has existed from before it was sent until it has arrived there.
+    fn is_routed_to_addressee(&self, chat: Number) -> bool {
+        let sent = self.sent_at(chat);
+        let has_received = |stream: &Stream| {
+            stream.device == chat.to
+                && stream.available.is_some_and(|available| available + ROUTE_REPLICATION_MS < sent)
+                && stream.arrivals.iter().any(|arrival| arrival.chat == chat && arrival.form.is_original())
+        };
+        self.directed.contains(&chat) && self.streams.iter().any(has_received)
     }
 
     /// Checks that the stream has received every chat that it is owed.
@@ -326,9 +376,11 @@ impl History {
     #[must_use]
     pub fn check(&self, rules: Rules<'_>) -> Report {
         let (mut report, mut sent) = (Report::default(), BTreeMap::new());
+        let mut directed = BTreeSet::new();
         for (at, event) in self.logs.iter().flatten() {
             match event {
-                Event::Sent(chat, _) => {
+                Event::Sent(chat, address) => {
+                    directed.extend((*address == Address::Full).then_some(*chat));
                     sent.insert(*chat, *at);
                 }
                 Event::Resumed => report.resumed += 1,
@@ -340,9 +392,10 @@ impl History {
             let logs = self.logs.iter().enumerate().filter(|(device, _)| account_of(*device) == number);
             let streams = logs.flat_map(|(device, log)| streams_of(device, log)).collect();
             let positions = archive.iter().copied().zip(0..).collect();
-            let account = Account { archive, positions, streams, sent: &sent, rules };
+            let account = Account { archive, positions, streams, sent: &sent, directed: &directed, rules };
             for stream in &account.streams {
                 account.check_arrivals(stream, &mut report);
+                account.check_timestamps(stream, &mut report);
                 account.check_completeness(stream, &mut report);
             }
         }
@@ -398,7 +451,7 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    use super::ViolationKind::{Duplicate, OutOfOrder, Outstanding, Skipped, Stray};
+    use super::ViolationKind::{Duplicate, OutOfOrder, Outstanding, Skipped, Stray, Undated};
     use super::*;
 
     const RULES: Rules<'_> = Rules { settle_ms: 1_000, faults: &[] };
@@ -532,6 +585,27 @@ mod tests {
         assert_eq!(late(Form::Original, false, 0), Some(OutOfOrder));
         assert_eq!(late(Form::Original, true, 2 * RULES.settle_ms), Some(OutOfOrder));
         assert_eq!(late(Form::ReceivedCopy, true, 0), Some(OutOfOrder));
+    }
+
+    #[test]
+    fn a_redirected_original_needs_a_timestamp() {
+        let mut story = Story::new();
+        story.now += ROUTE_REPLICATION_MS;
+        let [dated, undated] = story.chats();
+        for chat in [dated, undated] {
+            story.add(PHONE, Event::Received(chat, Form::Original));
+        }
+        let [live] = story.cut(PHONE).chats();
+        story.add(DESK, Event::Received(dated, Form::DelayedOriginal)).original(undated).original(live);
+        assert_eq!(story.violations(), [(Undated, undated)]);
+    }
+
+    #[test]
+    fn an_original_that_is_older_than_the_stream_needs_a_timestamp() {
+        let mut story = Story::new();
+        let chat = story.send(FRIEND, DESK);
+        story.original(chat).cut(DESK).now += 2 * RULES.settle_ms;
+        assert_eq!(story.log_in(DESK).original(chat).violations(), [(Undated, chat)]);
     }
 
     #[test]

@@ -11,14 +11,21 @@
 //! | `checker` | checks all logs against the delivery guarantees                          |
 //! | `devices` | accounts with several devices that use carbon copies                     |
 //! | `device_checker` | checks that each of their streams gets every chat once, in order  |
+//! | `iphones` | phones with the habits of Monal                                          |
+//! | `iphone_checker` | checks that their users see every chat once                       |
+//! | `stream`  | XEP-0198 for devices and iPhones                                         |
+//! | `buffers` | the sizes of the nodes' buffers                                          |
 //! | `phones`  | sleeping phones, and the check that each text alerts them                |
 //! | `room_log` | the observations of the clients in chat rooms                           |
 //! | `room_checker` | checks them against the guarantees of rooms                         |
 
+pub mod buffers;
 pub mod checker;
 pub mod crowd;
 pub mod device_checker;
 pub mod devices;
+pub mod iphone_checker;
+pub mod iphones;
 pub mod log;
 pub mod phones;
 pub mod plan;
@@ -26,4 +33,5 @@ pub mod rng;
 pub mod room_checker;
 pub mod room_log;
 pub mod slowness;
+mod stream;
 pub mod user;

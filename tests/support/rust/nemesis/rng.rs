@@ -1,5 +1,8 @@
 //! Pseudo-random numbers that are the same for the same seed.
 
+use std::ops::Range;
+use std::time::Duration;
+
 /// A generator (splitmix64).
 #[derive(Debug, Clone)]
 pub struct Rng(u64);
@@ -29,6 +32,11 @@ impl Rng {
     /// An index into a list with `length` elements; 0 if it is empty.
     pub fn index(&mut self, length: usize) -> usize {
         usize::try_from(self.below(length as u64)).unwrap_or_default()
+    }
+
+    /// A time in this range of milliseconds.
+    pub fn millis(&mut self, range: Range<u64>) -> Duration {
+        Duration::from_millis(range.start + self.below(range.end - range.start))
     }
 
     /// Shuffles a list.

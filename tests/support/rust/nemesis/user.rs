@@ -16,26 +16,19 @@ use super::crowd::{Behaviour, Crowd, Stage};
 use super::log::{CountSource, Entry, Log, Number};
 use super::rng::Rng;
 use super::room_log::Observation;
+use super::stream::{BIND_TIMEOUT, LOGIN_TIMEOUT, RECONNECT_DELAY};
 use crate::archive::catch_up;
 use crate::client::{Client, Event, Security};
-use crate::deadline::{step, within_time};
+use crate::deadline::{self, step, within_time};
 use crate::login::{authenticated, bind, connect};
 use crate::rooms;
 
 /// The resource of all clients.
 const RESOURCE: &str = "person";
-/// Time between two messages of a client.
-const INTERVAL: Duration = Duration::from_millis(40);
 /// Time between two requests for an acknowledgement.
 const ACK_REQUEST_INTERVAL: Duration = Duration::from_millis(300);
 /// Maximum time for an answer. After it, the client closes the connection.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
-/// Time between two attempts to reconnect.
-const RECONNECT_DELAY: Duration = Duration::from_millis(150);
-/// Maximum time for a login. A node that is paused still accepts connections.
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum time for a resumption or a bind, which wait until a failed node is declared down.
-const BIND_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of unacknowledged stanzas.
 const WINDOW: usize = 60;
 /// A connection is closed after one to two times this time.
@@ -43,6 +36,12 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(12);
 
 /// The clients whose number is a multiple of this sometimes stop reading.
 const STALLING_MODULUS: usize = 3;
+
+/// The number of chats that each client sends per second.
+#[must_use]
+pub fn chat_rate() -> usize {
+    deadline::number("ALTHING_NEMESIS_RATE", 25).max(1)
+}
 
 /// A client between two connections.
 pub struct User {
@@ -353,7 +352,7 @@ impl User {
         let Behaviour { room_interval, is_steady, .. } = self.crowd.behaviour;
         let mut talk = Talk {
             client,
-            pace: interval(INTERVAL),
+            pace: interval(Duration::from_secs(1).div_f64(chat_rate() as f64)),
             room_pace: interval(room_interval),
             ask: interval(ACK_REQUEST_INTERVAL.max(room_interval)),
             asked: None,

@@ -31,20 +31,6 @@ pub fn lengths(tree: &Tree, limit: usize, allowed: &[(&str, &str)], findings: &m
     }
 }
 
-/// No crate in `folders` has more than `max_lines` lines.
-pub fn crate_sizes(tree: &Tree, folders: &[&str], max_lines: usize, findings: &mut Vec<Finding>) {
-    for folder in folders {
-        let files = tree.rust().filter(|(path, _)| path.starts_with(folder));
-        let lines: usize = files.map(|(_, text)| text.lines().count()).sum();
-        if lines > max_lines {
-            findings.push(Finding::new(
-                *folder,
-                format!("has {lines} lines, above {max_lines}: split the crate"),
-            ));
-        }
-    }
-}
-
 /// Words only occur where the rules permit it. Paths that only exist on one machine do not occur at all.
 pub fn words(tree: &Tree, rules: &[WordRule], findings: &mut Vec<Finding>) {
     for (path, text) in tree.rust() {
@@ -212,12 +198,5 @@ mod tests {
         let files = [("proto/src/a.rs", ""), ("docs/a.md", text)];
         let check = |tree: &Tree, out: &mut Vec<Finding>| named_paths(tree, &["proto/"], out);
         assert_eq!(found(check, &files), ["docs/a.md:1", "docs/a.md:2"]);
-    }
-
-    #[test]
-    fn a_crate_is_measured_with_all_its_files() {
-        let check = |tree: &Tree, findings: &mut Vec<Finding>| crate_sizes(tree, &["a/", "b/"], 2, findings);
-        assert!(found(check, &[("a/x.rs", "1\n2\n"), ("b/x.rs", "1\n")]).is_empty());
-        assert_eq!(found(check, &[("a/x.rs", "1\n2\n"), ("a/y.rs", "1\n")]).len(), 1);
     }
 }

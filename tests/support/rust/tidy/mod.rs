@@ -10,6 +10,7 @@ pub mod queues;
 pub mod races;
 pub mod reads;
 pub mod references;
+pub mod sizes;
 pub mod table;
 pub mod tasks;
 pub mod tree;
@@ -40,8 +41,8 @@ pub fn inspect(tree: &Tree) -> Vec<Finding> {
     checks::lengths(tree, table::MAX_LINES, table::LONG_FILES, &mut findings);
     checks::words(tree, table::WORDS, &mut findings);
     checks::named_paths(tree, table::TOP_LEVEL, &mut findings);
-    checks::crate_sizes(tree, table::CODE, table::MAX_CRATE_LINES, &mut findings);
-    checks::crate_sizes(tree, &["server/node/src/"], table::MAX_NODE_LINES, &mut findings);
+    sizes::crate_sizes(tree, table::CODE, table::MAX_CRATE_LINES, &mut findings);
+    sizes::crate_sizes(tree, &["server/node/src/"], table::MAX_NODE_LINES, &mut findings);
     for (folder, order) in table::LAYERS {
         layers::layers(tree, folder, order, &mut findings);
     }

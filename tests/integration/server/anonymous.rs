@@ -6,10 +6,9 @@ use althing_proto::ns;
 use althing_tests::admin::ask;
 use althing_tests::client::{Client, Security, stanza_error};
 use althing_tests::cluster::TestCluster;
-use althing_tests::deadline::within;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{bind, newcomer, offered};
-use althing_tests::node::{POLL, TestNode};
+use althing_tests::node::TestNode;
 use althing_tests::tls::Versions;
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -38,7 +37,7 @@ async fn say(from: &mut Client, to: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// Two anonymous users and a registered one exchange messages. Afterwards, the anonymous accounts are deleted.
+/// Two anonymous users and a registered one exchange messages. Afterwards, the anonymous users leave.
 async fn talk(node: &TestNode, endpoints: &[Endpoint]) {
     let at = |index: usize| &endpoints[index % endpoints.len()];
     let (mut one, mut other) = (visitor(at(0)).await.unwrap(), visitor(at(1)).await.unwrap());
@@ -55,25 +54,22 @@ async fn talk(node: &TestNode, endpoints: &[Endpoint]) {
     assert_eq!(visitors(node).await.unwrap(), 2);
     one.close().await.unwrap();
     other.close().await.unwrap();
-    let gone = async {
-        while visitors(node).await? > 0 {
-            tokio::time::sleep(POLL).await;
-        }
-        Ok(())
-    };
-    within("the accounts of visitors go", gone).await.unwrap();
 }
 
 #[tokio::test]
 async fn visitors_talk_and_leave_nothing() {
     let node = TestNode::start(OVERLAY).await.unwrap();
     talk(&node, &[node.endpoint()]).await;
+    node.until_written().await.unwrap();
+    assert_eq!(visitors(&node).await.unwrap(), 0);
 }
 
 #[tokio::test]
 async fn visitors_talk_across_nodes_and_leave_nothing() {
-    let cluster = TestCluster::start(3, OVERLAY).await.unwrap();
+    let mut cluster = TestCluster::start(3, OVERLAY).await.unwrap();
     talk(cluster.node(0), &cluster.endpoints()).await;
+    cluster.until_written().await.unwrap();
+    assert_eq!(visitors(cluster.node(0)).await.unwrap(), 0);
 }
 
 #[tokio::test]

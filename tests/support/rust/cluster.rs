@@ -268,6 +268,17 @@ impl TestCluster {
         Ok(found.iter().sum())
     }
 
+    /// [`TestNode::until_written`] for each running node.
+    ///
+    /// # Errors
+    /// See [`eventually`].
+    pub async fn until_written(&mut self) -> Result<()> {
+        for index in self.running() {
+            self.nodes[index].until_written().await?;
+        }
+        Ok(())
+    }
+
     fn running(&mut self) -> Vec<usize> {
         let alive =
             self.nodes.iter_mut().enumerate().filter_map(|(index, node)| node.is_alive().then_some(index));
@@ -276,6 +287,18 @@ impl TestCluster {
 }
 
 impl TestNode {
+    /// Waits until the node has finished the writes that follow its responses so far, such as login times and logouts.
+    ///
+    /// # Errors
+    /// See [`eventually`].
+    pub async fn until_written(&self) -> Result<()> {
+        let data = self.setup().data();
+        let request =
+            serde_json::json!({"request": "operation.1", "name": "poll_background_writes", "input": {}});
+        let what = format!("the background writes of {}", self.setup().name);
+        eventually(&what, || admin::ask(&data, &request), |answer| answer["output"] == true).await.map(drop)
+    }
+
     /// Waits until a metric exists and has the expected value. `series` is a name with all its labels, or a name alone for
     /// the sum over all labels.
     ///

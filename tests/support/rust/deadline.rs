@@ -8,6 +8,9 @@ use anyhow::{Context, Result};
 
 use crate::node::POLL;
 
+/// The variable that stretches the short fixed timeouts of a node.
+pub const TIMER_FACTOR: &str = "ALTHING_TEST_TIMER_FACTOR";
+
 /// Maximum time for one step of a test, for example a stanza, a handshake or an answer. It is so long that only missing
 /// events reach it, also on a busy machine. `ALTHING_TEST_DEADLINE_S` (seconds) changes it, to see failures sooner.
 #[must_use]

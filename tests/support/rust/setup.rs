@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use anyhow::{Context, Result, bail, ensure};
 use toml::{Table, Value};
 
+use crate::cluster::LONG_LEASES;
+use crate::deadline::{TIMER_FACTOR, number};
 use crate::postgres::Database;
 use crate::tls::{Authority, write_certificate};
 
@@ -61,6 +63,12 @@ pub struct Membership {
 }
 
 impl Setup {
+    /// The value of [`TIMER_FACTOR`]. A cluster without [`LONG_LEASES`] may be testing failures, so it keeps the real timeouts.
+    pub(crate) fn timer_factor(&self) -> usize {
+        let is_patient = self.cluster.is_none() || self.overlay.contains(LONG_LEASES);
+        if is_patient { number(TIMER_FACTOR, 4) } else { 1 }
+    }
+
     /// Writes the configuration file and returns its path.
     ///
     /// # Errors

@@ -48,22 +48,23 @@ test-nemesis-federation: $(SERVER) ## run that fault test between two clusters t
 test-journey: $(OPTIMIZED_SERVER) ## test message delivery while a server grows to seven nodes and shrinks to one
 	@$(WITH_OPTIMIZED) ALTHING_NEMESIS_SCENE=journey $(CARGO) test -q --workspace --test nemesis
 
-# Each bug, with the violation that must reveal it in one of three runs: the timing of the faults varies.
-NEMESIS_FAULTS := ack-before-commit:wrong_count drain-deletes:lost handled-not-committed:wrong_count
+# Each bug, with a scene and the violation that must reveal it in one of four runs: the timing of the faults varies.
+NEMESIS_FAULTS := ack-before-commit:fixed:wrong.count drain-deletes:fixed:lost handled-not-committed:fixed:wrong.count \
+	account-acks-carried:general:Skipped delay-omitted:general:Undated
 
 test-nemesis-proof: ## check that the fault test finds deliberate bugs
 	$(BUILD_SERVER) --features faults
 	@mkdir -p target/faults
 	cp $(ALTHING) target/faults/althing
 	$(BUILD_SERVER)
-	@for pair in $(NEMESIS_FAULTS); do \
-		fault=$${pair%%:*}; breach=$$(echo $${pair#*:} | tr _ ' '); log=target/faults/$$fault.log; echo "== $$fault"; \
-		for seed in $(SEED) $$(($(SEED) + 1)) $$(($(SEED) + 2)) none; do \
+	@for bug in $(NEMESIS_FAULTS); do \
+		set -- $$(echo $$bug | tr : ' '); fault=$$1; scene=$$2; breach=$$3; log=target/faults/$$fault.log; echo "== $$fault"; \
+		for seed in $$(seq $(SEED) $$(($(SEED) + 3))) none; do \
 			if [ $$seed = none ]; then echo "NOT found by $$breach: $$fault"; exit 1; fi; \
-			ALTHING_NEMESIS_SCENE=fixed ALTHING_FAULT=$$fault ALTHING_BIN=$(CURDIR)/target/faults/althing ALTHING_NEMESIS_SEED=$$seed \
+			ALTHING_NEMESIS_SCENE=$$scene ALTHING_FAULT=$$fault ALTHING_BIN=$(CURDIR)/target/faults/althing ALTHING_NEMESIS_SEED=$$seed \
 				ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q --workspace --test nemesis > $$log 2>&1 || true; \
 			grep '^nemesis ' $$log; \
-			if grep '^breaches in all' $$log | grep "\"$$breach\""; then break; fi; \
+			if grep -E '^(breaches in all|series of breaches)' $$log | grep -w "$$breach"; then break; fi; \
 		done; \
 	done
 

@@ -196,6 +196,7 @@ impl Session {
                 }
                 state.online = Some(OnlineAccounts(Arc::clone(&session.node.routes)));
                 state.set_rights(session.state.rights());
+                state.sent_messages = Arc::clone(&session.state.sent_messages);
                 state.set_carbons(session.state.wants_carbons());
                 session.state = state.with_avatar(shown);
                 session.state.set_privacy(privacy);

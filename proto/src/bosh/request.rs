@@ -13,6 +13,10 @@ use crate::xml::writer::write_element;
 /// §14.1.
 const MAX_RID: u64 = (1 << 53) - 1;
 
+/// How many times the maximum size of a request may be written for it, including stanzas that are then skipped. This is enough
+/// for one stanza in which every character is escaped.
+const MAX_WRITTEN_FACTOR: usize = 4;
+
 /// The maximum size of a request in bytes, for a stream with these limits. Clients put all stanzas that wait into one request.
 #[must_use]
 pub fn max_request_bytes(limits: Limits) -> usize {
@@ -88,7 +92,9 @@ pub(super) fn payload(mut request: &[u8], limits: Limits, may_skip: bool) -> Res
     let (mut reader, mut payload) = (reader(limits), Vec::new());
     root(&mut reader, &mut request)?;
     reader.set_skipping(may_skip);
+    let mut discarded = 0;
     loop {
+        let unread = request.len();
         match reader.next(&mut request)? {
             Some(XmlEvent::Element(element)) => {
                 let start = payload.len();
@@ -97,15 +103,18 @@ pub(super) fn payload(mut request: &[u8], limits: Limits, may_skip: bool) -> Res
                 let has_outgrown = may_skip && payload.len() - start > limits.stanza_bytes;
                 let outgrown = has_outgrown.then_some(LimitExceeded::StanzaBytes(limits.stanza_bytes));
                 if let Some(limit) = reader.take_exceeded().or(outgrown) {
+                    discarded += payload.len() - start;
                     payload.truncate(start);
                     write_element(&skipped::stub(element, limit)?, ns::CLIENT, &mut payload);
+                    // As whitespace, the skipped bytes still count for the account's rate limit.
+                    payload.resize(payload.len().max(start + unread - request.len()), b' ');
                 }
             }
             Some(XmlEvent::StreamEnd) => break,
             Some(XmlEvent::StreamStart(_)) | None => return Err(bad_request("<body/> has no end")),
         }
         // An element grows when it is written, if its parts use a prefix that was declared once.
-        if payload.len() > most {
+        if payload.len() > most || payload.len() + discarded > most.saturating_mul(MAX_WRITTEN_FACTOR) {
             return Err(too_large());
         }
     }

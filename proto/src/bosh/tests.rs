@@ -274,12 +274,28 @@ fn no_part_of_an_invalid_request_counts() {
         (body(11, "", &["<a>".repeat(65), "</a>".repeat(65)].concat()), "policy-violation"),
         (body(11, "", &" ".repeat(600_000)), "policy-violation"),
         (body(11, &prefix, &"<p:a/>".repeat(3_000)), "policy-violation"),
+        (
+            body(11, &prefix, &format!("<message>{}</message>", "<p:a/>".repeat(3_000)).repeat(3)),
+            "policy-violation",
+        ),
     ] {
         let mut test = Test::new(USUAL);
         assert_eq!(test.post_as(11, &request), format!("11 terminate {condition}"));
         assert_eq!(test.read(), "");
     }
     assert_eq!(Head::read(body(1 << 53, "", "").as_bytes()).unwrap_err().condition, Condition::BadRequest);
+}
+
+#[test]
+fn the_stream_reads_as_many_bytes_as_a_skipped_stanza_had() {
+    for text in ["x".repeat(300_000), format!("<![CDATA[{}]]>", "&".repeat(200_000))] {
+        let payload = format!("<message>{text}</message><a/>");
+        let mut test = Test::new(USUAL);
+        test.post(11, "", &payload);
+        let read = test.session.read(usize::MAX);
+        assert!(read.starts_with(b"<message><skipped ") && read.ends_with(b" <a/>"));
+        assert_eq!(read.len(), payload.len());
+    }
 }
 
 /// A client that follows the rules, on a network that delays, repeats and loses requests and answers.

@@ -32,7 +32,7 @@ const MIN_PERMITS_PER_SECOND: u128 = 1_000;
 const MAX_PERMITS_PER_PASS: usize = 64;
 
 /// After this many permits, the thread first [catches up](yield_to_remote_wakeups) with the work that other threads have sent it.
-const PERMITS_PER_CATCH_UP: usize = 32;
+const PERMITS_PER_CATCH_UP: usize = 16;
 
 /// PURE: the number of permits in this pass. `passed` is the duration of the last pass, and `waits` is how long the first task
 /// has been waiting.
@@ -157,6 +157,8 @@ impl PermitTask {
             if granted >= PERMITS_PER_CATCH_UP {
                 granted = 0;
                 yield_to_remote_wakeups().await;
+                // The burst itself causes most of that work, so this time earns it no further permits.
+                last = Instant::now();
             } else if self.0.waiting.lock().is_empty() {
                 self.0.filled.notified().await;
                 last = Instant::now();

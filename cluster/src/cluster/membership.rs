@@ -12,9 +12,15 @@ use crate::controller::{Controller, MemberReply, MemberRequest, MembershipState,
 use crate::lease::{Lease, LeaseState};
 use crate::link::hello::ClusterId;
 use crate::members::{Bootstrap, BootstrapError, Bootstrapped};
+use crate::routes::NodeState;
+use crate::routes::command::NodeDown;
 
 /// Interval at which a node without a lease asks whether it still is a member.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Timeout for announcing that this node has given up its lease, and the delay before the next attempt.
+const RESIGN_TIMEOUT: Duration = Duration::from_secs(5);
+const RESIGN_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl Cluster {
     /// Sends a request to the leader, and returns within seconds.
@@ -52,6 +58,28 @@ impl Cluster {
     /// Sets the data that a replica needs besides the rows. Until then, this node gets no seat. Only the first call has an effect.
     pub fn set_replica_data(&self, replica_data: Arc<dyn ReplicaData>) {
         self.controller.replica_data.get_or_init(|| replica_data);
+    }
+
+    /// Gives up the lease, and declares this incarnation down so that the other nodes take over immediately. The node keeps voting,
+    /// and returns with a new incarnation once its [external store](super::ExternalStore) is available.
+    #[doc(hidden)]
+    pub async fn resign(&self) {
+        let Some(runtime) = self.consensus_runtime() else { return };
+        let parts = self.parts.clone();
+        let node = parts.links.node();
+        let incarnation = parts.links.incarnation();
+        parts.lease.lose();
+        let announcing = boxed::future(async move {
+            while parts.table.node(node) == Some(NodeState::Up(incarnation)) {
+                let down = NodeDown { node, incarnation }.into();
+                if let Err(error) = parts.route_group.proposer.propose(down, RESIGN_TIMEOUT).await {
+                    tracing::debug!(%error, "cannot mark this node as down yet");
+                }
+                tokio::time::sleep(RESIGN_RETRY_DELAY).await;
+            }
+        });
+        // This fails only if the cluster stops, or after a panic, which is in the log.
+        let _ = runtime.spawn(announcing).await;
     }
 
     /// Transfers leadership and ends this node's incarnation, like [`Cluster::stop`]. The node keeps voting, and never serves again.

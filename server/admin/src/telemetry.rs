@@ -196,7 +196,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
         "text",
         "Purpose of a connection between nodes: `routes`, `store`, `snapshot`, `tasks` or `discovery`.",
     ),
-    ("left", "number", "Number of actions that were discarded."),
+    ("left", "number", "Number of actions or stanzas that were discarded or refused."),
     ("list", "text", "Entry of `moderation.block_lists`."),
     ("listener", "text", "`c2s`, `c2s_tls`, `component` or `component_tls`."),
     ("mechanism", "text", "SASL mechanism."),

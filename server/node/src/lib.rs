@@ -18,6 +18,7 @@ pub mod tasks;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod ticks;
+mod withdrawal;
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -209,6 +210,12 @@ impl Node {
                 cluster::follow_standing(lease.clone(), pauses.clone(), move || log_serving(&node))
             });
             tasks.restarting("cluster_log", move |_| cluster::log_changes(changes.clone()));
+            if let Some(engine) = context.storage.engine.postgres().cloned() {
+                let cluster = Arc::clone(&part.cluster);
+                tasks.restarting("withdrawal", move |node| {
+                    withdrawal::run(node, cluster.clone(), engine.clone())
+                });
+            }
             tasks.restarting("relays", althing_net::relay::watch_peers);
             tasks.restarting("balance", move |node| {
                 cluster::balance::run(node, balance.clone(), moves.clone())

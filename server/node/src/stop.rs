@@ -57,7 +57,8 @@ const STORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for bouncing the messages that are held during a database failover. A sender that keeps writing uses all of it.
 const BOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 
-async fn wait_for_bounces(context: &NodeContext) {
+/// Waits until the held messages are bounced, so that their senders get the errors before their streams close.
+pub(super) async fn wait_for_bounces(context: &NodeContext) {
     if timeout(BOUNCE_TIMEOUT, failover::bounced(context)).await.is_err() {
         warn!("timed out bouncing held messages: senders without stream management may lose some");
     }

@@ -11,8 +11,10 @@ import pytest
 
 from harness.client import Client, session
 from harness.endpoint import DOMAIN, Account
+from harness.health import until_condition
 from harness.node import SECRET, Cluster, Node, free_address
 from harness.postgres import Postgres, is_installed
+from harness.wait import until
 from harness.xmpp import ENABLE, PING, SM, bind2, chat, iq, name, names, resume
 
 pytestmark = pytest.mark.skipif(not is_installed(), reason="PostgreSQL is not installed: apt install postgresql")
@@ -35,6 +37,26 @@ def node(database, tmp_path_factory):
 def store(database, name):
     database.sql(f"CREATE DATABASE {name}")
     return f'storage = {{ backend = "postgres", url = "{database.url(name)}" }}\n'
+
+
+@contextlib.contextmanager
+def outage(database, node):
+    """The node holds messages during the block."""
+    database.stop("immediate")
+    try:
+        node.until_metric("althing_database_up", lambda is_up: not is_up)
+        yield
+    finally:
+        database.start()
+
+
+def numbered_chat(to, text):
+    return f"<message to='{to}' type='chat' id='{text}'><body>{text}</body></message>"
+
+
+def assert_refused(client, ids):
+    errors = [client.message() for _ in ids]
+    assert sorted(it.get("id") for it in errors if it.get("type") == "error") == sorted(ids)
 
 
 class Party:
@@ -68,14 +90,14 @@ class Party:
         self.client.send(iq(kind, payload, to or (DOMAIN if self.jid == BOT else None)))
         self.read_until(lambda element: element.get("id") == "request")
 
-    def join(self, nick):
-        self.client.send(f"<presence to='{ROOM}/{nick}'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
+    def join(self, nick, room=ROOM):
+        self.client.send(f"<presence to='{room}/{nick}'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
         self.read_until(lambda element: "subject" in names(element))
 
-    def create_room(self, nick):
-        self.join(nick)
+    def create_room(self, nick, room=ROOM):
+        self.join(nick, room)
         form = "<x xmlns='jabber:x:data' type='submit'/>"
-        self.ask("set", f"<query xmlns='http://jabber.org/protocol/muc#owner'>{form}</query>", ROOM)
+        self.ask("set", f"<query xmlns='http://jabber.org/protocol/muc#owner'>{form}</query>", room)
 
     def write(self, to, text):
         kind = "groupchat" if to == ROOM else "chat"
@@ -107,6 +129,106 @@ def test_held_messages_keep_their_order_and_their_sender_stays_connected(databas
     for sender in (ann.jid, f"{ROOM}/ann", BOT, leaver.jid):
         ben.expect(sender, texts)
     ann.read_until(lambda element: element.get("h") == str(before + 4 * len(texts)))
+
+
+def test_a_client_that_keeps_asking_gets_one_acknowledgement_per_second(database, node):
+    ann = Party.log_in(node)
+    ann.ask()
+    with outage(database, node):
+        ann.write(ann.jid.partition("/")[0], "held")
+        began = time.monotonic()
+        for _ in range(5):
+            ann.client.send(ASK)
+            ann.read_until(lambda element: name(element) == "a")
+        assert time.monotonic() - began >= 2
+    ann.read_until(lambda element: element.get("h") == "3")
+
+
+def test_held_chats_survive_a_new_login_in_order_or_are_refused(database, node):
+    account, ben = node.add_user(), Party.log_in(node)
+    old, new = Client(node).open().log_in(account, resource="r"), Client(node).open().authenticate(account)
+    texts = [str(number) for number in range(100)]
+    with outage(database, node):
+        # Each request waits for the commit of the chat before it, so the bind overtakes the backlog.
+        request = iq("get", "<query xmlns='http://jabber.org/protocol/disco#items'/>", DOMAIN, "items")
+        old.send(*(numbered_chat(ben.jid, text) + request for text in texts))
+        old.sync()
+        new.send(iq("set", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>r</resource></bind>"))
+    assert new.next("iq").get("type") == "result"
+    new.chat(ben.jid, "last")
+    ben.read_until(lambda element: element.findtext("{*}body") == "last")
+    delivered = ben.bodies[old.jid][:-1]
+    assert delivered == texts[: len(delivered)]
+    assert_refused(new, texts[len(delivered) :])
+
+
+def test_the_held_chats_of_a_kicked_session_are_refused_at_the_next_login(database, node):
+    account, ben = node.add_user(), node.add_user()
+    old, texts = Client(node).open().log_in(account), [str(number) for number in range(1_500)]
+    with outage(database, node):
+        old.send(*(numbered_chat(ben.jid, text) for text in texts))
+        old.sync()
+        node.run("session", "kick", old.jid)
+        old.stream_error()
+    assert_refused(Client(node).open().log_in(account), texts)
+
+
+def test_a_node_that_alone_has_lost_the_database_withdraws_and_returns(database, tmp_path):
+    cluster = Cluster(tmp_path, store(database, "withdrawing"))
+    lone, healthy, _ = cluster.nodes
+    database.sql("CREATE ROLE lone SUPERUSER LOGIN")
+    lone.configure(f'storage.url = "{database.url("withdrawing", "lone")}"')
+    with cluster:
+        ben, phone, bot = Party.log_in(healthy), Party.log_in(lone), Party.attach(lone)
+        rooms = []
+        while not lone.metric("althing_rooms"):
+            rooms.append(f"room{len(rooms)}@conference.{DOMAIN}")
+            ben.create_room("ben", rooms[-1])
+        accounts = {it: healthy.add_user(it) for it in ("stays", "same", "other", "late", "committing")}
+        clients = {it: Client(lone).open().log_in(account, resource="r") for it, account in accounts.items()}
+        # The node's next commit takes until its connection is cut.
+        stall = """CREATE FUNCTION stall() RETURNS trigger LANGUAGE plpgsql
+            AS $$BEGIN IF current_user = 'lone' THEN PERFORM pg_sleep(60); END IF; RETURN NULL; END$$;
+            CREATE TRIGGER stall AFTER INSERT ON althing_cold EXECUTE FUNCTION stall()"""
+        database.sql(stall, "withdrawing")
+        clients["committing"].send(numbered_chat(ben.jid, "0"))
+        until(lambda: database.sql("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"), "a stalled commit")
+        cut = """ALTER ROLE lone NOLOGIN; SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'lone';
+            DROP TRIGGER stall ON althing_cold"""
+        began = time.monotonic()
+        database.sql(cut, "withdrawing")
+        lone.until_metric("althing_database_up", lambda is_up: not is_up)
+
+        for client in clients.values():
+            client.send(numbered_chat(ben.jid, "1"))
+            client.sync()
+        phone.write(ben.jid, "unacknowledged")
+        bot.client.send(numbered_chat(ben.jid, "1"))
+        ben.client.send(*(f"<message to='{room}' type='groupchat'><body>moved</body></message>" for room in rooms))
+        for it in ("same", "other", "late", "committing"):
+            clients[it].drop()
+        for it, resource, texts in [("other", "new", ["1"]), ("committing", "new", ["0", "1"]), ("same", "r", ["1"])]:
+            assert_refused(Client(healthy).open().log_in(accounts[it], resource=resource), texts)
+
+        for client in (clients["stays"], bot.client):
+            assert_refused(client, ["1"])
+        assert time.monotonic() - began >= 15
+        for client in (clients["stays"], bot.client, phone.client):
+            assert "system-shutdown" in names(client.stream_error())
+        for room in rooms:
+            ben.expect(f"{room}/ben", ["moved"])
+        lone.until_logged("cannot reach the database, but others can")
+        assert not lone.is_ready() and lone.get("/livez")
+        assert "waiting for the database" in until_condition(healthy, "node", "warning")["summary"]
+
+        database.sql("ALTER ROLE lone LOGIN")
+        lone.until_ready()
+        late = Client(lone).open().log_in(accounts["late"])
+        assert_refused(late, ["1"])
+        late.chat(ben.jid, "2")
+        ben.expect(late.jid, ["2"])
+        assert len(ben.bodies) == len(rooms) + 1, "no refused chat is delivered"
+        until_condition(healthy, "node", None)
 
 
 def test_a_resend_on_a_new_stream_is_stored_and_delivered_once(node):

@@ -110,6 +110,13 @@ pub(crate) async fn read(operations: &Operations) -> HealthReport {
     survey(operations, None, READ_TIMEOUT).await.report
 }
 
+/// The other nodes that report that they are serving clients, which includes reaching the database.
+#[doc(hidden)]
+pub async fn serving_peers(node: &NodeContext) -> Vec<NodeId> {
+    let replies = ask_peers(node, None, POLL_TIMEOUT).await;
+    replies.into_iter().filter(|(_, reply)| reply.health.is_serving).map(|(peer, _)| peer).collect()
+}
+
 /// Collects the conditions as a candidate for notifier, and synchronizes the ledgers.
 pub(super) async fn poll(operations: &Operations) -> serde_json::Result<Survey> {
     let ledger = state(&operations.node).ledger.clone();
@@ -118,23 +125,16 @@ pub(super) async fn poll(operations: &Operations) -> serde_json::Result<Survey> 
     Ok(survey(operations, Some(poll.into()), POLL_TIMEOUT).await)
 }
 
-async fn survey(operations: &Operations, poll: Option<Bytes>, deadline: Duration) -> Survey {
-    let (node, task) = (&operations.node, ClusterTask::from(ExchangeHealth { poll }));
+async fn ask_peers(node: &NodeContext, poll: Option<Bytes>, deadline: Duration) -> Vec<(NodeId, Reply)> {
+    let task = ClusterTask::from(ExchangeHealth { poll });
     let mut peers = node.links.peers();
     peers.retain(|peer| node.links.is_connected(*peer));
-    let replies = Box::pin(node.links.ask_each(peers, &task, deadline)).await;
-    let mut nodes = Vec::new();
-    let mut machines =
-        Machines::from_iter(deployment::machine().map(|own| (node.config().node.name.clone(), own)));
-    for (peer, reply) in replies {
+    let mut replies = Vec::new();
+    for (peer, reply) in Box::pin(node.links.ask_each(peers, &task, deadline)).await {
         // The report names the nodes without a reply.
         let Ok(TaskReply::ExchangeHealth(bytes)) = reply else { continue };
         match serde_json::from_slice::<Reply>(&bytes) {
-            Ok(Reply { health, ledger, machine }) => {
-                machines.extend(machine.map(|machine| (health.name.clone(), machine)));
-                nodes.push(health);
-                state(node).ledger.merge(ledger.unwrap_or_default(), node.now());
-            }
+            Ok(reply) => replies.push((peer, reply)),
             Err(error) => {
                 warn!(
                     member = node.links.name(peer),
@@ -143,6 +143,19 @@ async fn survey(operations: &Operations, poll: Option<Bytes>, deadline: Duration
                 )
             }
         }
+    }
+    replies
+}
+
+async fn survey(operations: &Operations, poll: Option<Bytes>, deadline: Duration) -> Survey {
+    let node = &operations.node;
+    let mut nodes = Vec::new();
+    let mut machines =
+        Machines::from_iter(deployment::machine().map(|own| (node.config().node.name.clone(), own)));
+    for (_, Reply { health, ledger, machine }) in ask_peers(node, poll, deadline).await {
+        machines.extend(machine.map(|machine| (health.name.clone(), machine)));
+        nodes.push(health);
+        state(node).ledger.merge(ledger.unwrap_or_default(), node.now());
     }
     state(node).machines = machines;
     nodes.push(local::evaluate(operations));

@@ -31,7 +31,7 @@ mod report;
 
 pub use delivery::HealthTestResult;
 pub(crate) use delivery::send_test;
-pub use exchange::respond;
 pub(crate) use exchange::{SharedState, read};
+pub use exchange::{respond, serving_peers};
 pub use notifier::run;
 pub use report::{HealthReport, HealthStatus};

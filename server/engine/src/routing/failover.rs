@@ -3,6 +3,8 @@
 //! A new message waits in its stream, ahead of the filters and modules, which may need the store too. So it keeps its order, is not
 //! acknowledged, and counts against its stream's buffer. A message that is past the gate stays in the queue of the store or of its
 //! room, with its deadline suspended.
+//!
+//! A node gives up holding when it stops, or when it withdraws from its cluster because only the other nodes can reach the database.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -11,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use minidom::Element;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use althing_proto::jid::BareJid;
@@ -25,15 +28,16 @@ use crate::core::pipeline::Effects;
 /// How often a suspended deadline is checked.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A stopping node waits until no message has been bounced for this long, because a stream's backlog is read in steps.
+/// A node that gives up waits until no message has been bounced for this long, because a stream's backlog is read in steps.
 const BOUNCE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The waits that end with a bounce if the node stops.
+/// The waits that end with a bounce if the node gives up.
 #[derive(Debug, Default)]
 pub(super) struct Bounces {
     waiting: AtomicU64,
     /// Grows whenever a wait ends or a message is bounced.
     progress: AtomicU64,
+    is_withdrawing: watch::Sender<bool>,
 }
 
 /// Counts one wait until it is dropped.
@@ -54,9 +58,39 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// Waits until a stopping node has bounced its held messages, so that their senders get the errors before their streams close.
+/// Makes the node bounce messages instead of holding them, until it is dropped.
+#[derive(Debug)]
+pub struct Withdrawal<'a>(&'a Bounces);
+
+impl<'a> Withdrawal<'a> {
+    /// Starts to bounce the held messages.
+    #[must_use]
+    pub fn begin(node: &'a NodeContext) -> Self {
+        let bounces = &node.routing().bounces;
+        bounces.is_withdrawing.send_replace(true);
+        Withdrawal(bounces)
+    }
+}
+
+impl Drop for Withdrawal<'_> {
+    fn drop(&mut self) {
+        self.0.is_withdrawing.send_replace(false);
+    }
+}
+
+/// Whether a [`Withdrawal`] is in progress.
+pub(crate) fn is_withdrawing(node: &NodeContext) -> bool {
+    *node.routing().bounces.is_withdrawing.borrow()
+}
+
+/// Keeps [`bounced`] waiting, because more errors may follow.
+pub(super) fn note_bounce(node: &NodeContext) {
+    node.routing().bounces.progress.fetch_add(1, Ordering::SeqCst);
+}
+
+/// Waits until a node that gives up has bounced its held messages, so that their senders get the errors before their streams close.
 pub async fn bounced(node: &NodeContext) {
-    let Bounces { waiting, progress } = &node.routing().bounces;
+    let Bounces { waiting, progress, .. } = &node.routing().bounces;
     while is_active(node) {
         let before = progress.load(Ordering::SeqCst);
         sleep(BOUNCE_INTERVAL).await;
@@ -84,22 +118,35 @@ pub async fn begun(node: &NodeContext) {
     }
 }
 
-/// Waits until the node is stopping during a failover, so that it cannot hold messages any longer.
-pub(crate) async fn interrupted(node: &NodeContext) {
-    let Some(gate) = gate(node) else { return pending().await };
-    let _waiting = Waiting::begin(node);
-    let _ = node.stopping.subscribe().wait_for(|stopping| *stopping).await;
-    gate.wait_until(true).await;
+fn is_giving_up(node: &NodeContext) -> bool {
+    *node.stopping.borrow() || is_withdrawing(node)
 }
 
-/// Bounces a held message if the node is stopping. This is for senders without XEP-0198, which would not resend it.
-pub(crate) fn bounce_if_stopping(node: &NodeContext, message: &Stanza) -> Option<Effects> {
-    let is_stopping = *node.stopping.borrow();
-    let text = "the server is shutting down, and its database is unavailable: try again later";
-    is_stopping.then(|| {
-        node.routing().bounces.progress.fetch_add(1, Ordering::SeqCst);
-        bounce::answer(node, message, StanzaError::new(StanzaCondition::ResourceConstraint, text))
-    })
+/// Waits until the node is stopping or withdrawing during a failover, so that it cannot hold messages any longer.
+pub(crate) async fn interrupted(node: &NodeContext) {
+    begun(node).await;
+    let _waiting = Waiting::begin(node);
+    let mut stopping = node.stopping.subscribe();
+    let mut withdrawing = node.routing().bounces.is_withdrawing.subscribe();
+    while !is_giving_up(node) {
+        tokio::select! {
+            _ = stopping.changed() => {}
+            _ = withdrawing.changed() => {}
+        }
+        begun(node).await;
+    }
+}
+
+/// The error for a held message that will not be delivered.
+pub(super) fn refusal(node: &NodeContext, message: &Stanza) -> Effects {
+    note_bounce(node);
+    let text = "the message was not sent because of a database outage: try again";
+    bounce::answer(node, message, StanzaError::new(StanzaCondition::ResourceConstraint, text))
+}
+
+/// Bounces a held message if the node is stopping or withdrawing. This is for senders without XEP-0198, which would not resend it.
+pub(crate) fn bounce_if_giving_up(node: &NodeContext, message: &Stanza) -> Option<Effects> {
+    is_giving_up(node).then(|| refusal(node, message))
 }
 
 /// Waits until messages are no longer held. If a message `may_bounce`, the wait also ends when it is [`interrupted`].

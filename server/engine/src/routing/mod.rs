@@ -3,7 +3,7 @@
 //! | file | content |
 //! |---|---|
 //! | `admission.rs`, `origin.rs` | what a stanza waits for before it is routed |
-//! | `failover.rs` | holds messages during a database failover |
+//! | `failover.rs`, `held_senders.rs` | holds messages during a database failover, and refuses them if their session ends |
 //! | `router.rs` | finds the receivers of a stanza |
 //! | `deliver.rs`, `receivers.rs`, `bounce.rs` | hands a stanza that is not stored to sessions, or answers it with an error |
 //! | `filters/` | applies the operator's rules to a message that enters the server |
@@ -34,6 +34,8 @@ pub mod deliver;
 #[doc(hidden)]
 pub mod failover;
 pub mod filters;
+#[doc(hidden)]
+pub mod held_senders;
 pub(crate) mod isolation;
 pub mod messages;
 pub mod new_accounts;

@@ -6,6 +6,7 @@ mod registry;
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use actix::prelude::SendError;
 use actix::{MailboxError, Message, MessageResponse, Recipient};
@@ -14,7 +15,7 @@ use minidom::Element;
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use althing_base::rules::copies::OtherReceivers;
 use althing_base::rules::known_presences::Lost;
@@ -27,7 +28,7 @@ use althing_proto::ns;
 use althing_proto::sasl::{DeviceId, PasswordStamp};
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
 use althing_proto::stanza_id::StanzaId;
-use althing_proto::stream::error::StreamError;
+use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::stream::management::Count;
 use althing_proto::stream::server::Pair;
 use althing_proto::stream::{Continuation, Framing};
@@ -45,6 +46,9 @@ use crate::core::rights::Rights;
 use crate::core::screening::Screening;
 use deferred_losses::DeferringMailbox;
 pub use registry::{SessionRegistry, StartAction};
+
+/// How long a replaced session may take to process the stanzas that a database failover has held. The new bind waits longer.
+const REPLACED_BACKLOG_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// If about this many bytes of presence wait in a row, that of a contact replaces its previous one.
 const REPLACE_PRESENCE_BYTES: usize = 64 << 10;
@@ -559,6 +563,12 @@ impl SessionHandle {
     /// Ends the session and waits until its contacts are notified and its route is removed. Has no effect if the session has
     /// already ended.
     pub async fn end(&self, reason: EndReason) {
+        let is_replaced =
+            matches!(&reason, EndReason::Error(error) if error.condition == StreamCondition::Conflict);
+        if is_replaced && self.pressure.failover_backlog().is_some() {
+            // A client that keeps reconnecting logs in as soon as the database is back. After the timeout, the rest is refused.
+            let _ = Box::pin(timeout(REPLACED_BACKLOG_TIMEOUT, self.pressure.failover_backlog_ended())).await;
+        }
         let end = {
             let _shut = self.gate.write();
             self.pressure.set_ending();

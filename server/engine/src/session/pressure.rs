@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 
 use althing_base::rules::push::Watch;
 use althing_base::runtime::wait;
+use althing_cluster::routes::BindIndex;
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, Stanza};
 
@@ -20,6 +21,9 @@ use crate::core::bounds::Bound;
 /// Maximum delay of a sender for one stanza to a congested session. It is limited because a receiver that reads nothing must not
 /// block others for long. `limits.outbox_stall_s` closes such a receiver.
 pub const MAX_SENDER_DELAY: Duration = Duration::from_millis(500);
+
+/// No bind has this index.
+const NO_BACKLOG: u64 = u64::MAX;
 
 /// Presence that a session has asked for may use this many times `limits.mailbox_bytes`.
 const PRESENCE_LIMIT_FACTOR: usize = 4;
@@ -73,6 +77,8 @@ pub struct Pressure {
     ending: AtomicBool,
     displaced: AtomicBool,
     abandoned: AtomicBool,
+    /// See [`Pressure::failover_backlog`]. It is [`NO_BACKLOG`] without one.
+    failover_backlog: AtomicU64,
     /// The highest number of a message that did not fit into the mailbox. The session reads it from the store.
     unread_number: AtomicU64,
     /// Whether a message for this session arrived while the session was ending.
@@ -100,6 +106,7 @@ impl Pressure {
             ending: AtomicBool::new(false),
             displaced: AtomicBool::new(false),
             abandoned: AtomicBool::new(false),
+            failover_backlog: AtomicU64::new(NO_BACKLOG),
             unread_number: AtomicU64::new(0),
             missed_message: AtomicBool::new(false),
             watch: Mutex::default(),
@@ -258,15 +265,38 @@ impl Pressure {
         self.displaced.load(Ordering::Acquire)
     }
 
-    /// The client has closed its connection while it waited for the session to start.
+    /// The client has closed its connection while it waited for the session to start, or to process its failover backlog.
     pub fn set_abandoned(&self) {
         self.abandoned.store(true, Ordering::Release);
     }
 
-    /// Whether the client no longer waits for the session to start.
+    /// Whether the client no longer waits for the session.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
         self.abandoned.load(Ordering::Acquire)
+    }
+
+    /// Set while a client without XEP-0198 has unprocessed stanzas that a database failover has held. The value is the account's
+    /// latest bind when the hold began.
+    pub(crate) fn failover_backlog(&self) -> Option<BindIndex> {
+        let index = self.failover_backlog.load(Ordering::Acquire);
+        (index != NO_BACKLOG).then_some(BindIndex(index))
+    }
+
+    pub(crate) fn begin_failover_backlog(&self, last_bind: BindIndex) {
+        self.failover_backlog.store(last_bind.0, Ordering::Release);
+    }
+
+    /// The stanzas that a database failover has held are all processed or refused.
+    #[doc(hidden)]
+    pub fn end_failover_backlog(&self) {
+        self.failover_backlog.store(NO_BACKLOG, Ordering::Release);
+        self.processed.notify_waiters();
+    }
+
+    /// Waits for the end of the failover backlog. The caller sets the deadline.
+    pub(super) async fn failover_backlog_ended(&self) {
+        wait::until(&self.processed, || self.failover_backlog().is_none()).await;
     }
 
     /// Whether the session has started to end.

@@ -23,7 +23,7 @@ use althing_base::runtime::throttle::BurstThrottle;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::effects_after_close;
 use althing_engine::core::pipeline::Effects;
-use althing_engine::routing::{self, failover};
+use althing_engine::routing::{self, failover, held_senders};
 use althing_engine::session::account_rates::{AccountLimit, AccountRate, AccountRates};
 use althing_engine::session::handle::{EndReason, Pacing, Progress, SessionHandle, Work};
 use althing_engine::session::outbox::{Attachment, MIN_BYTES_PER_TIMEOUT, Outbox};
@@ -169,9 +169,12 @@ impl Established {
                 if has_only_bytes {
                     return true;
                 }
-                let is_alive = self.process(work, &mut elements, &mut search).await;
-                if !is_alive || elements.is_empty() {
-                    return is_alive;
+                if !self.process(work, &mut elements, &mut search).await {
+                    self.elements = elements;
+                    return false;
+                }
+                if elements.is_empty() {
+                    return true;
                 }
             }
         })
@@ -230,6 +233,11 @@ impl Established {
     /// acknowledgements meanwhile.
     async fn advance_reading(&mut self, mut work: Work, later: &mut VecDeque<Element>) -> Progress {
         let (node, session) = (Arc::clone(&self.node), Arc::clone(&self.session));
+        if self.next_backlog_check.is_some() && node.sessions.get(session.index).is_none() {
+            // A closed mailbox would discard the work.
+            held_senders::refuse_backlog(&node, &session.jid, session.pressure(), work.elements);
+            return Progress::Ended;
+        }
         loop {
             let (future, mut rest) = tokio::select! {
                 biased;
@@ -239,6 +247,9 @@ impl Established {
                 },
                 never = self.read_acknowledgements() => match never {},
             };
+            if !self.outbox.is_managed() {
+                held_senders::begin_backlog(&node, &session.jid, session.pressure());
+            }
             let waiting = rest.elements.iter_mut().chain(later.iter_mut());
             keepalives::respond(&node, &session.jid, &self.outbox, waiting);
             let effects = Box::pin(self.outlast_failover(future)).await;
@@ -265,7 +276,11 @@ impl Established {
             if !has_space {
                 self.waive_acknowledgements();
             }
-            let may_read = has_space && is_connected && self.outbox.is_open() && !self.machine.is_ended();
+            let has_left = !is_connected || !self.outbox.is_open() || self.machine.is_ended();
+            if has_left && !self.outbox.is_managed() {
+                self.session.pressure().set_abandoned();
+            }
+            let may_read = has_space && !has_left;
             tokio::select! {
                 biased;
                 effects = &mut future => return effects,
@@ -376,7 +391,7 @@ impl Established {
         if !self.read_ahead.is_empty() {
             return Some(std::mem::take(&mut self.read_ahead));
         }
-        self.next_backlog_check = None;
+        self.end_backlog();
         let Established { node, session, machine, reader, outbox, silence, kept, uncharged_bytes, .. } = self;
         let (mut actions, drained) = (Vec::new(), outbox.drained_bytes());
         tokio::select! {
@@ -429,8 +444,28 @@ impl Established {
         bytes
     }
 
+    /// Ends the backlog from a database failover, if there is one. Elements are left only if the session has ended.
+    fn end_backlog(&mut self) {
+        if self.next_backlog_check.take().is_none() {
+            return;
+        }
+        let unread = self.read_ahead.drain(..).filter_map(|action| match action {
+            Action::Element(element) => Some(element),
+            _ => None,
+        });
+        let pressure = self.session.pressure();
+        held_senders::refuse_backlog(
+            &self.node,
+            &self.session.jid,
+            pressure,
+            self.elements.drain(..).chain(unread),
+        );
+        pressure.end_failover_backlog();
+    }
+
     /// Ends the session, or leaves it to be resumed, and closes the connection.
     async fn finish(&mut self) {
+        self.end_backlog();
         // All clients may lose their connections at the same moment.
         BurstThrottle::here(&self.node.metrics.turns).next().await;
         if self.in_order || !self.session.detach().await {
@@ -502,6 +537,7 @@ async fn continue_with(
     if node.sessions.get(session.index).is_some() {
         return Some(rest);
     }
+    held_senders::refuse_backlog(node, &session.jid, session.pressure(), rest.elements);
     // The mailbox of the session may be closed, and the effects would be lost with it.
     Box::pin(routing::drive(node, effects_after_close(rest.effects, &session.jid))).await;
     None

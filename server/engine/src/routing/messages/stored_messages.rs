@@ -53,7 +53,7 @@ use crate::routing::origin::Origin;
 use crate::routing::receivers::Receiver;
 use crate::routing::servers::sending::OutboxTicket;
 use crate::routing::servers::{failures, refusals, sending};
-use crate::routing::{bots, bounce, drive, failover};
+use crate::routing::{bots, bounce, drive, failover, held_senders};
 use crate::session::handle::EndReason;
 use crate::session::stream::acknowledgements::AckGuard;
 use duplicates::{SameId, repeatable_id, unique_id};
@@ -433,7 +433,9 @@ impl PreparedMessage {
                 biased;
                 result = &mut storing => result,
                 // The sender needs its error before its stream closes. The command stays in the store's queue.
-                () = failover::interrupted(node), if !is_resumable => return Err(StorageError::Unknown),
+                () = held_senders::commit_interrupted(node, &self.stanza), if !is_resumable => {
+                    return Err(StorageError::Unknown);
+                }
             };
             let error = match result {
                 Ok(numbers) => return Ok(numbers),

@@ -238,12 +238,12 @@ impl Shared {
 
     fn start(&self, routing: &mut Routing) -> Next {
         if admission::is_held(&self.node, &routing.stanza) {
-            let is_component = self.stranger_filter.is_none();
-            if is_component && let Some(error) = failover::bounce_if_stopping(&self.node, &routing.stanza) {
+            let may_bounce = !self.received.is_repeatable();
+            if may_bounce && let Some(error) = failover::bounce_if_giving_up(&self.node, &routing.stanza) {
                 routing.is_started = true;
                 return Next::Effects(error);
             }
-            return Next::Wait(self.hold(is_component));
+            return Next::Wait(self.hold(may_bounce));
         }
         if routing.is_held {
             routing.screening = filters::screen(&self.node, &routing.stanza, Entrance::Peer);

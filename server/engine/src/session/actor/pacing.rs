@@ -4,6 +4,7 @@
 //! A held request is not counted yet (XEP-0198), so a client that resumes its stream sends it again.
 
 use std::hash::BuildHasher;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::FutureExt;
@@ -15,10 +16,10 @@ use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition,
 use super::Session;
 use crate::core::pipeline::Effects;
 use crate::routing::rooms::failed_answer;
-use crate::routing::{Next, admission, failover};
+use crate::routing::{Next, admission, failover, held_senders};
 use crate::session::bursts;
 use crate::session::credit::RequestKind;
-use crate::session::handle::{Pacing, Progress, Work};
+use crate::session::handle::{EndReason, Pacing, Progress, Work};
 use crate::session::outbox::Entry;
 use crate::session::pressure::is_bulk;
 
@@ -58,17 +59,26 @@ impl Session {
     }
 
     /// Holds or bounces the client's next element if it needs the store during a database failover.
-    pub(super) fn hold_for_failover(&self, work: &mut Work) -> Option<Next> {
+    pub(super) fn hold_for_failover(&mut self, work: &mut Work) -> Option<Next> {
+        if held_senders::must_end(&self.node, self.state.jid(), self.outbox.pressure()) {
+            drop(self.end(&EndReason::ClientGone));
+            return Some(Next::NOTHING);
+        }
         let next = work.elements.front().filter(|_| failover::is_active(&self.node))?;
         let stanza = Stanza::received(next.clone(), self.state.jid()).ok();
         let message = stanza.filter(|stanza| admission::is_held(&self.node, stanza))?;
-        let may_bounce = self.received.is_none();
-        if may_bounce && let Some(error) = failover::bounce_if_stopping(&self.node, &message) {
+        if self.received.is_some() {
+            return Some(Next::Wait(failover::ended(&self.node, false)));
+        }
+        if let Some(error) = failover::bounce_if_giving_up(&self.node, &message) {
             work.elements.pop_front();
             work.screenings.pop_front();
             return Some(Next::Effects(error));
         }
-        Some(Next::Wait(failover::ended(&self.node, may_bounce)))
+        let pressure = Arc::clone(self.outbox.pressure());
+        Some(Next::Wait(
+            held_senders::hold(Arc::clone(&self.node), self.state.jid().clone(), pressure).boxed(),
+        ))
     }
 
     fn room_key(&self, occupant: &Jid) -> u64 {

@@ -109,6 +109,11 @@ impl ReceivedStanzas {
         self.is_repeatable.store(true, Ordering::Release);
     }
 
+    /// Whether the peer resends the stanzas that are unacknowledged when the stream ends.
+    pub(crate) fn is_repeatable(&self) -> bool {
+        self.is_repeatable.load(Ordering::Acquire)
+    }
+
     /// Whether [`AckGuard::abandon_stream`] has succeeded.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
@@ -320,7 +325,7 @@ impl AckGuard {
     /// changes nothing, if the peer would not notice this.
     #[must_use]
     pub fn abandon_stream(&self) -> bool {
-        let is_repeatable = self.received.is_repeatable.load(Ordering::Acquire);
+        let is_repeatable = self.received.is_repeatable();
         if is_repeatable {
             self.clone().never_acknowledge();
             self.received.is_abandoned.store(true, Ordering::Release);

@@ -37,6 +37,7 @@ use crate::core::effect::Effect;
 use crate::routing::failover;
 use crate::routing::servers::refusals;
 use crate::session::state::SessionState;
+use crate::session::state::sent_messages::Occurrence;
 use crate::session::stream::acknowledgements::{AckGuard, as_first_sent};
 
 /// With more stanzas of one client that rooms have not handled, the server does not read its socket.
@@ -357,8 +358,9 @@ fn fingerprint(
     ) {
         return None;
     }
+    let place_in_stream = || session?.ack_guard()?.stanza_id(node.stream_secret.get()?, message, xml);
     if !message.element().has_child("origin-id", ns::STANZA_ID) {
-        return session?.ack_guard()?.stanza_id(node.stream_secret.get()?, message, xml);
+        return place_in_stream();
     }
     // The new session can have another resource.
     let author = match session {
@@ -366,7 +368,13 @@ fn fingerprint(
         None => message.from().filter(|from| node.is_remote(from))?.to_bare(),
     };
     let first = as_first_sent(message).as_ref().unwrap_or(message).with_from(author);
-    Some(StanzaId::derived(b"origin-id", &[&hashed_form(&first.to_bytes())]))
+    let id = StanzaId::derived(b"origin-id", &[&hashed_form(&first.to_bytes())]);
+    // The room knows only the bind of the first copy, which may be from before a move or from an earlier session.
+    let is_repetition = session.is_some_and(|session| {
+        let number = session.ack_guard().map(AckGuard::number);
+        session.sent_messages.lock().record(id, number, node.now()) == Occurrence::Repeated
+    });
+    if is_repetition { place_in_stream() } else { Some(id) }
 }
 
 /// Tells `room` whether the session is in it.
@@ -474,7 +482,7 @@ async fn empty_queue(node: Arc<NodeContext>, room: BareJid) {
             biased;
             result = send_batch(&node, &room, &batch) => result,
             () = failover::interrupted(&node), if needs_error => {
-                let text = "the server is shutting down: the stanza may still reach the room";
+                let text = "the database is unavailable: the stanza may still reach the room";
                 Err(Failure::Refused(StanzaError::new(StanzaCondition::RemoteServerTimeout, text)))
             }
         };

@@ -24,7 +24,7 @@ GATE_NAMES += metrics_that_are_open
 
 # Rust tests that only `make test-all` runs, by a part of their names. Those named `slow_` have targets of their own.
 SLOW_NAMES := ::sled:: ::replicated_elsewhere:: a_node_that_gets_no_more_files a_chat_for_a_session_that_never_starts \
-	accepted_xml_comes_back_unchanged sessions_do_not_query_the_store_one_by_one thousands_of_messages
+	accepted_xml_comes_back_unchanged sessions_do_not_query_the_store_one_by_one thousands_of_messages a_cluster_with_an_older_protocol
 
 # The targets of `make test-all`. After a colon is what the target needs from the machine; see tests/make/require.
 ALL_TESTS := test-full test-interface test-life-cycle test-postgres:postgresql test-partitions:postgresql test-groups:postgresql \

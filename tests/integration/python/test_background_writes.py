@@ -12,12 +12,14 @@ def test_logins_acknowledgements_and_logouts_are_stored(tmp_path):
         # The second login falls into the pause after the first one's write.
         ann, ben = (Client(node).open().log_in(node.add_user()) for _ in range(2))
         path = "/v1/users/" + ben.jid.partition("/")[0]
+        node.until_written()
+        assert api.get(path)["last_login"]
+
         ann.chat(ben.jid, "hello")
         assert ben.body() == "hello"
         ben.sync()
         node.until_written()
         assert api.get(f"{path}/delivery")["waiting"] == 0
-        assert api.get(path)["last_login"]
 
         ben.close()
         node.until_written()

@@ -199,7 +199,7 @@ impl State {
     fn push(&mut self, node: &Arc<NodeContext>, ack: SessionAck) {
         self.waiting.push_back(ack);
         if !std::mem::replace(&mut self.is_writing, true) {
-            node.spawn_critical("inbox_acks", write(Arc::clone(node)));
+            node.spawn_critical("inbox_acks", node.begin_write().during(write(Arc::clone(node))));
         } else if self.waiting.len() == ENOUGH || self.count == MAX_UNHURRIED {
             node.routing().acks.write_now.notify_one();
         }

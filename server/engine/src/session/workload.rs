@@ -1,4 +1,4 @@
-//! The work that an account causes with presence, requests, texts to rooms and logins, and the share of a node that it gets.
+//! The work that an account causes with presence, requests, room messages, large stanzas and logins, and the share of a node that it gets.
 //!
 //! Each account has an allowance. One that has used it up is *heavy*. While the node is busy and other accounts are active, the
 //! heavy ones share a part of the node's time equally: their connections pause between stanzas. Nothing is held during the work, so
@@ -13,6 +13,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use minidom::{Element, Node};
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
@@ -38,6 +39,12 @@ const STANZA_WORK: Duration = Duration::from_micros(50);
 const COPY_WORK: Duration = Duration::from_micros(5);
 /// A stanza counts once more for each this many bytes.
 const BYTES_PER_UNIT: usize = 4_096;
+/// Above this [`weight`], parsing, writing and copying a stanza outweigh the rest of its work.
+const LARGE_STANZA_WEIGHT: usize = 32 << 10;
+/// An element or attribute is as much work as this many bytes of text.
+const MARKUP_WEIGHT: usize = 32;
+/// The work for each byte of a large stanza, on all nodes that it passes.
+const LARGE_BYTE_WORK: Duration = Duration::from_nanos(40);
 
 /// After a quiet time, an account can cause this much work at once, even on a busy node.
 const BURST_WORK: Duration = Duration::from_millis(500);
@@ -60,8 +67,42 @@ const MIN_PAUSE: Duration = Duration::from_millis(2);
 /// A client whose socket is not read for longer would miss its timeouts.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 
-/// The work for an effect of a client's stanza. Messages to single receivers take turns at the store instead.
+/// Whether a stanza is costly because of its size, whatever its type.
+#[doc(hidden)]
+#[must_use]
+pub fn is_large(stanza: &Element) -> bool {
+    weight(stanza) > LARGE_STANZA_WEIGHT
+}
+
+/// The number of bytes of plain text that are as much work as this element.
+fn weight(element: &Element) -> usize {
+    let mut total = MARKUP_WEIGHT + element.name().len();
+    for ((_, name), value) in element.attrs() {
+        total += MARKUP_WEIGHT + name.len() + value.len();
+    }
+    for node in element.nodes() {
+        total += match node {
+            Node::Element(child) => weight(child),
+            Node::Text(text) => text.len(),
+        };
+    }
+    total
+}
+
+/// The work for an effect of a client's stanza.
 pub(super) fn of_effect(node: &NodeContext, effect: &Effect) -> Duration {
+    let large_bytes = match effect {
+        // Escaping and repeated namespaces show only in the written form.
+        Effect::Route(stanza) | Effect::FanOut { stanza, .. } if is_large(stanza.element()) => {
+            weight(stanza.element()).max(stanza.to_bytes().len())
+        }
+        _ => 0,
+    };
+    of_handling(node, effect) + times(LARGE_BYTE_WORK, large_bytes)
+}
+
+/// The work that depends on the type of an effect. Messages to single receivers take turns at the store instead.
+fn of_handling(node: &NodeContext, effect: &Effect) -> Duration {
     match effect {
         Effect::Background(job) => of_job(job),
         Effect::Later(_) => COMMIT_WORK,
@@ -93,7 +134,7 @@ pub(super) fn of_job(job: &Job) -> Duration {
 pub(super) fn of_results(node: &NodeContext, effects: &[Effect]) -> Duration {
     let work = |effect: &Effect| match effect {
         Effect::Route(stanza) => of_stanza(stanza, 0),
-        _ => of_effect(node, effect),
+        _ => of_handling(node, effect),
     };
     effects.iter().map(work).sum()
 }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use althing_engine::core::context::NodeContext;
 use althing_engine::session::account_rates::{AccountLimit, AccountRate, Volume};
 use althing_engine::session::handle::Work;
-use althing_engine::session::workload::Pace;
+use althing_engine::session::workload::{Pace, is_large};
 
 /// Maximum number of costly stanzas in a portion. Other sessions of the thread run in between, also those that receive them.
 const MAX_COSTLY_STANZAS: u64 = 16;
@@ -50,9 +50,10 @@ fn is_stanza(element: &Element) -> bool {
     matches!(element.name(), "message" | "presence" | "iq")
 }
 
-/// Whether a stanza can have many receivers or results. Other messages take turns at the store.
+/// Whether a stanza is large, or can have many receivers or results. Other messages take turns at the store.
 fn is_costly(element: &Element) -> bool {
-    is_stanza(element) && (element.name() != "message" || element.attr("type") == Some("groupchat"))
+    is_stanza(element)
+        && (element.name() != "message" || element.attr("type") == Some("groupchat") || is_large(element))
 }
 
 /// The length of the longest beginning with at most `count` elements of a kind.

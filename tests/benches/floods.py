@@ -6,6 +6,7 @@ import multiprocessing
 import select
 import socket
 import statistics
+import string
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -13,7 +14,7 @@ from multiprocessing.connection import Connection
 
 from harness.lab import Server
 from load import Crowd
-from servers import BenchLab, enter_lab, report
+from servers import BenchLab, enter_lab, metric, report
 from sessions import THREADS, Session, in_parallel, register
 
 QUIET_USERS = 50
@@ -34,13 +35,18 @@ ROOM = "flood@conference.althing.test"
 
 @dataclass(frozen=True)
 class Flood:
-    """Each account repeats the stanza, in which `{to}` is another one of them. `mark` is in each result once."""
+    """Each account repeats the stanza, to the session `{to}` of another `{account}`. `mark` is in each result once."""
 
     accounts: int
     stanza: str
     mark: bytes
     # Makes further sessions, its second argument, receive the flood. Each copy then counts as a result.
     connect: Callable[[list[Session], list[Session]], None] | None = None
+
+    @property
+    def is_large(self) -> bool:
+        """Whether the stanza needs several reads."""
+        return len(self.stanza) > 1 << 16
 
     @property
     def numbers(self) -> range:
@@ -86,9 +92,29 @@ MESSAGE = f"<message to='{{to}}' type='chat'><body>{TEXT}</body></message>"
 ITEM = f"<publish node='flood'><item id='one'><text xmlns='urn:example:flood'>{TEXT}</text></item></publish>"
 PUBLICATION = f"<iq type='set' id='p'><pubsub xmlns='{PUBSUB}'>{ITEM}</pubsub></iq>"
 PRESENCE = "<presence><status>busy</status></presence>"
+# Each nearly fills the default limits. The server writes the first three four to six times as long as they arrive.
+EXPENSIVE_CONTENTS = [
+    f"<![CDATA[{'&' * 260_000}]]>",
+    ('<a b="' + "'" * 65_000 + '"/>') * 4,
+    f"<a xmlns:n='{'n' * 256}'>{'<n:a/>' * 4_090}</a>",
+    ("<a" + "".join(f" {letter}=''" for letter in string.ascii_lowercase[:12]) + "/>") * 4_050,
+    ("<a>x" * 62 + "</a>x" * 62) * 66,
+    "&lt;" * 65_000,
+    ">" * 260_000,
+]
+
+
+def expensive_messages(kind: str) -> str:
+    start = f"<message to='{{account}}' type='{kind}'><body>large</body><x xmlns='urn:example:flood'>"
+    return "".join(f"{start}{content}</x></message>" for content in EXPENSIVE_CONTENTS)
+
+
 FLOODS = {
     "none": Flood(0, "", b""),
     "messages": Flood(12, MESSAGE, b"<stanza-id"),
+    "expensive": Flood(6, expensive_messages("chat"), b"<body>"),
+    # The store does not slow these down.
+    "expensive-unstored": Flood(6, expensive_messages("headline"), b"<body>"),
     "presence": Flood(12, PRESENCE, b"<presence"),
     "archives": Flood(12, "<iq type='set' id='q'><query xmlns='urn:xmpp:mam:2'/></iq>", b"<fin"),
     "items": Flood(12, PUBLICATION, b"result"),
@@ -123,29 +149,39 @@ def send(server: Server, flood: Flood, parent: Connection) -> None:
     if flood.connect:
         flood.connect(sessions[: flood.accounts], sessions[flood.accounts :])
     poller, streams, unsent = select.epoll(), {}, {}
-    for number, session in enumerate(sessions):
+
+    def add(number: int, session: Session) -> None:
         session.socket.setblocking(False)
         # The server would go on with a large buffer long after the end.
-        session.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 16_384)
+        session.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 262_144 if flood.is_large else 16_384)
         poller.register(session.socket, select.EPOLLIN | (select.EPOLLOUT if number < flood.accounts else 0))
-        streams[session.socket.fileno()] = (
-            session,
-            flood.stanza.format(to=sessions[number - 1].jid.decode()).encode() * 20,
-        )
-        unsent[session.socket.fileno()] = b""
+        stanza = flood.stanza.format(to=sessions[number - 1].jid.decode(), account=bare(sessions[number - 1])).encode()
+        streams[session.socket.fileno()] = (number, session, memoryview(stanza * (1 if flood.is_large else 20)))
+        unsent[session.socket.fileno()] = memoryview(b"")
+
+    for number, session in enumerate(sessions):
+        add(number, session)
 
     def run(seconds: float) -> float:
         start, results = time.monotonic(), 0
         while time.monotonic() < start + seconds and not parent.poll():
             for descriptor, events in poller.poll(0.1):
-                session, stanzas = streams[descriptor]
-                if events & select.EPOLLIN:
-                    results += session.receive().count(flood.mark)
-                if events & select.EPOLLOUT:
-                    data = unsent[descriptor] or stanzas
-                    unsent[descriptor] = data[session.socket.send(data) :]
+                number, session, stanzas = streams[descriptor]
+                try:
+                    if events & select.EPOLLIN:
+                        results += session.receive().count(flood.mark)
+                    if events & select.EPOLLOUT:
+                        data = unsent[descriptor] or stanzas
+                        unsent[descriptor] = data[session.socket.send(data) :]
+                except ConnectionError:
+                    # A few large stanzas overflow the outbox of their recipient.
+                    if not flood.is_large:
+                        raise
+                    session.socket.close()
+                    add(number, Session(server, flood.numbers[number]))
             # Larger reads leave more of the processor to the server.
-            time.sleep(0.005)
+            if not flood.is_large:
+                time.sleep(0.005)
         return results / (time.monotonic() - start)
 
     parent.send(run(WARM_UP_S))
@@ -188,6 +224,11 @@ def measure(server: Server, flood: Flood, seconds: float) -> str:
         return f"{result.percentile_ms(50):,.1f} | {result.percentile_ms(99):,.1f} | {login:,.0f} | {child.recv():,.0f}"
 
 
+def lost_leases(server: Server) -> float:
+    """How often a node's lease has expired. A single server has none."""
+    return metric(server, "althing_cluster_suspensions_total") if len(server.endpoints) > 1 else 0
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("--only", nargs="+", choices=FLOODS, default=list(FLOODS), help="the floods")
@@ -197,7 +238,9 @@ def main() -> None:
     parser.add_argument("--postgres", action="store_true", help="use PostgreSQL as the store")
     options = parser.parse_args()
     enter_lab({})
-    print("| program | flood | median, ms | p99, ms | login, ms | flood, per second |\n|---|---|---:|---:|---:|---:|")
+    print("| program | flood | median, ms | p99, ms | login, ms | flood, per second | lost leases |")
+    print("|---|---|---:|---:|---:|---:|---:|")
+    has_failed = False
     for program in [None, *filter(None, [options.baseline])]:
         with BenchLab.open("certs") as lab, contextlib.ExitStack() as stack:
             database = stack.enter_context(lab.start_postgres()) if options.postgres else None
@@ -208,8 +251,18 @@ def main() -> None:
                 if number:
                     # This ends what is left of the last flood.
                     lab.restart(server)
-                cells = measure(server, FLOODS[name], options.seconds)
-                print(f"| {'baseline' if program else 'this'} | {name} | {cells} |", flush=True)
+                lost_before = lost_leases(server)
+                try:
+                    cells = measure(server, FLOODS[name], options.seconds)
+                except (OSError, EOFError) as error:
+                    report(f"a client has failed: {error!r:.300}")
+                    cells = "failed | | |"
+                    has_failed |= not program
+                lost = lost_leases(server) - lost_before
+                has_failed |= lost > 0 and not program
+                print(f"| {'baseline' if program else 'this'} | {name} | {cells} | {lost:.0f} |", flush=True)
+    if has_failed:
+        raise SystemExit("a flood has disconnected a client or cost a node its lease")
 
 
 if __name__ == "__main__":

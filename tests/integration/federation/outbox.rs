@@ -202,8 +202,8 @@ async fn senders_learn_why_their_stanzas_have_not_arrived() {
     let message =
         format!("<message from='bot@gateway.north.test' to='{to}' id='bot'><body>hi</body></message>");
     gateway.send(&message).await.unwrap();
-    // Each `>` takes four bytes on the stream.
-    let body = ">".repeat(200_000);
+    // Each `<` takes four bytes on the stream.
+    let body = format!("<![CDATA[{}]]>", "<".repeat(200_000));
     alice.send(&format!("<message to='{to}' id='large'><body>{body}</body></message>")).await.unwrap();
     assert!(error_for(&mut alice, "large").await.starts_with("policy-violation"));
 

@@ -103,6 +103,21 @@ def test_requests_are_slowed_and_answered(small_node, payload):
     repeat_until_slowed(small_node, prepare)
 
 
+def test_large_messages_are_slowed_and_arrive(small_node):
+    text = "x" * 250_000
+
+    def write(client):
+        client.send(f"<message to='{client.jid}' type='headline'><body>{text}</body></message>")
+        assert client.body() == text
+
+    def prepare(account):
+        client = log_in(small_node, account)
+        query_missing_room(small_node, client, 110)
+        return partial(write, client)
+
+    repeat_until_slowed(small_node, prepare)
+
+
 def test_a_heavy_account_does_not_pause_on_an_idle_node(tmp_path):
     with Node(tmp_path, "runtime.workers = 4") as node, quiet_user(node):
         query_missing_room(node, log_in(node, node.add_user()), 250)

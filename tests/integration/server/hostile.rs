@@ -148,19 +148,20 @@ async fn after_login(endpoint: &Endpoint, text: &str) -> String {
 async fn hostile_clients_are_cut_off_after_login_too() {
     let node = TestNode::start(OVERLAY).await.unwrap();
     let endpoint = node.endpoint();
-    let long = "x".repeat(300 * 1024);
-    let deep = "<a>".repeat(1000);
+    let long = "x".repeat(4 << 20);
+    let deep = "<a>".repeat(1000) + &"</a>".repeat(1000);
     let wide: String = (0..1000).map(|index| format!(" a{index}=''")).collect();
     let many = "<a/>".repeat(10_000);
     let cases = [
         (
-            "a stanza of 300 KiB",
+            "a stanza of 4 MiB",
             format!("<message to='x@localhost'><body>{long}</body></message>"),
             "policy-violation",
         ),
-        ("1,000 deep", format!("<message>{deep}"), "policy-violation"),
-        ("1,000 attributes", format!("<message{wide}/>"), "policy-violation"),
-        ("10,000 children", format!("<message>{many}</message>"), "policy-violation"),
+        // Only stanzas can be bounced.
+        ("1,000 deep", deep, "policy-violation"),
+        ("1,000 attributes", format!("<a{wide}/>"), "policy-violation"),
+        ("10,000 children", format!("<a>{many}</a>"), "policy-violation"),
         ("a forged sender", "<message from='admin@localhost' to='x@localhost'/>".to_owned(), "invalid-from"),
         ("a comment", "<message><!-- --></message>".to_owned(), "restricted-xml"),
         ("a processing instruction", "<message><?php?></message>".to_owned(), "restricted-xml"),

@@ -23,7 +23,8 @@ async fn fits(client: &mut Client, bytes: usize) -> Result<()> {
     let (id, to) = (client.fresh_id(), client.jid().to_owned());
     let body = "x".repeat(bytes);
     client.send(&format!("<message to='{to}' id='{id}'><body>{body}</body></message>")).await?;
-    client.recv_until(|stanza| stanza.attr("id") == Some(&id)).await.map(drop)
+    let message = client.recv_until(|stanza| stanza.attr("id") == Some(&id)).await?;
+    message.get_child("body", ns::CLIENT).map(drop).context("the message has bounced")
 }
 
 /// The serial number of the certificate that the node uses for a new connection.
@@ -64,7 +65,7 @@ async fn t15_limits_change_for_clients_that_stay() {
     );
     fits(&mut bob, 10_000).await.unwrap();
     bob.send(&format!("<message><body>{}</body></message>", "x".repeat(100_000))).await.unwrap();
-    assert_eq!(bob.expect_stream_error().await.unwrap(), "policy-violation");
+    assert_eq!(stanza_error(&bob.recv().await.unwrap()).unwrap(), "policy-violation");
     alice.ping().await.unwrap();
 }
 
@@ -208,7 +209,7 @@ async fn a_configuration_that_cannot_be_used_changes_nothing() {
     serial(&node.endpoint()).await.unwrap();
     fits(&mut alice, 10_000).await.unwrap();
     alice.send(&format!("<message><body>{}</body></message>", "x".repeat(100_000))).await.unwrap();
-    assert_eq!(alice.expect_stream_error().await.unwrap(), "policy-violation");
+    assert_eq!(stanza_error(&alice.recv().await.unwrap()).unwrap(), "policy-violation");
 
     std::fs::write(&key, good_key).unwrap();
     assert_eq!(node.reload().await.unwrap().0, 0);

@@ -310,7 +310,10 @@ class Client(Stream):
 
 def _frame(text: bytes) -> bytes:
     """A text frame of a client, with a mask of zeros (RFC 6455 §5.2)."""
-    length = bytes([0x80 | len(text)]) if len(text) < 126 else struct.pack("!BH", 0xFE, len(text))
+    if len(text) < 126:
+        length = bytes([0x80 | len(text)])
+    else:
+        length = struct.pack("!BH", 0xFE, len(text)) if len(text) < 1 << 16 else struct.pack("!BQ", 0xFF, len(text))
     return b"\x81" + length + bytes(4) + text
 
 

@@ -60,13 +60,12 @@ const CLIENTS: usize = 9;
 const OCCUPANTS: usize = 6;
 const ROOMS: usize = 6;
 const ROOMS_PER_OCCUPANT: usize = 4;
-/// Time between two messages of a client to rooms.
-const ROOM_INTERVAL: Duration = Duration::from_millis(400);
+/// A client sends this many chats for each message to a room.
+const CHATS_PER_ROOM_MESSAGE: f64 = 10.0;
 /// Maximum time until all clients are served again, on a busy machine.
 const HEAL_TIMEOUT: Duration = Duration::from_secs(90);
-/// Minimum number of faults and of acknowledged messages. A run continues until it has reached them, for at most twice its time.
+/// Minimum number of faults. A run continues until enough has happened, for at most four times its time.
 const LEAST_FAULTS: usize = 5;
-const LEAST_ACKNOWLEDGED_IN_ROOMS: usize = 100;
 const LEAST_SHOWN_ON_IPHONES: usize = 50;
 /// Additional time for an election and for a busy machine.
 const MARGIN: Duration = Duration::from_secs(8);
@@ -205,7 +204,7 @@ async fn report(network: Option<Lab>) -> ExitCode {
             }
             let enough = faults.len() >= LEAST_FAULTS
                 && figures.acknowledged >= least_acknowledged()
-                && in_rooms.acknowledged >= LEAST_ACKNOWLEDGED_IN_ROOMS
+                && in_rooms.acknowledged >= least_acknowledged() / 50
                 && on_devices.owed >= carbons::LEAST_OWED
                 && hits.is_enough()
                 && of_database.is_none_or(DatabaseFaults::is_enough);
@@ -393,7 +392,8 @@ impl Scene {
         let rooms_of = |client| (client..client + ROOMS_PER_OCCUPANT).map(|room| room % ROOMS).collect();
         let mut rooms: Vec<_> = (0..OCCUPANTS).map(rooms_of).collect();
         rooms.resize(CLIENTS, Vec::new());
-        let behaviour = Behaviour { rooms, room_interval: ROOM_INTERVAL, is_steady: false };
+        let room_interval = Duration::from_secs_f64(CHATS_PER_ROOM_MESSAGE / chat_rate() as f64);
+        let behaviour = Behaviour { rooms, room_interval, is_steady: false };
         let crowd = Arc::new(Crowd::new(cluster.endpoints(), accounts, seed, behaviour));
         let iphones = match script.is_random() && !has_earlier_release() {
             true => Some(Box::pin(IPhones::start(Arc::clone(&crowd), with_iphones, &owner)).await?),
@@ -450,6 +450,7 @@ impl Scene {
         let is_enough = |scene: &Self| {
             scene.faults.len() >= LEAST_FAULTS
                 && scene.crowd.progress().acknowledged >= least_acknowledged()
+                && scene.devices.arrivals() >= 2 * carbons::LEAST_OWED
                 && scene.hits.is_enough()
         };
         while began.elapsed() < time

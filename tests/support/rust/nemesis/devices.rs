@@ -3,7 +3,6 @@
 //!
 //! A device never resends a chat on a new stream, so an archive has each chat once, and the `id` attribute identifies it.
 
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -12,7 +11,7 @@ use althing_proto::ns;
 use anyhow::{Context, Result, ensure};
 use minidom::Element;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout_at};
 
 use super::buffers::Buffers;
 use super::crowd::Crowd;
@@ -37,11 +36,13 @@ const FIRST_RNG_USAGE: u64 = 1_000;
 /// Time between two chats of a device. It requests an acknowledgement just as often.
 const CHAT_INTERVAL: Duration = Duration::from_millis(250);
 /// A device sends no chats while this many of its stanzas are unacknowledged.
-const MAX_UNACKNOWLEDGED: usize = 20;
-/// Time between two disturbances of a device's stream, in milliseconds.
-const DISTURBANCE_INTERVAL_MS: Range<u64> = 300..5_000;
+const MAX_UNACKNOWLEDGED: usize = 5;
+/// The devices disturb their streams at the multiples of this time. So disturbances coincide, and there is time to recover.
+const ROUND_MS: u64 = 4_000;
+/// A device is behind if its last chat took longer than this to arrive.
+const BEHIND_MS: u64 = 2_000;
 /// The devices of an account prefer the same node for this long, because sessions on one node share more state.
-const HOME_NODE_MS: u64 = 30_000;
+const HOME_NODE_MS: u64 = 60_000;
 /// Together, these headlines are a little more than half of `limits.outbox_bytes`.
 const LARGE_HEADLINES: usize = 9;
 
@@ -103,6 +104,12 @@ impl Devices {
     #[must_use]
     pub fn unsettled(&self) -> Vec<usize> {
         (0..DEVICES).filter(|device| !self.shared.is_settled[*device].load(Ordering::Relaxed)).collect()
+    }
+
+    /// The number of chats and copies that have arrived so far.
+    #[must_use]
+    pub fn arrivals(&self) -> usize {
+        self.shared.logs().iter().flatten().filter(|(_, event)| matches!(event, Event::Received(..))).count()
     }
 
     /// The events of each device so far.
@@ -167,7 +174,7 @@ impl Device {
                     pause = self.rng.millis(0..2_000);
                 }
             }
-            let goes_home = client.is_ok() && self.rng.below(3) > 0;
+            let goes_home = client.is_ok() && self.rng.below(4) > 0;
             drop(client);
             sleep(pause).await;
             node = match goes_home {
@@ -197,16 +204,34 @@ impl Device {
         }
     }
 
+    fn next_round(&mut self) -> Instant {
+        let left_ms = ROUND_MS - self.shared.crowd.now() % ROUND_MS;
+        Instant::now() + self.rng.millis(left_ms..left_ms + ROUND_MS / 8)
+    }
+
+    fn is_behind(&self) -> bool {
+        let logs = self.shared.logs();
+        let latency = logs[self.own].iter().rev().find_map(|(arrived, event)| {
+            let Event::Received(chat, _) = event else { return None };
+            let (sent, _) = logs
+                .get(chat.from)?
+                .iter()
+                .rfind(|(_, it)| matches!(it, Event::Sent(sent, _) if sent == chat))?;
+            Some(arrived - sent)
+        });
+        latency.is_some_and(|latency| latency > BEHIND_MS)
+    }
+
     /// Uses an authenticated connection until it fails, or the device decides to end it.
     async fn serve(&mut self, client: &mut Client) -> Result<Cause> {
         within_time(BIND_TIMEOUT, "the resumption or bind", self.enter(client)).await?;
         send(client, &self.stream()?.unacknowledged_text()).await?;
         // Some clients acknowledge without being asked.
-        let is_eager = self.rng.below(2) == 0;
+        let is_eager = self.rng.below(3) > 0;
         let mut pace = interval(CHAT_INTERVAL);
         pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut heard_at = Instant::now();
-        let mut disturb_at = heard_at + self.rng.millis(DISTURBANCE_INTERVAL_MS);
+        let mut disturb_at = self.next_round();
         loop {
             tokio::select! {
                 element = client.recv() => {
@@ -221,11 +246,15 @@ impl Device {
                     send(client, &format!("{news}{chat}<r xmlns='{SM}'/>")).await?;
                 }
                 () = sleep_until(disturb_at), if self.is_active() => {
-                    if let Some(cause) = self.disturb(client).await? {
-                        return Ok(cause);
+                    // On a busy machine, the devices would otherwise never get to see a live chat.
+                    let is_spared = self.rng.below(5) < if self.is_behind() { 4 } else { 1 };
+                    if !is_spared {
+                        if let Some(cause) = self.disturb(client).await? {
+                            return Ok(cause);
+                        }
+                        heard_at = Instant::now();
                     }
-                    heard_at = Instant::now();
-                    disturb_at = heard_at + self.rng.millis(DISTURBANCE_INTERVAL_MS);
+                    disturb_at = self.next_round();
                 }
             }
         }
@@ -320,23 +349,29 @@ impl Device {
 
     /// Lags, decides to end the connection, or both.
     async fn disturb(&mut self, client: &mut Client) -> Result<Option<Cause>> {
-        // Otherwise the device leaves the last chats unacknowledged.
+        let cause = match self.rng.below(10) {
+            0..=1 => Cause::Cut,
+            2..=3 => Cause::Logout,
+            4 => Cause::Abandoned,
+            5..=7 => return self.lag(client).await.map(|()| Some(Cause::Cut)),
+            _ => return self.lag(client).await.map(|()| None),
+        };
         if self.rng.below(3) == 0 {
             send(client, &self.stream()?.acknowledge_news()).await?;
+        } else {
+            // The device leaves its last chats unacknowledged.
+            let end = Instant::now() + self.rng.millis(300..1_500);
+            while let Ok(element) = timeout_at(end, client.recv()).await {
+                self.receive(&element?)?;
+            }
         }
-        Ok(match self.rng.below(10) {
-            0..=1 => Some(Cause::Cut),
-            2..=3 => Some(Cause::Logout),
-            4 => Some(Cause::Abandoned),
-            5..=6 => self.lag(client).await.map(|()| Some(Cause::Cut))?,
-            _ => self.lag(client).await.map(|()| None)?,
-        })
+        Ok(Some(cause))
     }
 
     /// Stops reading for a while. The chats of a few seconds fit into the socket's buffer, so the server would not notice. Most of the
     /// time, the device therefore first fills its window and its send buffer with headlines to itself.
     async fn lag(&mut self, client: &mut Client) -> Result<()> {
-        let duration_ms = 1_000 + self.rng.below(3_000);
+        let duration_ms = 1_000 + self.rng.below(2_500);
         let is_congested = self.rng.below(5) > 0;
         let Buffers { window_stanzas, outbox_bytes } = self.shared.buffers;
         self.note(Event::Lagging { duration_ms, is_congested });

@@ -36,9 +36,9 @@ pub const IPHONES: usize = 3;
 const FIRST_RNG_USAGE: u64 = 2_000;
 /// Number of chats that wait for each phone before its first login.
 const FIRST_CHATS: u64 = 3;
-const CHAT_INTERVAL: Duration = Duration::from_millis(400);
+const CHAT_INTERVAL: Duration = Duration::from_millis(600);
 /// A phone sends no chats while this many of its stanzas are unacknowledged.
-const MAX_UNACKNOWLEDGED: usize = 20;
+const MAX_UNACKNOWLEDGED: usize = 8;
 /// The latency of a mobile network, which is all that slows down the requests for acknowledgements.
 const ROUND_TRIP: Duration = Duration::from_millis(25);
 const PAGE_MESSAGES: usize = 50;

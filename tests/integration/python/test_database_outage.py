@@ -184,7 +184,7 @@ def test_a_node_that_alone_has_lost_the_database_withdraws_and_returns(database,
         while not lone.metric("althing_rooms"):
             rooms.append(f"room{len(rooms)}@conference.{DOMAIN}")
             ben.create_room("ben", rooms[-1])
-        accounts = {it: healthy.add_user(it) for it in ("stays", "same", "other", "late", "committing")}
+        accounts = {it: healthy.add_user(it) for it in ("stays", "same", "other", "late", "committing", "silent")}
         clients = {it: Client(lone).open().log_in(account, resource="r") for it, account in accounts.items()}
         # The node's next commit takes until its connection is cut.
         stall = """CREATE FUNCTION stall() RETURNS trigger LANGUAGE plpgsql
@@ -207,8 +207,12 @@ def test_a_node_that_alone_has_lost_the_database_withdraws_and_returns(database,
         ben.client.send(*(f"<message to='{room}' type='groupchat'><body>moved</body></message>" for room in rooms))
         for it in ("same", "other", "late", "committing"):
             clients[it].drop()
+        # To the node, a half-open connection looks like this one.
+        successor = Client(healthy).open().log_in(accounts["silent"], resource="new")
         for it, resource, texts in [("other", "new", ["1"]), ("committing", "new", ["0", "1"]), ("same", "r", ["1"])]:
             assert_refused(Client(healthy).open().log_in(accounts[it], resource=resource), texts)
+        for client in (successor, clients["silent"]):
+            assert_refused(client, ["1"])
 
         for client in (clients["stays"], bot.client):
             assert_refused(client, ["1"])

@@ -78,11 +78,6 @@ impl Drop for Withdrawal<'_> {
     }
 }
 
-/// Whether a [`Withdrawal`] is in progress.
-pub(crate) fn is_withdrawing(node: &NodeContext) -> bool {
-    *node.routing().bounces.is_withdrawing.borrow()
-}
-
 /// Keeps [`bounced`] waiting, because more errors may follow.
 pub(super) fn note_bounce(node: &NodeContext) {
     node.routing().bounces.progress.fetch_add(1, Ordering::SeqCst);
@@ -118,8 +113,9 @@ pub async fn begun(node: &NodeContext) {
     }
 }
 
-fn is_giving_up(node: &NodeContext) -> bool {
-    *node.stopping.borrow() || is_withdrawing(node)
+/// Whether the node is stopping or withdrawing.
+pub(super) fn is_giving_up(node: &NodeContext) -> bool {
+    *node.stopping.borrow() || *node.routing().bounces.is_withdrawing.borrow()
 }
 
 /// Waits until the node is stopping or withdrawing during a failover, so that it cannot hold messages any longer.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use minidom::Element;
 use tokio::time::sleep;
-use tracing::{info, warn};
+use tracing::warn;
 
 use althing_base::metrics::Dropped;
 use althing_base::rules::delivery_rules::is_chat_state;
@@ -20,7 +20,7 @@ use althing_proto::stanza::Stanza;
 use althing_storage::StorageError;
 
 use super::failover::{self, CHECK_INTERVAL};
-use super::{bounce, drive};
+use super::{bounce, drive, spawn_effects};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::pipeline::Effects;
@@ -28,6 +28,10 @@ use crate::session::pressure::Pressure;
 
 /// How long errors wait for the client's next login. Time without a lease or a database does not count.
 const NEXT_LOGIN_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// How long the hold continues after a new login with another resource, if the old connection seems open. It may be half-open, but
+/// may also belong to a second device. This time lets all nodes reconnect after an ordinary failover.
+const OTHER_LOGIN_GRACE: Duration = Duration::from_secs(3);
 
 /// Errors are sent in steps, because a full mailbox would discard them.
 const ERRORS_PER_STEP: usize = 64;
@@ -62,6 +66,11 @@ impl HeldSender {
         logins
     }
 
+    /// The latest new login with another resource.
+    fn other_login(&self, node: &NodeContext) -> Option<FullJid> {
+        self.new_logins(node).into_iter().rfind(|login| *login != self.jid)
+    }
+
     /// Whether the client has left its session, and the account has logged in again.
     fn has_reconnected(&self, node: &NodeContext) -> bool {
         let logins = self.new_logins(node);
@@ -85,11 +94,7 @@ impl HeldSender {
         while !errors.as_slice().is_empty() && waited < NEXT_LOGIN_TIMEOUT {
             node.lease.held().await;
             if let Some(jid) = self.next_session(node) {
-                let step = errors.by_ref().take(ERRORS_PER_STEP).map(|effect| match effect {
-                    Effect::Route(error) => Effect::Route(error.with_to(jid.clone())),
-                    other => other,
-                });
-                let step: Effects = step.collect();
+                let step = readdress(errors.by_ref().take(ERRORS_PER_STEP), &jid);
                 failover::note_bounce(node);
                 drive(node, step).await;
                 sleep(STEP_INTERVAL).await;
@@ -106,6 +111,14 @@ impl HeldSender {
             errors.for_each(|_| node.metrics.dropped(Dropped::SessionGone));
         }
     }
+}
+
+fn readdress(errors: impl IntoIterator<Item = Effect>, to: &FullJid) -> Effects {
+    let change = |effect| match effect {
+        Effect::Route(error) => Effect::Route(error.with_to(to.clone())),
+        other => other,
+    };
+    errors.into_iter().map(change).collect()
 }
 
 /// Whether a stanza for this address would reach a client, as far as this node knows.
@@ -129,21 +142,45 @@ pub fn begin_backlog(node: &NodeContext, jid: &FullJid, pressure: &Pressure) {
 /// because its bind waits for the session.
 pub(crate) fn must_end(node: &NodeContext, jid: &FullJid, pressure: &Pressure) -> bool {
     pressure.is_abandoned()
-        && HeldSender::of_backlog(jid, pressure).is_some_and(|sender| {
-            failover::is_withdrawing(node) || sender.new_logins(node).iter().any(|login| login != jid)
-        })
+        && HeldSender::of_backlog(jid, pressure)
+            .is_some_and(|sender| failover::is_giving_up(node) || sender.other_login(node).is_some())
 }
 
 /// Waits until a session's backlog can be processed, or has to be refused.
 pub(crate) async fn hold(node: Arc<NodeContext>, jid: FullJid, pressure: Arc<Pressure>) -> Effects {
     let mut ended = failover::ended(&node, true);
+    let mut overtaken_for = Duration::ZERO;
     while !pressure.is_ending() && !must_end(&node, &jid, &pressure) {
+        if HeldSender::of_backlog(&jid, &pressure).is_some_and(|sender| sender.other_login(&node).is_some()) {
+            overtaken_for += CHECK_INTERVAL;
+        }
+        if overtaken_for > OTHER_LOGIN_GRACE {
+            pressure.set_backlog_overtaken();
+            break;
+        }
         tokio::select! {
             effects = &mut ended => return effects,
             () = sleep(CHECK_INTERVAL) => {}
         }
     }
     Effects::new()
+}
+
+/// Bounces a message of a running session if it cannot be held any longer. A new login gets a copy of the error, in case the old
+/// connection is half-open.
+pub(crate) fn bounce_if_due(
+    node: &Arc<NodeContext>,
+    jid: &FullJid,
+    pressure: &Pressure,
+    message: &Stanza,
+) -> Option<Effects> {
+    if !failover::is_giving_up(node) && !pressure.is_backlog_overtaken() {
+        return None;
+    }
+    if let Some(login) = HeldSender::of_backlog(jid, pressure).and_then(|sender| sender.other_login(node)) {
+        spawn_effects(node, readdress(failover::refusal(node, message), &login));
+    }
+    Some(failover::refusal(node, message))
 }
 
 /// Refuses the messages among the elements that an ended session has not processed, if they are the backlog of a failover.
@@ -162,13 +199,13 @@ pub fn refuse_backlog(
         .flat_map(|message| failover::refusal(node, &message))
         .collect();
     if !errors.is_empty() {
-        info!(%jid, left = errors.len(), "held messages refused: their session has ended");
+        warn!(%jid, left = errors.len(), "held messages refused: their session has ended");
         sender.return_errors(node, errors);
     }
 }
 
 /// Waits until the sender of a message in the store's queue must be told that the outcome is unknown. The caller returns that error
-/// to the sender's address. If it would not arrive there, the sender's next session gets a copy.
+/// to the sender's address. If it may not arrive there, the sender's next session gets a copy.
 pub(super) async fn commit_interrupted(node: &Arc<NodeContext>, message: &Stanza) {
     failover::begun(node).await;
     Box::pin(watch_sender(node, message)).await;
@@ -191,7 +228,10 @@ async fn watch_sender(node: &Arc<NodeContext>, message: &Stanza) {
         () = failover::interrupted(node) => {}
         () = sender_gone => {}
     }
+    let error = || bounce::not_stored(node, message, &StorageError::Unknown);
     if is_cut_off() || !is_listening(node, jid) {
-        sender.return_errors(node, bounce::not_stored(node, message, &StorageError::Unknown));
+        sender.return_errors(node, error());
+    } else if let Some(login) = sender.other_login(node) {
+        spawn_effects(node, readdress(error(), &login));
     }
 }

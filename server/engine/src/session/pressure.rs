@@ -79,6 +79,7 @@ pub struct Pressure {
     abandoned: AtomicBool,
     /// See [`Pressure::failover_backlog`]. It is [`NO_BACKLOG`] without one.
     failover_backlog: AtomicU64,
+    backlog_overtaken: AtomicBool,
     /// The highest number of a message that did not fit into the mailbox. The session reads it from the store.
     unread_number: AtomicU64,
     /// Whether a message for this session arrived while the session was ending.
@@ -107,6 +108,7 @@ impl Pressure {
             displaced: AtomicBool::new(false),
             abandoned: AtomicBool::new(false),
             failover_backlog: AtomicU64::new(NO_BACKLOG),
+            backlog_overtaken: AtomicBool::new(false),
             unread_number: AtomicU64::new(0),
             missed_message: AtomicBool::new(false),
             watch: Mutex::default(),
@@ -287,10 +289,20 @@ impl Pressure {
         self.failover_backlog.store(last_bind.0, Ordering::Release);
     }
 
+    /// A new login of the account may have sent messages ahead of the failover backlog.
+    pub(crate) fn set_backlog_overtaken(&self) {
+        self.backlog_overtaken.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_backlog_overtaken(&self) -> bool {
+        self.backlog_overtaken.load(Ordering::Acquire)
+    }
+
     /// The stanzas that a database failover has held are all processed or refused.
     #[doc(hidden)]
     pub fn end_failover_backlog(&self) {
         self.failover_backlog.store(NO_BACKLOG, Ordering::Release);
+        self.backlog_overtaken.store(false, Ordering::Release);
         self.processed.notify_waiters();
     }
 

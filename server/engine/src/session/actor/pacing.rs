@@ -70,12 +70,12 @@ impl Session {
         if self.received.is_some() {
             return Some(Next::Wait(failover::ended(&self.node, false)));
         }
-        if let Some(error) = failover::bounce_if_giving_up(&self.node, &message) {
+        let pressure = Arc::clone(self.outbox.pressure());
+        if let Some(error) = held_senders::bounce_if_due(&self.node, self.state.jid(), &pressure, &message) {
             work.elements.pop_front();
             work.screenings.pop_front();
             return Some(Next::Effects(error));
         }
-        let pressure = Arc::clone(self.outbox.pressure());
         Some(Next::Wait(
             held_senders::hold(Arc::clone(&self.node), self.state.jid().clone(), pressure).boxed(),
         ))

@@ -486,7 +486,7 @@ impl Outbox {
             self.framing.write(element, out);
         };
         if is_open && managed.counting {
-            if let Some(handled) = managed.pacer.take_due(managed.received.take_due(), now) {
+            for handled in managed.pacer.take_due(managed.received.take_due(), now) {
                 write(&management::answer(handled));
             }
             if managed.sent.request_if_due(now, is_full) {
@@ -619,7 +619,7 @@ mod tests {
         let second = Duration::from_secs(1);
         assert_eq!(outbox.next_check(ACK_TIMEOUT), Some(Instant::now() + second));
         tokio::time::advance(second).await;
-        assert_eq!([taken(&outbox), request()], [ack(0), String::new()]);
+        assert_eq!([taken(&outbox), request()], [ack(0).repeat(2), String::new()]);
         drop(guard);
         assert_eq!([taken(&outbox), request()], [ack(1), ack(1)], "a complete count never waits");
         assert_eq!(outbox.next_check(ACK_TIMEOUT), None);

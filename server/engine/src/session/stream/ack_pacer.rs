@@ -3,22 +3,28 @@
 //! Some clients, such as Monal, send a new `<r/>` after each `<a/>` that leaves a stanza unacknowledged. Immediate responses would
 //! turn that into a busy loop. The response cannot be omitted, because clients also use `<r/>` to check their connection.
 
+use std::iter::{RepeatN, repeat_n};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use althing_proto::stream::management::Count;
 
-/// While stanzas are unhandled, the same count is sent at most once in this time.
+/// While stanzas are unhandled, a response with the same count waits this long after the previous one.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The acknowledgements of one connection. Requests that are waiting share one response.
+/// Each waiting request gets a response of its own, up to this number.
+const MAX_WAITING_REQUESTS: usize = 256;
+
+/// The acknowledgements of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct AckPacer {
     last_count: Count,
     /// When `last_count` may be repeated. `None` before the first acknowledgement.
     repeat_at: Option<Instant>,
-    has_waiting_request: bool,
+    waiting_requests: usize,
+    /// Requests whose wait has ended, and that have no response yet.
+    due_requests: usize,
     /// Whether the latest request has overtaken stanzas that the session has not counted yet.
     is_request_early: bool,
 }
@@ -32,29 +38,32 @@ impl AckPacer {
     /// Returns whether to respond to a request with `count` now. `received` is the number of the last counted stanza.
     pub(crate) fn admit(&mut self, count: Count, received: Count, now: Instant) -> bool {
         let is_incomplete = self.is_request_early || count != received;
-        self.has_waiting_request =
+        let must_wait =
             is_incomplete && count == self.last_count && self.repeat_at.is_some_and(|at| now < at);
-        if !self.has_waiting_request {
+        if must_wait {
+            self.waiting_requests = (self.waiting_requests + 1).min(MAX_WAITING_REQUESTS);
+        } else {
             self.record_sent(count, now);
         }
-        !self.has_waiting_request
+        !must_wait
     }
 
-    /// Returns the count to send without a new request: the `progress` if there is any, or else a repetition that is due.
-    pub(crate) fn take_due(&mut self, progress: Option<Count>, now: Instant) -> Option<Count> {
-        let count = progress.or(self.deadline().is_some_and(|at| at <= now).then_some(self.last_count))?;
-        self.record_sent(count, now);
-        Some(count)
+    /// Returns the counts to send without a new request: the responses that are due, and at least one if there is `progress`.
+    pub(crate) fn take_due(&mut self, progress: Option<Count>, now: Instant) -> RepeatN<Count> {
+        if progress.is_some() || self.deadline().is_some_and(|at| at <= now) {
+            self.record_sent(progress.unwrap_or(self.last_count), now);
+        }
+        repeat_n(self.last_count, std::mem::take(&mut self.due_requests).max(progress.is_some().into()))
     }
 
     /// When a waiting request gets its response at the latest.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.repeat_at.filter(|_| self.has_waiting_request)
+        self.repeat_at.filter(|_| self.waiting_requests > 0)
     }
 
     fn record_sent(&mut self, count: Count, now: Instant) {
         self.last_count = count;
         self.repeat_at = Some(now + REPEAT_INTERVAL);
-        self.has_waiting_request = false;
+        self.due_requests += std::mem::take(&mut self.waiting_requests);
     }
 }

@@ -1,6 +1,5 @@
 //! Work that takes several changes or queries, so that other changes run between its steps.
 
-use althing_cluster::delays;
 use althing_cluster::feature::Feature;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::BareJid;
@@ -145,7 +144,6 @@ impl Storage {
     /// # Errors
     /// The same as for every write.
     pub async fn drain_inbox(&self, user: &BareJid, drain: InboxRead) -> Result<Drained, StorageError> {
-        let drain = InboxRead { limit: delays::size(drain.limit as usize) as u32, ..drain };
         let claimed = self.run(ClaimInbox { user: user.clone(), drain }).await?;
         self.read_claimed(user, claimed).await
     }

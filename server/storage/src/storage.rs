@@ -19,10 +19,10 @@ use crate::metered::{Meter, Work, measure, record_error};
 use crate::reply::Outcome as _;
 use crate::request::{Asked, Change, Paged};
 use crate::{
-    EmbeddedOptions, Engine, GetInboxSummary, GetInboxUsage, Handled, InboxShares, InboxUsage,
-    MAX_RECEIPT_BYTES, MessageChange, MessageOwner, OwnerOutcome, Repetition, SendKey, StorageError,
-    StoreDeduplicated, StoreMessage, StoreMessageOnce, StoreOfflineMessage, StoreOutbound, StoreReceipt,
-    StoreStreamMessage, embedded, postgres, replicated,
+    Deduplication, EmbeddedOptions, Engine, GetInboxSummary, GetInboxUsage, Handled, InboxShares, InboxUsage,
+    MAX_RECEIPT_BYTES, MessageChange, MessageOwner, OwnerOutcome, SendKey, StorageError, StoreDeduplicated,
+    StoreMessage, StoreMessageOnce, StoreOfflineMessage, StoreOutbound, StoreReceipt, StoreStreamMessage,
+    embedded, postgres, replicated,
 };
 
 /// A pending store operation for a message. Its output says for each owner whether the message was stored.
@@ -207,14 +207,14 @@ impl Storage {
         &self,
         message: StoreMessage,
         options: StoreOptions,
-        repetition: Option<Repetition>,
+        deduplication: Deduplication,
     ) -> StoreMessageFuture {
         if !self.engine.supports(Feature::Duplicates) {
             return self.store_stream_message(message, options);
         }
         let StoreOptions { handled, is_durable, shares } = options;
         let shares = self.has_shares(&message, shares).then_some(shares);
-        self.submit_message(StoreDeduplicated { message, handled, shares, repetition }.into(), is_durable)
+        self.submit_message(StoreDeduplicated { message, handled, shares, deduplication }.into(), is_durable)
     }
 
     /// As [`store_message`](Self::store_message), for a stanza to another server.

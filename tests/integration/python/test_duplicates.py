@@ -51,6 +51,30 @@ def test_a_repetition_within_a_session_is_a_new_message(node, features):
     assert bodies_before(reader, "end") == ["open", "closed", "open", "open", "closed"]
 
 
+def test_a_room_gets_the_repetitions_of_a_later_session(node):
+    door, room = node.add_user(), f"doors@conference.{DOMAIN}"
+    node.run("room", "create", room, "--owner", door.jid)
+    for states, expected in [(["open"], ["open"]), (["open", "closed", "open"], ["closed", "open"])]:
+        client = session(node, door, bind2())
+        client.send(f"<presence to='{room}/door'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
+        client.wait_for("{jabber:client}subject")
+        for state in states:
+            origin = f"<origin-id xmlns='urn:xmpp:sid:0' id='{state}'/>"
+            client.send(f"<message to='{room}' type='groupchat'><body>{state}</body>{origin}</message>")
+        client.send(f"<message to='{room}' type='groupchat'><body>end</body></message>")
+        assert bodies_before(client, "end") == expected
+        client.close()
+
+
+def test_the_next_owner_of_a_name_gets_what_the_previous_one_got(node):
+    door, ben = node.add_user(), node.add_user()
+    report(session(node, door, bind2()), ben, "open")
+    node.run("user", "delete", ben.jid)
+    reader = online(node, node.add_user(ben))
+    report(session(node, door, bind2()), ben, "open", "end")
+    assert bodies_before(reader, "end") == ["open"]
+
+
 def test_a_rare_alarm_is_repeated_after_many_other_messages(node):
     sensor, ben = node.add_user(), node.add_user()
     client, reader = session(node, sensor, bind2()), online(node, ben)

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use althing_base::rules::own_xml;
+use althing_cluster::delays;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stanza::Stanza;
@@ -138,7 +139,7 @@ async fn claim_page(
     let mut live = inbox::live(node, account).await?;
     let ended = ended_sessions(&entries, &live);
     live.retain(|bind| !takes_own || *bind != recipient.bind);
-    let read = InboxRead { recipient, pass, live, after, limit: PAGE_MESSAGES };
+    let read = InboxRead { recipient, pass, live, after, limit: delays::size(PAGE_MESSAGES as usize) as u32 };
     let (store, user, claimed) = (storage.clone(), account.clone(), read.clone());
     // A task of its own keeps the lock if the session ends.
     let claim = tokio::spawn(async move {

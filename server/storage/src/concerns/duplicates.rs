@@ -2,30 +2,63 @@
 
 use althing_proto::stanza_id::StanzaId;
 
+use super::accounts::Account;
 use super::archive::find_archived;
 use super::inbox::find_waiting;
 use super::messages::{StoreMessage, text_key};
 use super::shares::{InboxShares, StoreOfflineMessage};
 use super::streams::{Handled, StoreStreamMessage, stream_key};
 use crate::concern::prelude::*;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{ACCOUNTS, Keyspace};
 use crate::outcomes::OwnerOutcome;
 
 /// `messages.rs` declares the rows.
 pub(crate) const ROWS: &[Keyspace] = &[];
 
-/// Makes the store keep a message even if an earlier one has its id.
+/// What the sender's node knows about a message whose id an earlier message can have.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Repetition {
-    /// The id that the message gets in this case.
-    pub id: StanzaId,
-    /// When the server first received this stanza, which a resumed stream may have resent.
+pub struct Deduplication {
+    /// When the server first received this stanza. Rows from then on are its own, so a retry is no duplicate.
     pub first_attempt: Timestamp,
+    /// Whether the sender may be resending the earlier message.
+    pub may_be_resend: bool,
 }
 
-/// As [`StoreMessage`], but appends [`OwnerOutcome::Repeated`] to the outcome if an earlier message has the id. A retry of this
-/// command finds its own timestamp in the rows, and so has the same outcome as the first attempt.
+impl Deduplication {
+    /// The id that replaces `id` if the message is a [repetition](Recurrence::Repetition).
+    #[must_use]
+    pub fn repetition_id(self, id: StanzaId) -> StanzaId {
+        let bits = u128::from_be_bytes(*id.as_bytes()) ^ u128::from(self.first_attempt.as_millis());
+        StanzaId::from_bytes(bits.to_be_bytes())
+    }
+}
+
+/// How a message relates to an earlier one with the same id. [`OwnerOutcome`] is frozen, so this is reported as the number of
+/// [`OwnerOutcome::Repeated`] after the outcomes of the owners.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Recurrence {
+    /// There is no earlier message.
+    None = 0,
+    /// It is the same message, and is not stored again.
+    Duplicate = 1,
+    /// It is a new message, and is stored under [another id](Deduplication::repetition_id).
+    Repetition = 2,
+}
+
+impl Recurrence {
+    /// Removes the report from the outcome of a [`StoreDeduplicated`].
+    pub fn take_from(outcomes: &mut Vec<OwnerOutcome>) -> Self {
+        match std::iter::from_fn(|| outcomes.pop_if(|last| *last == OwnerOutcome::Repeated)).count() {
+            0 => Recurrence::None,
+            1 => Recurrence::Duplicate,
+            _ => Recurrence::Repetition,
+        }
+    }
+}
+
+/// As [`StoreMessage`], but the outcome also reports the message's [`Recurrence`].
 #[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreDeduplicated {
@@ -34,7 +67,7 @@ pub struct StoreDeduplicated {
     pub(crate) handled: Option<Handled>,
     /// See [`StoreOfflineMessage::shares`].
     pub(crate) shares: Option<InboxShares>,
-    pub(crate) repetition: Option<Repetition>,
+    pub(crate) deduplication: Deduplication,
 }
 
 impl Apply for StoreDeduplicated {
@@ -50,35 +83,50 @@ impl Apply for StoreDeduplicated {
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<OwnerOutcome>, Refusal> {
-        let StoreDeduplicated { mut message, handled, shares, repetition } = self;
-        let first_attempt = repetition.map_or(message.stamp, |repetition| repetition.first_attempt);
-        let is_repeated = is_stored_before(rows, &message, first_attempt)?;
-        if let Some(repetition) = repetition.filter(|_| is_repeated) {
-            message.id = repetition.id;
+        let StoreDeduplicated { mut message, handled, shares, deduplication } = self;
+        let recurrence = find_recurrence(rows, &message, deduplication)?;
+        if recurrence == Recurrence::Repetition {
+            message.id = deduplication.repetition_id(message.id);
         }
         let mut outcomes = match (shares, handled) {
             (Some(shares), handled) => StoreOfflineMessage { message, handled, shares }.apply(rows),
             (None, Some(handled)) => StoreStreamMessage { message, handled }.apply(rows),
             (None, None) => message.apply(rows),
         }?;
-        outcomes.extend(is_repeated.then_some(OwnerOutcome::Repeated));
+        outcomes.extend(std::iter::repeat_n(OwnerOutcome::Repeated, recurrence as usize));
         Ok(outcomes)
     }
 }
 
-/// Whether an owner has a message with the same id that is older than `time`.
-fn is_stored_before(rows: &Tx<'_, '_>, message: &StoreMessage, time: Timestamp) -> Result<bool, Fault> {
-    if rows.get(&text_key(message.id))?.is_none() {
-        return Ok(false);
-    }
+fn find_recurrence(
+    rows: &Tx<'_, '_>,
+    message: &StoreMessage,
+    deduplication: Deduplication,
+) -> Result<Recurrence, Fault> {
+    let Some(earlier) = stored_at(rows, message)?.filter(|stamp| *stamp < deduplication.first_attempt) else {
+        return Ok(Recurrence::None);
+    };
+    let mut is_resend = deduplication.may_be_resend;
     for owner in &message.owners {
-        if find_waiting(rows, &owner.owner, message.id)?.is_some_and(|(_, row)| row.stamp < time)
-            || find_archived(rows, &owner.owner, message.id)?.is_some_and(|(_, row)| row.stamp < time)
-        {
-            return Ok(true);
-        }
+        // The other party's archive outlives a deleted account, and its name can have a new owner.
+        is_resend &= rows
+            .read::<Account>(&ACCOUNTS.of(&owner.owner))?
+            .is_none_or(|account| account.created <= earlier);
     }
-    Ok(false)
+    Ok(if is_resend { Recurrence::Duplicate } else { Recurrence::Repetition })
+}
+
+/// The earliest timestamp that an owner has for a message with the same id.
+fn stored_at(rows: &Tx<'_, '_>, message: &StoreMessage) -> Result<Option<Timestamp>, Fault> {
+    if rows.get(&text_key(message.id))?.is_none() {
+        return Ok(None);
+    }
+    let mut stamps = Vec::new();
+    for owner in &message.owners {
+        stamps.extend(find_waiting(rows, &owner.owner, message.id)?.map(|(_, row)| row.stamp));
+        stamps.extend(find_archived(rows, &owner.owner, message.id)?.map(|(_, row)| row.stamp));
+    }
+    Ok(stamps.into_iter().min())
 }
 
 #[cfg(test)]
@@ -92,24 +140,26 @@ mod tests {
 
     on_every_backend!(a_retry_is_no_duplicate_and_a_repetition_is_stored_once);
 
-    fn sent_at(millis: u64, repetition: Option<Repetition>) -> StoreDeduplicated {
-        let message = StoreMessage { stamp: Timestamp::from_millis(millis), ..message(1, 0) };
-        StoreDeduplicated { message, handled: None, shares: None, repetition }
-    }
-
-    fn repetition(millis: u64) -> Option<Repetition> {
-        Some(Repetition { id: id(millis), first_attempt: Timestamp::from_millis(millis) })
+    fn sent_at(millis: u64, may_be_resend: bool) -> StoreDeduplicated {
+        let stamp = Timestamp::from_millis(millis);
+        let deduplication = Deduplication { first_attempt: stamp, may_be_resend };
+        StoreDeduplicated {
+            message: StoreMessage { stamp, ..message(1, 0) },
+            handled: None,
+            shares: None,
+            deduplication,
+        }
     }
 
     async fn a_retry_is_no_duplicate_and_a_repetition_is_stored_once(storage: Storage) {
         with_users(&storage).await;
         for (what, change, outcome) in [
-            ("the first attempt", sent_at(5, repetition(5)), vec![At(1), At(1)]),
-            ("a retry", sent_at(5, None), vec![At(1), At(1)]),
-            ("a resend on a resumed stream", sent_at(6, repetition(5)), vec![At(1), At(1)]),
-            ("a duplicate", sent_at(7, None), vec![At(1), At(1), Repeated]),
-            ("a repetition", sent_at(8, repetition(8)), vec![At(2), At(2), Repeated]),
-            ("its retry", sent_at(8, repetition(8)), vec![At(2), At(2), Repeated]),
+            ("the first attempt", sent_at(500, true), vec![At(1), At(1)]),
+            ("a retry", sent_at(500, true), vec![At(1), At(1)]),
+            ("a retry late in a session", sent_at(500, false), vec![At(1), At(1)]),
+            ("a duplicate", sent_at(600, true), vec![At(1), At(1), Repeated]),
+            ("a repetition", sent_at(700, false), vec![At(2), At(2), Repeated, Repeated]),
+            ("its retry", sent_at(700, false), vec![At(2), At(2), Repeated, Repeated]),
         ] {
             assert_eq!(storage.run(change).await, Ok(outcome), "{what}");
         }
@@ -119,7 +169,7 @@ mod tests {
     fn golden_bytes() {
         let stamp = Timestamp::from_millis(5);
         let message = StoreMessage { id: id(1), stamp, xml: "x".into(), owners: Vec::new(), name: None };
-        let command = Command::from(StoreDeduplicated { message, ..sent_at(5, repetition(4)) });
-        assert_golden!(Command, [(format!("0514{}0501780000000001{}04", id(1), id(4)), command)]);
+        let command = Command::from(StoreDeduplicated { message, ..sent_at(4, true) });
+        assert_golden!(Command, [(format!("0514{}050178000000000401", id(1)), command)]);
     }
 }

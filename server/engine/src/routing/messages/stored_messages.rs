@@ -34,8 +34,9 @@ use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::time::Timestamp;
 use althing_storage as storage;
 use althing_storage::{
-    DeliverySession, DeviceId, GetInboxSummary, Handled, InboxDelivery, InboxShares, MessageName,
-    MessageOwner, OwnerOutcome, SendKey, StorageError, StoreMessage, StoreOptions, StoreOutbound,
+    Deduplication, DeliverySession, DeviceId, GetInboxSummary, Handled, InboxDelivery, InboxShares,
+    MessageName, MessageOwner, OwnerOutcome, SendKey, StorageError, StoreMessage, StoreOptions,
+    StoreOutbound,
 };
 
 use super::deferred_receipts;
@@ -56,7 +57,7 @@ use crate::routing::servers::{failures, refusals, sending};
 use crate::routing::{bots, bounce, drive, failover, held_senders};
 use crate::session::handle::EndReason;
 use crate::session::stream::acknowledgements::AckGuard;
-use duplicates::{SameId, repeatable_id, unique_id};
+use duplicates::{repeatable_id, unique_id};
 
 /// How long a message is retried while the store is unavailable. After that, its sender gets an error.
 const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -184,7 +185,8 @@ pub(super) struct Submitter {
 #[derive(Debug)]
 pub struct PreparedMessage {
     id: StanzaId,
-    same_id: SameId,
+    /// Set if an earlier message can have the same id.
+    deduplication: Option<Deduplication>,
     stamp: Timestamp,
     since: Instant,
     xml: Bytes,
@@ -216,7 +218,7 @@ impl PreparedMessage {
         let repeatable = repeatable_id(node, stanza, &xml);
         PreparedMessage {
             id: repeatable.unwrap_or_else(|| unique_id(node, stanza, &xml, ack_guard, stamp)),
-            same_id: if repeatable.is_some() { SameId::Duplicate } else { SameId::Impossible },
+            deduplication: repeatable.map(|_| Deduplication { first_attempt: stamp, may_be_resend: true }),
             stamp,
             since: Instant::now(),
             xml,
@@ -248,7 +250,7 @@ impl PreparedMessage {
 
     /// Makes it the message of an application, with this id. Its commit is durable, whatever the configuration says.
     pub(super) fn with_submitter(self, id: StanzaId, submitter: Submitter) -> Self {
-        PreparedMessage { id, same_id: SameId::Impossible, submitter: Some(Box::new(submitter)), ..self }
+        PreparedMessage { id, deduplication: None, submitter: Some(Box::new(submitter)), ..self }
     }
 
     fn key(&self) -> Option<SendKey> {
@@ -298,12 +300,9 @@ impl PreparedMessage {
             return match self.key() {
                 key if self.has_receipt_quota() => node.storage.store_receipt(key, message, options),
                 Some(key) => node.storage.store_message_once(key, message, options.shares),
-                None => match self.same_id {
-                    SameId::Impossible => node.storage.store_stream_message(message, options),
-                    SameId::Duplicate => node.storage.store_deduplicated(message, options, None),
-                    SameId::Repetition(repetition) => {
-                        node.storage.store_deduplicated(message, options, Some(repetition))
-                    }
+                None => match self.deduplication {
+                    Some(deduplication) => node.storage.store_deduplicated(message, options, deduplication),
+                    None => node.storage.store_stream_message(message, options),
                 },
             };
         };

@@ -16,22 +16,13 @@ use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::writer::hashed_form;
-use althing_storage::{OwnerOutcome, ReadNumbers, Repetition};
+use althing_storage::{Deduplication, OwnerOutcome, ReadNumbers, Recurrence};
 
 use super::{PreparedMessage, is_ours, random_id};
 use crate::core::context::NodeContext;
 use crate::routing::messages::waiting_messages;
 use crate::session::state::sent_messages::{Occurrence, SharedSentMessages};
 use crate::session::stream::acknowledgements::{AckGuard, as_first_sent};
-
-/// What it means if an earlier message has the same id.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SameId {
-    /// The id is unique.
-    Impossible,
-    Duplicate,
-    Repetition(Repetition),
-}
 
 /// The id of a message that has an origin-id (XEP-0359). It depends only on sender and content, so the message is stored once if
 /// a client or a remote server resends it on a new stream. `xml` is the message as a standalone document.
@@ -85,7 +76,7 @@ impl PreparedMessage {
         sent_messages: &SharedSentMessages,
         ack_guard: Option<&AckGuard>,
     ) {
-        if self.same_id == SameId::Impossible {
+        if self.deduplication.is_none() {
             return;
         }
         let occurrence = sent_messages.lock().record(self.id, ack_guard.map(AckGuard::number), self.stamp);
@@ -93,26 +84,22 @@ impl PreparedMessage {
             Occurrence::First => {}
             Occurrence::Repeated => {
                 self.id = unique_id(node, &self.stanza, &self.xml, ack_guard, self.stamp);
-                self.same_id = SameId::Impossible;
+                self.deduplication = None;
             }
             Occurrence::Unknown { first_attempt } => {
-                // It is rarely used, so it is not worth another hash.
-                let bits = u128::from_be_bytes(*self.id.as_bytes()) ^ u128::from(first_attempt.as_millis());
-                let id = StanzaId::from_bytes(bits.to_be_bytes());
-                self.same_id = SameId::Repetition(Repetition { id, first_attempt });
+                self.deduplication = Some(Deduplication { first_attempt, may_be_resend: false });
             }
         }
     }
 
     /// Removes the store's report of an earlier message from the outcome. Returns whether this message is a duplicate.
     pub(super) fn take_duplicate_report(&mut self, outcome: &mut Vec<OwnerOutcome>) -> bool {
-        if outcome.pop_if(|last| *last == OwnerOutcome::Repeated).is_none() {
-            return false;
+        let Some(deduplication) = self.deduplication else { return false };
+        let recurrence = Recurrence::take_from(outcome);
+        if recurrence == Recurrence::Repetition {
+            self.id = deduplication.repetition_id(self.id);
         }
-        if let SameId::Repetition(repetition) = self.same_id {
-            self.id = repetition.id;
-        }
-        self.same_id == SameId::Duplicate
+        recurrence == Recurrence::Duplicate
     }
 
     /// Replaces a duplicate with the stored message, which may never have been announced. The sender's copy must not be: the message
@@ -132,11 +119,7 @@ impl PreparedMessage {
             Ok(page) => page,
             Err(error) => {
                 warn!(jid = %account, %error, "cannot read a resent message from the store: it may arrive late");
-                node.runtime.spawn(waiting_messages::release_when_possible(
-                    Arc::clone(node),
-                    account.clone(),
-                    self.id,
-                ));
+                waiting_messages::notify_available_now(node, account);
                 return None;
             }
         };

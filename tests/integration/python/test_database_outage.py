@@ -227,11 +227,12 @@ def test_a_node_that_alone_has_lost_the_database_withdraws_and_returns(database,
 
         database.sql("ALTER ROLE lone LOGIN")
         lone.until_ready()
+        # This sender has left, and would never have seen an error.
+        ben.expect(clients["late"].jid, ["1"])
         late = Client(lone).open().log_in(accounts["late"])
-        assert_refused(late, ["1"])
         late.chat(ben.jid, "2")
         ben.expect(late.jid, ["2"])
-        assert len(ben.bodies) == len(rooms) + 1, "no refused chat is delivered"
+        assert len(ben.bodies) == len(rooms) + 2, "no refused chat is delivered"
         until_condition(healthy, "node", None)
 
 

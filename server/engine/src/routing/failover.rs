@@ -78,6 +78,11 @@ impl Drop for Withdrawal<'_> {
     }
 }
 
+/// Whether a [`Withdrawal`] is in progress.
+pub(super) fn is_withdrawing(node: &NodeContext) -> bool {
+    *node.routing().bounces.is_withdrawing.borrow()
+}
+
 /// Keeps [`bounced`] waiting, because more errors may follow.
 pub(super) fn note_bounce(node: &NodeContext) {
     node.routing().bounces.progress.fetch_add(1, Ordering::SeqCst);
@@ -115,7 +120,7 @@ pub async fn begun(node: &NodeContext) {
 
 /// Whether the node is stopping or withdrawing.
 pub(super) fn is_giving_up(node: &NodeContext) -> bool {
-    *node.stopping.borrow() || *node.routing().bounces.is_withdrawing.borrow()
+    *node.stopping.borrow() || is_withdrawing(node)
 }
 
 /// Waits until the node is stopping or withdrawing during a failover, so that it cannot hold messages any longer.

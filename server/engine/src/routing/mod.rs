@@ -100,6 +100,8 @@ pub struct RoutingState {
     copied_stanzas: AtomicU64,
     /// Messages that are held during a database failover, and bounced if the node stops.
     bounces: failover::Bounces,
+    /// Keeps the parts of a backlog in order when they are sent after a withdrawal.
+    withdrawn_backlogs: tokio::sync::Mutex<()>,
 }
 
 impl NodeContext {

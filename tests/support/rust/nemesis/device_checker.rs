@@ -2,7 +2,7 @@
 //! in the order of the archive.
 //!
 //! A *stream* lasts from a bind across all successful resumptions. It is *owed* the account's chats from the first one that was sent
-//! after the device became available, except those that the device has sent itself. The debt ends with the newest chat that the stream
+//! after any device has seen its presence, except those that the device has sent itself. The debt ends with the newest chat that the stream
 //! has received. For a stream that is still connected, it ends with the archive.
 //!
 //! Only two exceptions of `docs/developers/delivery.md` concern a single stream:
@@ -81,6 +81,10 @@ pub enum Event {
     Connected(usize),
     /// A new stream begins.
     Bound,
+    /// The stream has this id.
+    Enabled(String),
+    /// The initial presence of another stream has arrived. A congested stream gets its own much later.
+    SawPresence(String),
     /// The server has enabled carbon copies, and returned the initial presence with this priority.
     Available(u64),
     /// The stream continues on this connection.
@@ -197,6 +201,7 @@ struct Stream {
     device: usize,
     /// When its first connection was authenticated.
     began: u64,
+    id: String,
     available: Option<u64>,
     arrivals: Vec<Arrival>,
     outages: Vec<Outage>,
@@ -232,6 +237,7 @@ fn streams_of(device: usize, log: &[(u64, Event)]) -> Vec<Stream> {
         }
         let Some(stream) = streams.last_mut() else { continue };
         match event {
+            Event::Enabled(id) => stream.id.clone_from(id),
             Event::Available(_) => stream.available = Some(*at),
             Event::Resumed => {
                 stream.is_connected = true;
@@ -262,6 +268,8 @@ struct Account<'a> {
     streams: Vec<Stream>,
     /// When each chat was first sent.
     sent: &'a BTreeMap<Number, u64>,
+    /// When another device first saw the presence of each stream.
+    announced: &'a BTreeMap<&'a str, u64>,
     /// The chats to full JIDs.
     directed: &'a BTreeSet<Number>,
     rules: Rules<'a>,
@@ -344,7 +352,8 @@ impl Account<'_> {
 
     /// Checks that the stream has received every chat that it is owed.
     fn check_completeness(&self, stream: &Stream, report: &mut Report) {
-        let Some(available) = stream.available else { return };
+        let announced = self.announced.get(stream.id.as_str()).copied();
+        let Some(available) = stream.available.into_iter().chain(announced).min() else { return };
         report.streams += 1;
         let Some(first) = self.archive.iter().position(|chat| self.sent_at(*chat) > available) else {
             return;
@@ -376,12 +385,17 @@ impl History {
     #[must_use]
     pub fn check(&self, rules: Rules<'_>) -> Report {
         let (mut report, mut sent) = (Report::default(), BTreeMap::new());
+        let mut announced = BTreeMap::new();
         let mut directed = BTreeSet::new();
         for (at, event) in self.logs.iter().flatten() {
             match event {
                 Event::Sent(chat, address) => {
                     directed.extend((*address == Address::Full).then_some(*chat));
                     sent.insert(*chat, *at);
+                }
+                Event::SawPresence(id) => {
+                    let first = announced.entry(id.as_str()).or_insert(*at);
+                    *first = (*first).min(*at);
                 }
                 Event::Resumed => report.resumed += 1,
                 Event::Lagging { .. } => report.lags += 1,
@@ -392,7 +406,15 @@ impl History {
             let logs = self.logs.iter().enumerate().filter(|(device, _)| account_of(*device) == number);
             let streams = logs.flat_map(|(device, log)| streams_of(device, log)).collect();
             let positions = archive.iter().copied().zip(0..).collect();
-            let account = Account { archive, positions, streams, sent: &sent, directed: &directed, rules };
+            let account = Account {
+                archive,
+                positions,
+                streams,
+                sent: &sent,
+                announced: &announced,
+                directed: &directed,
+                rules,
+            };
             for stream in &account.streams {
                 account.check_arrivals(stream, &mut report);
                 account.check_timestamps(stream, &mut report);
@@ -429,6 +451,7 @@ impl History {
                         format!("receives {it} as {form:?}")
                     }
                     Event::Sent(..) | Event::Received(..) | Event::Connected(_) => continue,
+                    Event::Enabled(_) | Event::SawPresence(_) => continue,
                     _ if is_of_account && period.contains(at) => format!("{event:?}"),
                     _ => continue,
                 };

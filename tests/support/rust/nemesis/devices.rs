@@ -88,6 +88,7 @@ impl Devices {
                 chats: 0,
                 stream: None,
                 priority: 0,
+
                 is_available: false,
             };
             tasks.spawn(device.run());
@@ -224,7 +225,13 @@ impl Device {
 
     /// Uses an authenticated connection until it fails, or the device decides to end it.
     async fn serve(&mut self, client: &mut Client) -> Result<Cause> {
-        within_time(BIND_TIMEOUT, "the resumption or bind", self.enter(client)).await?;
+        let is_new = within_time(BIND_TIMEOUT, "the resumption or bind", self.enter(client)).await?;
+        if is_new && self.is_active() && self.rng.below(2) == 0 {
+            return self.lag_from_start(client).await.map(|()| Cause::Cut);
+        }
+        if is_new {
+            self.track_presence()?;
+        }
         send(client, &self.stream()?.unacknowledged_text()).await?;
         // Some clients acknowledge without being asked.
         let is_eager = self.rng.below(3) > 0;
@@ -260,14 +267,14 @@ impl Device {
         }
     }
 
-    /// Resumes the stream, or begins a new one.
-    async fn enter(&mut self, client: &mut Client) -> Result<()> {
+    /// Resumes the stream, or begins a new one. Returns whether it is new.
+    async fn enter(&mut self, client: &mut Client) -> Result<bool> {
         if let Some(stream) = &mut self.stream {
             let response = stream.resume(client).await?;
             if response.is("resumed", SM) {
                 stream.release(&response)?;
                 self.note(Event::Resumed);
-                return Ok(());
+                return Ok(false);
             }
             self.note(Event::NotResumed);
             self.stream = None;
@@ -275,16 +282,22 @@ impl Device {
         bind(client, Some(&resource_of(self.own))).await?;
         self.note(Event::Bound);
         let mut stream = Stream::enable(client, |stanza| self.note_chat(stanza)).await?;
-        // With different priorities, chats to the bare JID are copied too. The status tells this presence from an earlier stream's.
-        self.priority = u64::from(self.rng.below(4) > 0);
-        self.is_available = false;
-        let presence = format!(
-            "<presence><priority>{}</priority><status>{}</status></presence>",
-            self.priority, stream.id
-        );
         stream.track(format!("<iq type='set' id='carbons'><enable xmlns='{}'/></iq>", ns::CARBONS), None);
-        stream.track(presence, None);
+        self.note(Event::Enabled(stream.id.clone()));
         self.stream = Some(stream);
+        Ok(true)
+    }
+
+    /// Adds the initial presence to a new stream.
+    fn track_presence(&mut self) -> Result<()> {
+        // With different priorities, chats to the bare JID are copied too. The status tells this presence from an earlier stream's.
+        let priority = u64::from(self.rng.below(4) > 0);
+        let stream = self.stream()?;
+        let presence =
+            format!("<presence><priority>{priority}</priority><status>{}</status></presence>", stream.id);
+        stream.track(presence, None);
+        self.priority = priority;
+        self.is_available = false;
         Ok(())
     }
 
@@ -299,11 +312,14 @@ impl Device {
             return Ok(String::new());
         }
         stream.received += 1;
-        let is_own_presence = element.attr("type").is_none()
-            && element.get_child("status", ns::CLIENT).is_some_and(|status| status.text() == stream.id);
-        if is_own_presence && !self.is_available {
-            self.is_available = true;
-            self.note(Event::Available(self.priority));
+        let status = element.get_child("status", ns::CLIENT).filter(|_| element.attr("type").is_none());
+        if let Some(id) = status.map(Element::text) {
+            if id != stream.id {
+                self.note(Event::SawPresence(id));
+            } else if !self.is_available {
+                self.is_available = true;
+                self.note(Event::Available(self.priority));
+            }
         }
         self.note_chat(element);
         Ok(String::new())
@@ -359,13 +375,46 @@ impl Device {
         if self.rng.below(3) == 0 {
             send(client, &self.stream()?.acknowledge_news()).await?;
         } else {
-            // The device leaves its last chats unacknowledged.
-            let end = Instant::now() + self.rng.millis(300..1_500);
-            while let Ok(element) = timeout_at(end, client.recv()).await {
-                self.receive(&element?)?;
-            }
+            let time = self.rng.millis(300..1_500);
+            self.read_without_acknowledging(client, time).await?;
         }
         Ok(Some(cause))
+    }
+
+    async fn read_without_acknowledging(&mut self, client: &mut Client, time: Duration) -> Result<()> {
+        let end = Instant::now() + time;
+        while let Ok(element) = timeout_at(end, client.recv()).await {
+            self.receive(&element?)?;
+        }
+        Ok(())
+    }
+
+    /// Congests a new stream before its first chat.
+    async fn lag_from_start(&mut self, client: &mut Client) -> Result<()> {
+        let duration_ms = 1_000 + self.rng.below(2_000);
+        self.note(Event::Lagging { duration_ms, is_congested: true });
+        let mut headlines = self.headlines();
+        // The last one causes the congestion, which would hold up the presence.
+        let last = headlines.pop().context("no headlines")?;
+        for headline in headlines {
+            self.stream()?.track(headline, None);
+        }
+        self.track_presence()?;
+        let stream = self.stream()?;
+        stream.track(last, None);
+        send(client, &stream.unacknowledged_text()).await?;
+        self.read_without_acknowledging(client, Duration::from_millis(duration_ms)).await
+    }
+
+    /// Headlines to the device itself, which fill its window and its send buffer.
+    fn headlines(&self) -> Vec<String> {
+        let Buffers { window_stanzas, outbox_bytes } = self.shared.buffers;
+        let own = self.jid_of(self.own, Address::Full);
+        let headline = |index| {
+            let bytes = if index < window_stanzas { 1 } else { outbox_bytes / (2 * LARGE_HEADLINES - 1) };
+            format!("<message to='{own}' type='headline'><body>{}</body></message>", "x".repeat(bytes))
+        };
+        (0..window_stanzas + LARGE_HEADLINES).map(headline).collect()
     }
 
     /// Stops reading for a while. The chats of a few seconds fit into the socket's buffer, so the server would not notice. Most of the
@@ -373,22 +422,11 @@ impl Device {
     async fn lag(&mut self, client: &mut Client) -> Result<()> {
         let duration_ms = 1_000 + self.rng.below(2_500);
         let is_congested = self.rng.below(5) > 0;
-        let Buffers { window_stanzas, outbox_bytes } = self.shared.buffers;
         self.note(Event::Lagging { duration_ms, is_congested });
-        let own = self.jid_of(self.own, Address::Full);
-        let stream = self.stream()?;
-        let mut text = stream.acknowledge_news();
+        let mut text = self.stream()?.acknowledge_news();
         if is_congested {
-            for index in 0..window_stanzas + LARGE_HEADLINES {
-                let body = "x".repeat(if index < window_stanzas {
-                    1
-                } else {
-                    outbox_bytes / (2 * LARGE_HEADLINES - 1)
-                });
-                text += &stream.track(
-                    format!("<message to='{own}' type='headline'><body>{body}</body></message>"),
-                    None,
-                );
+            for headline in self.headlines() {
+                text += &self.stream()?.track(headline, None);
             }
         }
         send(client, &text).await?;

@@ -3,32 +3,25 @@
 //! Such a client resends nothing, and may have taken the response to a ping as a confirmation. Its session therefore outlives its
 //! connection until the backlog is processed. If the session ends earlier, or a new login could overtake the backlog, the messages
 //! are refused. The errors go to the client's next session, because the old stream is gone.
-//!
-//! A script that sends and exits has no next session. If its node withdraws, the node sends its chats when it has returned.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use minidom::Element;
 use tokio::time::sleep;
 use tracing::warn;
 
 use althing_base::metrics::Dropped;
-use althing_base::rules::delivery_rules::is_chat_state;
 use althing_cluster::boxed;
 use althing_cluster::routes::{BindIndex, Route};
 use althing_proto::jid::FullJid;
-use althing_proto::stanza::{Kind, MessageType, Stanza};
+use althing_proto::stanza::Stanza;
 use althing_storage::StorageError;
 
 use super::failover::{self, CHECK_INTERVAL};
-use super::messages::stored_messages::random_id;
-use super::messages::submission::{self, Submission};
-use super::{bounce, drive, rooms, spawn_effects};
+use super::{bounce, drive, spawn_effects};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::pipeline::Effects;
-use crate::core::rights::{Access, Rights};
 use crate::session::pressure::Pressure;
 
 /// How long errors wait for the client's next login. Time without a lease or a database does not count.
@@ -43,7 +36,7 @@ const ERRORS_PER_STEP: usize = 64;
 const STEP_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A client whose messages are being held.
-struct HeldSender {
+pub(super) struct HeldSender {
     jid: FullJid,
     /// The account's latest bind when the hold began. Any later one may be the same client with another resource.
     last_bind: BindIndex,
@@ -56,7 +49,7 @@ impl HeldSender {
         HeldSender { jid: jid.clone(), last_bind }
     }
 
-    fn of_backlog(jid: &FullJid, pressure: &Pressure) -> Option<Self> {
+    pub(super) fn of_backlog(jid: &FullJid, pressure: &Pressure) -> Option<Self> {
         pressure.failover_backlog().map(|last_bind| HeldSender { jid: jid.clone(), last_bind })
     }
 
@@ -83,33 +76,17 @@ impl HeldSender {
     }
 
     /// The session that gets the errors: the one with the same resource, or else the latest new login.
-    fn next_session(&self, node: &NodeContext) -> Option<FullJid> {
+    pub(super) fn next_session(&self, node: &NodeContext) -> Option<FullJid> {
         self.new_logins(node).into_iter().chain([self.jid.clone()]).rfind(|jid| is_listening(node, jid))
     }
 
     /// Sends errors to the client's next session, in the background.
-    fn return_errors(self, node: &Arc<NodeContext>, errors: Effects) {
+    pub(super) fn return_errors(self, node: &Arc<NodeContext>, errors: Effects) {
         let node = Arc::clone(node);
         boxed::spawn(async move { self.send_errors(&node, errors).await });
     }
 
-    /// Sends messages once the node has returned. They are refused instead if the client has logged in again, since it may have sent newer ones.
-    async fn send_after_withdrawal(self, node: Arc<NodeContext>, messages: Vec<Stanza>) {
-        let order = node.routing().withdrawn_backlogs.lock().await;
-        while !node.lease.holds() || failover::is_withdrawing(&node) || failover::is_active(&node) {
-            sleep(CHECK_INTERVAL).await;
-        }
-        let mut errors = Effects::new();
-        for message in &messages {
-            if self.next_session(&node).is_some() || !send_without_session(&node, message).await {
-                errors.extend(failover::refusal(&node, message));
-            }
-        }
-        drop(order);
-        self.send_errors(&node, errors).await;
-    }
-
-    async fn send_errors(&self, node: &Arc<NodeContext>, errors: Effects) {
+    pub(super) async fn send_errors(&self, node: &Arc<NodeContext>, errors: Effects) {
         let mut errors = errors.into_iter();
         let mut waited = Duration::ZERO;
         while !errors.as_slice().is_empty() && waited < NEXT_LOGIN_TIMEOUT {
@@ -132,18 +109,6 @@ impl HeldSender {
             errors.for_each(|_| node.metrics.dropped(Dropped::SessionGone));
         }
     }
-}
-
-/// Returns whether the message was sent. Without the session, only what any login may send to a person is allowed.
-async fn send_without_session(node: &Arc<NodeContext>, message: &Stanza) -> bool {
-    let least_rights = Rights { access: Access::Chat, key: None };
-    let is_allowed = matches!(message.kind(), Kind::Message(MessageType::Chat | MessageType::Normal))
-        && !message.to().is_some_and(|to| rooms::is_room(node, to))
-        && least_rights.refusal(&node.config(), message).is_none();
-    let Some(id) = random_id(node).filter(|_| is_allowed) else { return false };
-    let submission =
-        Submission { stanza: message.clone(), id, application: 0, key: None, is_delivered: false };
-    Box::pin(submission::submit(node, submission)).await.is_ok()
 }
 
 fn readdress(errors: impl IntoIterator<Item = Effect>, to: &FullJid) -> Effects {
@@ -214,34 +179,6 @@ pub(crate) fn bounce_if_due(
         spawn_effects(node, readdress(failover::refusal(node, message), &login));
     }
     Some(failover::refusal(node, message))
-}
-
-/// Refuses the messages among the elements that an ended session has not processed, if they are the backlog of a failover. A
-/// withdrawing node keeps those that it has nobody to return to.
-pub fn refuse_backlog(
-    node: &Arc<NodeContext>,
-    jid: &FullJid,
-    pressure: &Pressure,
-    elements: impl IntoIterator<Item = Element>,
-) {
-    let Some(sender) = HeldSender::of_backlog(jid, pressure) else { return };
-    let messages: Vec<Stanza> = elements
-        .into_iter()
-        .filter(|element| element.name() == "message")
-        .filter_map(|element| Stanza::received(element, jid).ok())
-        .filter(|message| !is_chat_state(message))
-        .collect();
-    let has_no_client = pressure.is_abandoned() && sender.next_session(node).is_none();
-    if has_no_client && !messages.is_empty() && failover::is_withdrawing(node) {
-        warn!(%jid, left = messages.len(), "held messages wait in memory until this node returns: their sender has left");
-        boxed::spawn(sender.send_after_withdrawal(Arc::clone(node), messages));
-        return;
-    }
-    let errors: Effects = messages.iter().flat_map(|message| failover::refusal(node, message)).collect();
-    if !errors.is_empty() {
-        warn!(%jid, left = errors.len(), "held messages refused: their session has ended");
-        sender.return_errors(node, errors);
-    }
 }
 
 /// Waits until the sender of a message in the store's queue must be told that the outcome is unknown. The caller returns that error

@@ -3,7 +3,7 @@
 //! | file | content |
 //! |---|---|
 //! | `admission.rs`, `origin.rs` | what a stanza waits for before it is routed |
-//! | `failover.rs`, `held_senders.rs` | holds messages during a database failover, and refuses them if their session ends |
+//! | `failover.rs`, `held_senders.rs`, `ended_backlogs.rs` | holds messages during a database failover, and refuses them if their session ends |
 //! | `router.rs` | finds the receivers of a stanza |
 //! | `deliver.rs`, `receivers.rs`, `bounce.rs` | hands a stanza that is not stored to sessions, or answers it with an error |
 //! | `filters/` | applies the operator's rules to a message that enters the server |
@@ -31,6 +31,8 @@ pub mod bots;
 pub mod bounce;
 pub mod components;
 pub mod deliver;
+#[doc(hidden)]
+pub mod ended_backlogs;
 #[doc(hidden)]
 pub mod failover;
 pub mod filters;

@@ -23,7 +23,7 @@ use althing_base::runtime::throttle::BurstThrottle;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::effects_after_close;
 use althing_engine::core::pipeline::Effects;
-use althing_engine::routing::{self, failover, held_senders};
+use althing_engine::routing::{self, ended_backlogs, failover, held_senders};
 use althing_engine::session::account_rates::{AccountLimit, AccountRate, AccountRates};
 use althing_engine::session::handle::{EndReason, Pacing, Progress, SessionHandle, Work};
 use althing_engine::session::outbox::{Attachment, MIN_BYTES_PER_TIMEOUT, Outbox};
@@ -235,7 +235,7 @@ impl Established {
         let (node, session) = (Arc::clone(&self.node), Arc::clone(&self.session));
         if self.next_backlog_check.is_some() && node.sessions.get(session.index).is_none() {
             // A closed mailbox would discard the work.
-            held_senders::refuse_backlog(&node, &session.jid, session.pressure(), work.elements);
+            ended_backlogs::settle(&node, &session.jid, session.pressure(), work.elements);
             return Progress::Ended;
         }
         loop {
@@ -454,7 +454,7 @@ impl Established {
             _ => None,
         });
         let pressure = self.session.pressure();
-        held_senders::refuse_backlog(
+        ended_backlogs::settle(
             &self.node,
             &self.session.jid,
             pressure,
@@ -537,7 +537,7 @@ async fn continue_with(
     if node.sessions.get(session.index).is_some() {
         return Some(rest);
     }
-    held_senders::refuse_backlog(node, &session.jid, session.pressure(), rest.elements);
+    ended_backlogs::settle(node, &session.jid, session.pressure(), rest.elements);
     // The mailbox of the session may be closed, and the effects would be lost with it.
     Box::pin(routing::drive(node, effects_after_close(rest.effects, &session.jid))).await;
     None

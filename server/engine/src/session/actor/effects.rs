@@ -18,7 +18,7 @@ use crate::core::screening::Screening;
 use crate::routing::nodes::account_events;
 use crate::routing::presence::{broadcast, probes};
 use crate::routing::router::Origin;
-use crate::routing::{self, Next, bounce, held_senders};
+use crate::routing::{self, Next, bounce, ended_backlogs};
 use crate::session::account_rates::{AccountRate, AccountRates};
 use crate::session::delivery::IncomingStanza;
 use crate::session::handle::{EndReason, Pacing, Progress, Work};
@@ -44,12 +44,7 @@ impl Session {
         loop {
             if self.check_over() {
                 routing::spawn_effects(&self.node, effects_after_close(work.effects, self.state.jid()));
-                held_senders::refuse_backlog(
-                    &self.node,
-                    self.state.jid(),
-                    self.outbox.pressure(),
-                    work.elements,
-                );
+                ended_backlogs::settle(&self.node, self.state.jid(), self.outbox.pressure(), work.elements);
                 return Progress::Ended;
             }
             if !self.node.lease.holds() {

@@ -48,7 +48,8 @@ class User:
 
         def is_archived():
             newest = self.api.get(f"{path}/messages", order="newest_first", limit=1)["items"]
-            return newest and ids[-1] in newest[0]["xml"]
+            # Only the start tag counts: a tombstone names its retraction before that is archived.
+            return newest and ids[-1] in newest[0]["xml"].partition(">")[0]
 
         until(is_archived, "the message in the archive")
         return ids

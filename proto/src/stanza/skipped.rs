@@ -1,4 +1,4 @@
-//! What takes the place of a stanza that was skipped because it exceeds a limit (RFC 6120 §13.12).
+//! The stub that replaces a stanza that was skipped because it exceeds a limit (RFC 6120 §13.12).
 //!
 //! A client resends unacknowledged stanzas on each new stream (XEP-0198 §4), so a stream error would repeat forever. Instead, a stub
 //! takes the stanza's path, where it is counted and bounced in order. A client that forges a stub only gets the error.

@@ -15,7 +15,7 @@ use crate::outcomes::OwnerOutcome;
 /// `messages.rs` declares the rows.
 pub(crate) const ROWS: &[Keyspace] = &[];
 
-/// What the sender's node knows about a message whose id an earlier message can have.
+/// The facts by which the store tells a duplicate from a retry or a repetition.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deduplication {

@@ -213,6 +213,10 @@ features! {
     CachedTables since 9,
     /// The store has the head of continuous backups, and its replicas record which rows have changed.
     ContinuousBackups since 9,
+    /// Rooms have subscribers, who get their messages without joining.
+    RoomSubscriptions since 9,
+    /// Pubsub nodes store the type of their notifications, and the other options that 0.7.0 ignored.
+    PubsubOptions since 9,
 }
 
 impl Feature {

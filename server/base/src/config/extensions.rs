@@ -106,6 +106,7 @@ sections! {
         restore: Restore,
         console: Console,
         commands: Commands,
+        compatibility: Compatibility,
     }
 }
 

@@ -12,6 +12,7 @@ mod backup;
 mod change;
 mod cluster;
 mod commands;
+mod compatibility;
 mod components;
 mod console;
 mod contact;
@@ -66,6 +67,8 @@ pub use cluster::check_address;
 pub use cluster::{Cluster, InitialNode, is_cluster_name};
 #[doc(hidden)]
 pub use commands::Commands;
+#[doc(hidden)]
+pub use compatibility::Compatibility;
 pub use components::{Components, External, LEAST_SECRET, Privileges};
 #[doc(hidden)]
 pub use console::{Console, ConsoleRole, HeldRole, RoleGrant};
@@ -223,6 +226,7 @@ pub const SECTIONS: &[SectionInfo] = &[
     info::<Search>(),
     info::<Pubsub>(),
     info::<Rooms>(),
+    info::<Compatibility>(),
     info::<Moderation>(),
     info::<Federation>(),
     info::<Messages>(),

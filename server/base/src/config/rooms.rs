@@ -65,6 +65,10 @@ section! {
         default_archived: bool = true;
         /// Whether participants can change a new room's subject.
         default_change_subject: bool = false;
+        /// Whether users can subscribe to a new room, and then get its messages without joining it (MucSub).
+        default_subscriptions: bool = false;
+        /// Maximum number of subscribers of a room. Each message is stored once for each of them.
+        subscribers: usize = 1000, in 1..=10000;
     }
 }
 

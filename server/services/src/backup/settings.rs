@@ -59,8 +59,9 @@ const KEPT: KeyList = &[
          affiliations messages_per_minute message_burst history archive_messages tombstone_days \
          remote_clients_per_domain remote_domains remote_ping_s remote_timeout_s mentions_per_message \
          default_persistent default_public default_members_only default_members_invite default_moderated \
-         default_non_anonymous default_archived default_change_subject",
+         default_non_anonymous default_archived default_change_subject default_subscriptions subscribers",
     ),
+    ("compatibility", "api_room_defaults unlocked_rooms plain_joins upload_signature_in_url"),
     ("moderation", "block_lists refresh_s"),
     (
         "federation",

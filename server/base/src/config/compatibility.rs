@@ -1,0 +1,18 @@
+//! Section `[compatibility]`: habits of other servers that installed apps rely on.
+
+use super::section::section;
+
+section! {
+    /// Habits of other servers that their apps and back ends rely on. Each departs from a standard or from Althing's own behaviour.
+    /// `althing init --from` sets those of the old server. Keep the section the same on all nodes of a cluster.
+    Compatibility = "compatibility" {
+        /// Whether rooms that the ejabberd API creates start with the `rooms.default_*` settings. Otherwise they are public and persistent.
+        api_room_defaults: bool = false;
+        /// Whether others can enter a new room before its owner has configured it.
+        unlocked_rooms: bool = false;
+        /// Whether a presence without the MUC element joins a room.
+        plain_joins: bool = false;
+        /// Whether an upload's signature is part of the PUT URL instead of a header. Reverse proxies may log such URLs.
+        upload_signature_in_url: bool = false;
+    }
+}

@@ -35,13 +35,14 @@ const HANDLERS: [(&str, &[&str]); 5] = [
 ];
 
 /// The flags of `default_room_options`, with their keys and defaults.
-const ROOM_FLAGS: [(&str, &str, bool); 6] = [
+const ROOM_FLAGS: [(&str, &str, bool); 7] = [
     ("persistent", "rooms.default_persistent", false),
     ("public", "rooms.default_public", true),
     ("members_only", "rooms.default_members_only", false),
     ("mam", "rooms.default_archived", false),
     ("allow_user_invites", "rooms.default_members_invite", false),
     ("allow_change_subj", "rooms.default_change_subject", true),
+    ("allow_subscription", "rooms.default_subscriptions", false),
 ];
 
 pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Result<Translation, Unreadable> {
@@ -510,6 +511,10 @@ impl<'a> Host<'a> {
 
     fn rooms(&self, out: &mut Translation) {
         let Some(module) = self.service("mod_muc", "rooms", "rooms.service", out) else { return };
+        // ejabberd has no option for these habits.
+        out.set("compatibility.unlocked_rooms", true);
+        out.set("compatibility.plain_joins", true);
+        out.set("compatibility.api_room_defaults", true);
         out.set_creators("rooms.creators", self.access(&module, "access_create").is_unrestricted());
         for name in ["access", "access_persistent", "access_mam"] {
             let access = self.access(&module, name);
@@ -543,6 +548,8 @@ impl<'a> Host<'a> {
             .filter(|_| !access.is_unrestricted())
             .into_iter()
             .for_each(|rule| out.note(rule, advice::about("access")));
+        // ejabberd's slots have no headers, so its apps may ignore them.
+        out.set("compatibility.upload_signature_in_url", true);
         let put = module.get("put_url");
         let option = module.get("get_url").or(put);
         let url = option.and_then(Node::text).unwrap_or("https://@HOST@:5443/upload");

@@ -542,6 +542,7 @@ fn add_component(section: &Section, scope: &Scope<'_>, hosts: &[Host<'_>], out: 
                     .get("restrict_room_creation")
                     .is_none_or(|option| matches!(option.text(), Some("false" | "local"))),
             );
+            out.set("compatibility.unlocked_rooms", !scope.flag("muc_room_locking", true));
             for (option, key) in ROOM_FLAGS {
                 out.set(key, scope.flag(&format!("muc_room_default_{option}"), false));
             }
@@ -561,6 +562,8 @@ fn add_component(section: &Section, scope: &Scope<'_>, hosts: &[Host<'_>], out: 
 fn replace_upload(subject: &str, server: &Scope<'_>, out: &mut Translation) {
     out.set("upload.enabled", true);
     out.set("upload.expiry_days", 0);
+    // Unlike those of `mod_http_file_share`, these modules' slots have no headers.
+    out.set("compatibility.upload_signature_in_url", true);
     listen_for_web(server, out);
     out.note_on(subject, "`althing import` does not copy this module's files. For old links, keep serving them with a web server.");
 }

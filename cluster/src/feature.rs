@@ -215,8 +215,8 @@ features! {
     ContinuousBackups since 9,
     /// Rooms have subscribers, who get their messages without joining.
     RoomSubscriptions since 9,
-    /// Pubsub nodes store the type of their notifications, and the other options that 0.7.0 ignored.
-    PubsubOptions since 9,
+    /// Pubsub nodes store the type of their notifications, and other options in a second row.
+    NotificationTypes since 9,
 }
 
 impl Feature {

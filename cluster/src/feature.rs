@@ -215,6 +215,8 @@ features! {
     ContinuousBackups since 9,
     /// Rooms have subscribers, who get their messages without joining.
     RoomSubscriptions since 9,
+    /// Rooms store the rules for nicknames and registration that Openfire has.
+    RoomNickRules since 9,
     /// Pubsub nodes store the type of their notifications, and other options in a second row.
     NotificationTypes since 9,
 }

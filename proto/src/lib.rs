@@ -38,6 +38,8 @@ mod named_enum;
 pub mod ns;
 pub mod privacy;
 pub mod pubsub;
+#[doc(hidden)]
+pub mod room_options;
 pub mod roster;
 pub mod rsm;
 pub mod sasl;

@@ -51,12 +51,16 @@ impl Call<'_> {
         Ok(user)
     }
 
-    /// Refuses to give the account of a bot a credential.
+    /// Refuses to give a credential to the account of a bot, or to a blocked one.
     pub(super) fn need_person(&self, user: &BareJid) -> Result<(), Error> {
         if allows(self.node, user, Ability::LogIn) {
             return Ok(());
         }
-        Err(Error::conflict(format!("{user} is the bot of a plug-in, so nobody can log in to it")))
+        let reason = match self.node.config().blocks_account(user) {
+            true => "is in auth.blocked_accounts",
+            false => "is the bot of a plug-in",
+        };
+        Err(Error::conflict(format!("{user} {reason}, so nobody can log in to it")))
     }
 
     /// Protects an account whose role comes from its groups at the provider, which only the store knows.

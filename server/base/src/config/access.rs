@@ -62,6 +62,11 @@ section! {
         /// Burst size for `anonymous_per_ip_per_hour`.
         anonymous_per_ip_burst: u32 = 20, in 1..=1000000;
     }
+    added {
+        /// Accounts that cannot log in, whether they exist yet or not, in the form of `registration.reserved_names`. Open sessions
+        /// continue; `althing user disable` also ends those.
+        blocked_accounts: Vec<String> = Vec::new();
+    }
 }
 
 impl Auth {
@@ -101,34 +106,39 @@ impl Config {
     #[doc(hidden)]
     #[must_use]
     pub fn reserves_name(&self, user: &BareJid) -> bool {
+        self.is_listed(user, &self.extensions().registration.reserved_names)
+    }
+
+    /// Whether `auth.blocked_accounts` has this account.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn blocks_account(&self, user: &BareJid) -> bool {
+        self.is_listed(user, &self.extensions().auth.blocked_accounts)
+    }
+
+    fn is_listed(&self, user: &BareJid, entries: &[String]) -> bool {
         let domain = user.domain().as_str();
         let Some(name) = user.node().filter(|_| self.serves(domain)) else { return false };
-        let mut patterns = self
-            .extensions()
-            .registration
-            .reserved_names
-            .iter()
-            .filter_map(|entry| name_pattern(entry, domain));
-        patterns.any(|pattern| {
+        entries.iter().filter_map(|entry| name_pattern(entry, domain)).any(|pattern| {
             pattern.domain() == user.domain()
                 && pattern.node().is_some_and(|own| wildcard::matches(own.as_str(), name.as_str()))
         })
     }
 
-    pub(super) fn check_reserved_names(&self, found: &mut Vec<Finding>) {
-        let entries = self.extensions().registration.reserved_names.iter();
-        for entry in entries.filter(|entry| name_pattern(entry, "example.org").is_none()) {
-            let what = format!("\"{entry}\" is not an account name");
-            found.push(finding(
-                "registration.reserved_names",
-                what,
-                "names such as postmaster, support* or info@example.org",
-            ));
+    pub(super) fn check_name_lists(&self, found: &mut Vec<Finding>) {
+        for (key, entries) in [
+            ("auth.blocked_accounts", &self.extensions().auth.blocked_accounts),
+            ("registration.reserved_names", &self.extensions().registration.reserved_names),
+        ] {
+            for entry in entries.iter().filter(|entry| name_pattern(entry, "example.org").is_none()) {
+                let what = format!("\"{entry}\" is not an account name");
+                found.push(finding(key, what, "names such as postmaster, support* or info@example.org"));
+            }
         }
     }
 }
 
-/// An entry of `registration.reserved_names` in its prepared form, so that `Admin` reserves `admin`.
+/// An entry of a list of names in its prepared form, so that `Admin` matches `admin`.
 fn name_pattern(entry: &str, domain: &str) -> Option<BareJid> {
     let address =
         if entry.contains('@') { BareJid::new(entry) } else { BareJid::new(&format!("{entry}@{domain}")) };

@@ -57,7 +57,7 @@ impl Config {
         self.check_tls(&mut found);
         self.check_acme(&mut found);
         self.check_auth(&mut found);
-        self.check_reserved_names(&mut found);
+        self.check_name_lists(&mut found);
         self.check_sources(&mut found);
         self.check_web(&mut found);
         self.check_api(&mut found);

@@ -131,6 +131,11 @@ impl Rule {
 /// caller checks that the address is one of this server.
 #[must_use]
 pub fn allows(node: &NodeContext, user: &Jid, ability: Ability) -> bool {
+    if matches!(ability, Ability::LogIn | Ability::UseConsole)
+        && node.config().blocks_account(&user.to_bare())
+    {
+        return false;
+    }
     ability.rule().covers(holder_of(node, user), || match user.try_as_full() {
         Ok(session) => origin_of(&node.config(), &session.to_bare()),
         Err(account) => origin_of(&node.config(), account),

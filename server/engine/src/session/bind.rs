@@ -88,7 +88,7 @@ pub async fn bind_with(
     }
     // Not earlier: a starting node knows its bots only once the plug-ins have decided.
     if !is_bot_session && !allows(node, user, Ability::LogIn) {
-        info!(%jid, "resource not bound: the account belongs to a bot");
+        info!(%jid, "resource not bound: the account belongs to a bot, or is in auth.blocked_accounts");
         return Err(BindError::NotAllowed);
     }
     let ends_another = node.routes.locate(&jid).is_some() || eviction::excess_sessions(node, user, &jid) > 0;

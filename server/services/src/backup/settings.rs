@@ -39,7 +39,7 @@ const KEPT: KeyList = &[
         "mechanisms scram_iterations sasl2 sasl1_downgrade_protection max_failures \
          wrong_passwords_per_ip_per_hour wrong_passwords_per_ip_burst \
          wrong_passwords_per_account_per_hour wrong_passwords_per_account_burst shared_addresses \
-         token_lifetime_s anonymous_hosts anonymous_per_ip_per_hour anonymous_per_ip_burst",
+         token_lifetime_s anonymous_hosts anonymous_per_ip_per_hour anonymous_per_ip_burst blocked_accounts",
     ),
     (
         "sources",

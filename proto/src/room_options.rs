@@ -183,6 +183,14 @@ pub struct Translation {
 
 /// Translates options with ejabberd's names. The last value of an option counts. Absent options set no field.
 pub fn from_ejabberd<'a>(options: impl IntoIterator<Item = (&'a str, &'a str)>) -> Translation {
+    change_from_ejabberd(options, "anyone")
+}
+
+/// As [`from_ejabberd`], for a room whose field `allowpm` has the value `senders`.
+pub fn change_from_ejabberd<'a>(
+    options: impl IntoIterator<Item = (&'a str, &'a str)>,
+    senders: &str,
+) -> Translation {
     let mut out = Translation::default();
     let mut combined = BTreeMap::new();
     for (name, text) in options.into_iter().collect::<BTreeMap<_, _>>() {
@@ -198,6 +206,10 @@ pub fn from_ejabberd<'a>(options: impl IntoIterator<Item = (&'a str, &'a str)>) 
         };
         let mut problem = |kind| out.problems.push(Problem::new(name, kind));
         match meaning {
+            // ejabberd shows this list in brackets.
+            Text(field @ "presencebroadcast") => {
+                drop(out.fields.insert(field, text.replace(['[', ']', ' '], "")))
+            }
             Text(field) => drop(out.fields.insert(field, text.to_owned())),
             Flag(field) if BOOLEAN.contains(&value) => drop(out.fields.insert(field, value.to_owned())),
             Flag(_) => problem(ProblemKind::Invalid(BOOLEAN)),
@@ -210,12 +222,16 @@ pub fn from_ejabberd<'a>(options: impl IntoIterator<Item = (&'a str, &'a str)>) 
             Restriction | Feature | NoEffect => {}
         }
     }
-    combine(&combined, &mut out.fields);
+    combine(&combined, senders, &mut out.fields);
     out
 }
 
 /// Sets the fields that depend on several options, or whose values have other names.
-fn combine(options: &BTreeMap<&str, &str>, fields: &mut BTreeMap<&'static str, String>) {
+fn combine(
+    options: &BTreeMap<&str, &str>,
+    current_senders: &str,
+    fields: &mut BTreeMap<&'static str, String>,
+) {
     let flag = |name| options.get(name).map(|value| *value == "true");
     if let Some(is_anonymous) = flag("anonymous") {
         fields.insert(ADDRESSES, if is_anonymous { "moderators" } else { "anyone" }.to_owned());
@@ -232,13 +248,15 @@ fn combine(options: &BTreeMap<&str, &str>, fields: &mut BTreeMap<&'static str, S
             fields.insert(PASSWORD, String::new());
         }
     }
-    let allowed = flag("allow_private_messages").map(|is_allowed| if is_allowed { "anyone" } else { "none" });
-    let senders = match options.get("allowpm").copied().or(allowed) {
-        Some("anyone") | None if options.get("allow_private_messages_from_visitors") == Some(&"nobody") => {
-            Some("participants")
-        }
-        senders => senders,
+    let mut senders = match flag("allow_private_messages") {
+        Some(false) => Some("none"),
+        Some(true) => options.get("allowpm").copied().or(Some("anyone")),
+        None => options.get("allowpm").copied(),
     };
+    let excludes_visitors = options.get("allow_private_messages_from_visitors") == Some(&"nobody");
+    if excludes_visitors && senders.unwrap_or(current_senders) == "anyone" {
+        senders = Some("participants");
+    }
     fields.extend(senders.map(|senders| (PRIVATE_MESSAGES, senders.to_owned())));
 }
 
@@ -247,10 +265,30 @@ pub fn ejabberd_names() -> impl Iterator<Item = &'static str> {
     EJABBERD.iter().map(|(name, ..)| *name)
 }
 
-/// The options for which Althing always behaves in one way, each with the value that describes it.
-pub fn ejabberd_constants() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let constants = EJABBERD.iter().filter(|(.., meaning)| matches!(meaning, Restriction | Feature));
-    constants.map(|(name, default, _)| (*name, *default))
+/// Describes a room with ejabberd's options, without its password. `fields` are like those of a [`Translation`].
+#[must_use]
+pub fn to_ejabberd(fields: &BTreeMap<String, String>) -> BTreeMap<&'static str, String> {
+    let field = |name: &str| fields.get(name).map_or("", String::as_str);
+    let senders = field(PRIVATE_MESSAGES);
+    let describe = |&(name, default, meaning): &(&'static str, &str, Meaning)| {
+        let value = match (name, meaning) {
+            ("password" | "captcha_whitelist", _) => return None,
+            ("max_users", Text(own)) => field(own).parse::<usize>().unwrap_or(0).to_string(),
+            ("presence_broadcast", Text(own)) => format!("[{}]", field(own)),
+            ("anonymous", _) => (field(ADDRESSES) != "anyone").to_string(),
+            ("members_by_default", _) => (field(MODERATED) != "true").to_string(),
+            ("password_protected", _) => field(PROTECTED).to_owned(),
+            ("allowpm", _) => senders.to_owned(),
+            ("allow_private_messages", _) => (senders != "none").to_string(),
+            ("allow_private_messages_from_visitors", _) if senders == "participants" => "nobody".to_owned(),
+            ("public_list", _) => "false".to_owned(),
+            (_, Text(own)) => field(own).to_owned(),
+            (_, Flag(own)) => (field(own) == "true").to_string(),
+            _ => default.to_owned(),
+        };
+        Some((name, value))
+    };
+    EJABBERD.iter().filter_map(describe).collect()
 }
 
 /// The defaults of new rooms on another server, as settings of the configuration file.
@@ -316,6 +354,13 @@ mod tests {
         assert_eq!(field(&[("members_by_default", "0")], MODERATED).as_deref(), Some("true"));
         let unmoderated = [("moderated", "false"), ("members_by_default", "false")];
         assert_eq!(field(&unmoderated, MODERATED).as_deref(), Some("false"));
+    }
+
+    #[test]
+    fn a_rule_for_visitors_never_allows_more_private_messages() {
+        let rule = [("allow_private_messages_from_visitors", "nobody")];
+        assert_eq!(field(&rule, PRIVATE_MESSAGES).as_deref(), Some("participants"));
+        assert!(change_from_ejabberd(rule, "moderators").fields.is_empty());
     }
 
     #[test]

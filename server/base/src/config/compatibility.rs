@@ -6,7 +6,7 @@ section! {
     /// Habits of other servers that their apps and back ends rely on. Each departs from a standard or from Althing's own behaviour.
     /// `althing init --from` sets those of the old server. Keep the section the same on all nodes of a cluster.
     Compatibility = "compatibility" {
-        /// Whether rooms that the ejabberd API creates start with the `rooms.default_*` settings. Otherwise they are public and persistent.
+        /// Whether rooms that the ejabberd API creates start with the `rooms.default_*` settings. Otherwise they are public and open. They are always persistent.
         api_room_defaults: bool = false;
         /// Whether others can enter a new room before its owner has configured it.
         unlocked_rooms: bool = false;

@@ -211,10 +211,13 @@ class BenchLab(Lab):
         endpoints = [Endpoint(address, str(self.issuer), domain)]
         return self._start(BenchServer(domain, endpoints, [], [launch], lambda: is_answering(address)))
 
-    def start_ejabberd(self, database: Database, has_api: bool = False) -> BenchServer:
+    def start_ejabberd(
+        self, database: Database, has_api: bool = False, more_modules: dict[str, str] | None = None
+    ) -> BenchServer:
         """ejabberd with its archive in this database. All other data stays in Mnesia, where it costs least.
 
-        Its API needs no login, which would cost the hash of a password in each request.
+        Its API needs no login, which would cost the hash of a password in each request. `more_modules` has the
+        options of additional modules.
         """
         domain, address = "ejabberd.test", next(_addresses)
         api = f"{{ip: {address}, port: {API_PORT}, module: ejabberd_http, request_handlers: {{/api: mod_http_api}}}}"
@@ -239,7 +242,8 @@ class BenchLab(Lab):
             """
         modules = "blocking carboncopy disco offline ping privacy register roster stream_mgmt".split()
         modules += ["admin_extra"] if has_api else []
-        config += "".join(f"  mod_{module}: {{}}\n            " for module in modules)
+        options = dict.fromkeys(modules, "") | (more_modules or {})
+        config += "".join(f"  mod_{module}: {{{text}}}\n            " for module, text in options.items())
         return self.start_ejabberd_with(self._write(f"ejabberd-{address}.yml", config), domain, address)
 
     def start_ejabberd_nodes(self, configs: dict[str, pathlib.Path], domain: str) -> BenchServer:

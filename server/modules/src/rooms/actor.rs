@@ -351,6 +351,7 @@ impl Actor<'_> {
             is_disk_full: lacks_space || self.node.storage.engine.is_full(),
             is_creator_at_limit: matches!(self.refusal, Some(StorageError::Full { .. })),
             has_older_node: !self.node.links.supports(ProtocolFeature::RoomPrivateMessages),
+            stores_nick_rules: self.node.storage.engine.supports(ProtocolFeature::RoomNickRules),
             stores_followers: self.node.storage.has_push_ledgers(),
             max_message_bytes: self.node.storage.max_message_bytes(),
             config,

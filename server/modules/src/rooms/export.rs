@@ -6,6 +6,7 @@ use althing_proto::ns;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 
+use super::options::NickRules;
 use super::room::Settings;
 
 /// The settings of a room for an export.
@@ -32,7 +33,9 @@ impl ExportedSettings {
         if !settings.is_in_use() {
             return Ok(None);
         }
-        let fields = settings.options.form().fields.into_iter();
+        let rules = Some(settings.options.nick_rules).filter(|rules| !rules.is_default());
+        let fields =
+            settings.options.form().fields.into_iter().chain(rules.into_iter().flat_map(NickRules::fields));
         let fields = fields.filter(|field| with_password || field.kind != Some(FieldKind::TextPrivate));
         let fields = fields.map(|field| Field { label: None, options: Vec::new(), ..field }).collect();
         let subject = settings.subject.as_ref().map(|subject| {

@@ -542,17 +542,12 @@ async fn read_part<T>(
     Ok(Listed { entries, next: page.rows.pop().filter(|_| has_more).map(|row| row.key) })
 }
 
-/// Describes a room.
-///
-/// # Errors
-/// There is no such room, or the store does not answer.
-pub async fn inspect(node: &NodeContext, room: &BareJid) -> Result<RoomDetails, RoomError> {
-    check_address(node, room)?;
-    let rows = stored::load(node, room).await?;
-    let (head, settings) = rows.head.zip(rows.settings).ok_or_else(|| RoomError::NoRoom(room.clone()))?;
-    let fields =
-        settings.options.form().fields.into_iter().filter(|field| field.kind != Some(FieldKind::TextPrivate));
-    let options = fields.filter_map(|field| {
+/// The options that an operator can set, without the password.
+#[doc(hidden)]
+#[must_use]
+pub fn shown_options(options: &Options) -> Vec<RoomOption> {
+    let fields = options.form().fields.into_iter().filter(|field| field.kind != Some(FieldKind::TextPrivate));
+    let shown = fields.filter_map(|field| {
         let mut value = field.values.join(",");
         if field.kind == Some(FieldKind::Boolean) {
             value = matches!(value.as_str(), "1" | "true").to_string();
@@ -563,10 +558,21 @@ pub async fn inspect(node: &NodeContext, room: &BareJid) -> Result<RoomDetails, 
         }
         Some(RoomOption { name, value })
     });
+    shown.collect()
+}
+
+/// Describes a room.
+///
+/// # Errors
+/// There is no such room, or the store does not answer.
+pub async fn inspect(node: &NodeContext, room: &BareJid) -> Result<RoomDetails, RoomError> {
+    check_address(node, room)?;
+    let rows = stored::load(node, room).await?;
+    let (head, settings) = rows.head.zip(rows.settings).ok_or_else(|| RoomError::NoRoom(room.clone()))?;
     Ok(RoomDetails {
         summary: summary(node, room, &head, &settings),
         subject: settings.subject.map(|subject| subject.text).unwrap_or_default(),
-        options: options.collect(),
+        options: shown_options(&settings.options),
         affiliations: rows.members,
         occupants: rows.occupants.iter().map(OccupantDetails::of).collect(),
     })

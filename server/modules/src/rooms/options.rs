@@ -1,5 +1,7 @@
 //! PURE: the configuration of a room, and the form by which its owners change it (XEP-0045 §10.1.3).
 
+mod foreign_fields;
+
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
@@ -8,6 +10,8 @@ use althing_base::config::Config;
 use althing_proto::form::{Field, FieldKind, Form};
 use althing_proto::muc::Role;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
+
+pub(super) use foreign_fields::{NickRules, logging_field};
 
 /// The `FORM_TYPE` of the form.
 pub(super) const FORM_TYPE: &str = "http://jabber.org/protocol/muc#roomconfig";
@@ -69,6 +73,8 @@ pub struct Options {
     pub max_occupants: Option<usize>,
     /// Maximum number of earlier messages for new occupants.
     pub max_history: Option<usize>,
+    #[serde(skip_serializing_if = "NickRules::is_default")]
+    pub(super) nick_rules: NickRules,
 }
 
 impl Default for Options {
@@ -90,6 +96,7 @@ impl Default for Options {
             broadcast_roles: ROLES.into(),
             max_occupants: None,
             max_history: None,
+            nick_rules: NickRules::default(),
         }
     }
 }
@@ -204,6 +211,7 @@ impl Options {
     /// The configuration after a submitted form. Fields that it does not contain keep their values.
     pub(super) fn changed_by(&self, submission: &Form) -> Result<Options, StanzaError> {
         let refuse = |text: String| StanzaError::new(StanzaCondition::NotAcceptable, text);
+        let submission = &foreign_fields::translate(submission, self);
         let answers = self.accepted_form().read(submission).map_err(|error| refuse(error.to_string()))?;
         let (mut new, mut wants_password) = (self.clone(), None);
         for var in submission.fields.iter().filter_map(|field| field.var.as_deref()) {
@@ -244,6 +252,7 @@ impl Options {
                 _ => {}
             }
         }
+        new.nick_rules = self.nick_rules.changed_by(submission)?;
         match wants_password {
             Some(true) if new.password.is_none() => return Err(refuse("the password is empty".to_owned())),
             // An owner who types a new password and forgets the flag does not want an open room.

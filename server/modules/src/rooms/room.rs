@@ -140,6 +140,8 @@ pub(super) struct Facts {
     pub(super) has_older_node: bool,
     /// Whether all nodes know the rows of followers.
     pub(super) stores_followers: bool,
+    /// Whether all nodes know the rules for nicknames among the options.
+    pub(super) stores_nick_rules: bool,
     /// The size of the largest message that the store accepts, in bytes.
     pub(super) max_message_bytes: usize,
 }

@@ -128,6 +128,12 @@ impl Room {
                 None,
             );
         }
+        // §7.10: the condition for a user who is not allowed to register.
+        require(
+            !self.settings.options.nick_rules.forbids_registration,
+            StanzaCondition::NotAllowed,
+            "this room does not accept registrations: ask an admin",
+        )?;
         let answers = registration_form().read(&form_in(query)?).map_err(bad_request)?;
         let nick = answers.text(NICK);
         let options = &self.settings.options;

@@ -9,6 +9,7 @@ use althing_proto::stanza::{StanzaCondition, StanzaError};
 
 use super::rights::{AffiliationChange, MAX_ITEMS};
 use super::{Handled, Room};
+use crate::rooms::options::logging_field;
 
 const OWNERS: &str = "muc#roomconfig_roomowners";
 const ADMINS: &str = "muc#roomconfig_roomadmins";
@@ -33,7 +34,10 @@ impl Room {
         };
         let lists =
             [field(ADMINS, "Admins", Affiliation::Admin), field(OWNERS, "Owners", Affiliation::Owner)];
-        let mut form = self.settings.options.form();
+        let mut form = self.settings.options.form().with(logging_field());
+        if self.facts.stores_nick_rules {
+            form.fields.extend(self.settings.options.nick_rules.fields());
+        }
         if lists.iter().map(|list| list.values.len()).sum::<usize>() <= MAX_ITEMS {
             form.fields.extend(lists);
         }

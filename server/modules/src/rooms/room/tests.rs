@@ -50,6 +50,7 @@ fn facts(node: &NodeContext, now: Timestamp) -> Facts {
         is_creator_at_limit: false,
         has_older_node: false,
         stores_followers: true,
+        stores_nick_rules: true,
         max_message_bytes: node.storage.max_message_bytes(),
     }
 }

@@ -30,6 +30,7 @@ pub fn add_state(context: &mut NodeContext) -> anyhow::Result<()> {
     context.add_state(operations::server::check_sign_on::Trials::default());
     context.add_state(operations::server::PeriodLister::default());
     context.add_state(health::SharedState::default());
+    context.add_state(health::OpenApiRooms::default());
     api::add_state(context);
     context.add_state(plugins::API);
     Ok(())

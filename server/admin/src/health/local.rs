@@ -8,7 +8,7 @@ use althing_engine::core::jobs;
 use althing_services::conditions::{self, Condition, Severity, Topic};
 
 use super::report::NodeHealth;
-use super::{chart, exchange, incidents, machines, redundancy};
+use super::{api_rooms, chart, exchange, incidents, machines, redundancy};
 use crate::control::status::{ClusterStatus, Role, Standing};
 use crate::operations::Operations;
 
@@ -43,6 +43,7 @@ pub(super) fn evaluate(operations: &Operations) -> NodeHealth {
         let fix = "Check the node's disk, then restart the node.";
         found.push(Condition::new(Topic::Store, Severity::Critical, summary, fix).on(name));
     }
+    found.extend(api_rooms::condition(node));
     if take_unreadable_xml() {
         node.incidents().report(Incident::CorruptXml, "", "");
     }

@@ -8,6 +8,7 @@
 //! | `incidents` | those for failures of background work              |
 //! | `redundancy` | those for missing members and copies              |
 //! | `older_keys` | those for keys that are older than a scope        |
+//! | `api_rooms` | the one for rooms that ignore the site's defaults  |
 //! | `chart`    | adds the Helm chart's values to their advice        |
 //! | `report`   | combines those of all nodes                         |
 //! | `exchange` | the task between nodes, and the notifier's election |
@@ -18,6 +19,7 @@
 //! | `format`   | the request that each chat service expects          |
 //! | `endpoint` | one request to a URL, and its errors                |
 
+mod api_rooms;
 mod chart;
 mod debounce;
 mod delivery;
@@ -33,6 +35,7 @@ mod older_keys;
 mod redundancy;
 mod report;
 
+pub(crate) use api_rooms::{OpenApiRooms, record_api_room};
 pub use delivery::HealthTestResult;
 pub(crate) use delivery::send_test;
 pub(crate) use exchange::{SharedState, read};

@@ -1,4 +1,4 @@
-//! The commands that send messages.
+//! The commands that send and count messages.
 
 use althing_engine::assembly::stream_limits;
 use althing_proto::ns;
@@ -7,9 +7,10 @@ use althing_proto::xml::reader::{StreamReader, XmlEvent};
 use althing_proto::xml::{Element, name, writer};
 
 use super::arguments::{Arguments, address, word};
-use super::{Answer, Context, YES};
-use crate::operations::messages::{SendMessage, SendType};
+use super::{Answer, Context, YES, if_found};
+use crate::operations::messages::{SendMessage, SendStanza, SendType};
 use crate::operations::rooms::ListRoomMembers;
+use crate::operations::users::GetDelivery;
 use crate::operations::values::{Limit, check_text};
 use crate::operations::{Error, parse_address};
 
@@ -19,33 +20,47 @@ const MAX_INVITED: usize = 100;
 pub(super) async fn send_message(context: &Context, arguments: Arguments) -> Answer {
     let [kind, from, to, subject, body] = arguments.texts(["type", "from", "to", "subject", "body"])?;
     let [subject, body] = [subject, body].map(|text| Some(text).filter(|text| !text.is_empty()));
-    context.change(SendMessage { subject, body, ..envelope(&kind, from, to)? }).await
+    let mut send = envelope(&kind, &from, to)?;
+    send.message = SendMessage { subject, body, ..send.message };
+    context.change(send).await
+}
+
+pub(super) async fn get_offline_count(context: &Context, arguments: Arguments) -> Answer {
+    let delivery = if_found(context.run(GetDelivery { user: arguments.user()? }).await)?;
+    Ok(context.single("value", delivery.map_or(0, |delivery| delivery.waiting)))
 }
 
 pub(super) async fn send_stanza(context: &Context, arguments: Arguments) -> Answer {
     let [from, to, stanza] = arguments.texts(["from", "to", "stanza"])?;
     let message = parse_message(context, &stanza)?;
-    let xml = message.children().map(|child| writer::to_string(child, ns::CLIENT)).collect();
-    let envelope = envelope(message.attr("type").unwrap_or_default(), from, to)?;
-    context
-        .change(SendMessage { xml: Some(xml), id: message.attr("id").map(str::to_owned), ..envelope })
-        .await
+    let mut send = envelope(message.attr("type").unwrap_or_default(), &from, to)?;
+    send.message.xml = Some(message.children().map(|child| writer::to_string(child, ns::CLIENT)).collect());
+    send.message.id = message.attr("id").map(str::to_owned);
+    send.language = message.lang().map(str::to_owned);
+    context.change(send).await
 }
 
 /// A message without content.
-fn envelope(kind: &str, mut from: String, to: String) -> Result<SendMessage, Error> {
+fn envelope(kind: &str, from: &str, to: String) -> Result<SendStanza, Error> {
     let kind = if kind.is_empty() { SendType::Normal } else { word("type", kind)? };
-    // ejabberd needs the resource to find an occupant. The others in the room do not get it.
-    if kind == SendType::Groupchat {
-        let sender = parse_address(&from)?;
-        if sender.resource().is_some() && sender.to_bare() == parse_address(&to)?.into_bare() {
-            return Err(Error::invalid(
-                "a room cannot post under a nickname: send from a user, or from the room",
-            ));
-        }
-        from = sender.into_bare().into_inner();
+    let sender = parse_address(from)?;
+    let mut resource = sender.resource().map(|resource| resource.as_str().to_owned());
+    if resource.is_some() && sender.node().is_none() {
+        // Clients could take it for one of the server's own notifications.
+        return Err(Error::invalid("a domain cannot send with a resource: send from the domain alone"));
     }
-    Ok(SendMessage { from, to, kind: Some(kind), ..SendMessage::default() })
+    // ejabberd needs the resource to find an occupant. The others in the room do not get it.
+    if kind == SendType::Groupchat
+        && resource.take().is_some()
+        && sender.to_bare() == parse_address(&to)?.into_bare()
+    {
+        return Err(Error::invalid(
+            "a room cannot post under a nickname: send from a user, or from the room",
+        ));
+    }
+    let from = sender.into_bare().into_inner();
+    let message = SendMessage { from, to, kind: Some(kind), ..SendMessage::default() };
+    Ok(SendStanza { message, resource, language: None })
 }
 
 fn parse_message(context: &Context, stanza: &str) -> Result<Element, Error> {
@@ -61,8 +76,8 @@ fn parse_message(context: &Context, stanza: &str) -> Result<Element, Error> {
     let message = outer.get_child("message", ns::CLIENT).filter(|it| is_alone && it.text().trim().is_empty());
     let message = message.ok_or_else(|| Error::invalid("the stanza must be one <message/> with elements"))?;
     let known = ["from", "to", "type", "id"].into_iter().filter(|name| message.attr(*name).is_some());
-    if known.count() < message.attrs().len() {
-        return Err(Error::invalid("a message can have only the attributes from, to, type and id"));
+    if known.count() + usize::from(message.lang().is_some()) < message.attrs().len() {
+        return Err(Error::invalid("a message can have only the attributes from, to, type, id and xml:lang"));
     }
     Ok(message.clone())
 }
@@ -89,7 +104,7 @@ pub(super) async fn send_direct_invitation(context: &Context, mut arguments: Arg
     let xml =
         [invitation, Element::bare("store", ns::HINTS)].map(|it| writer::to_string(&it, ns::CLIENT)).concat();
     for (invited, to) in users.into_iter().enumerate() {
-        let message = SendMessage { xml: Some(xml.clone()), ..envelope("normal", from.clone(), to)? };
+        let message = SendMessage { xml: Some(xml.clone()), ..envelope("normal", &from, to)?.message };
         let explain =
             |error: Error| Error::new(error.kind, format!("{error}; users invited so far: {invited}"));
         context.run(message).await.map_err(explain)?;

@@ -7,6 +7,7 @@ mod room_options;
 mod rooms;
 mod sessions;
 mod users;
+mod vcards;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -73,10 +74,15 @@ macro_rules! commands {
 commands! {
     users {
         Reads: registered_users, registered_vhosts, check_account, check_password;
-        Changes: register, unregister, change_password, ban_account, unban_account, set_nickname, set_vcard;
+        Changes: register, unregister, change_password, ban_account, unban_account;
+    }
+    vcards {
+        Reads: get_vcard, get_vcard2;
+        Changes: set_nickname, set_vcard, set_vcard2;
     }
     sessions {
         Reads: connected_users, connected_users_number, user_resources, user_sessions_info, get_last, stats, status;
+        Reads: get_presence, num_resources, list_cluster, incoming_s2s_number, outgoing_s2s_number;
         Changes: kick_user;
     }
     contacts {
@@ -84,10 +90,12 @@ commands! {
         Changes: add_rosteritem, delete_rosteritem, srg_create, srg_delete, srg_user_add, srg_user_del;
     }
     messages {
+        Reads: get_offline_count;
         Sends: send_message, send_stanza, send_direct_invitation;
     }
     rooms {
         Reads: muc_online_rooms, get_room_options, get_room_affiliations, get_room_occupants;
+        Reads: get_room_affiliation, get_room_occupants_number, get_user_rooms;
         Changes: create_room, create_room_with_opts, destroy_room, change_room_option, set_room_affiliation;
     }
 }
@@ -158,9 +166,9 @@ impl Context {
         })
     }
 
-    /// An answer that is one number. Version 0 gives it a name.
-    fn number(&self, name: &str, number: impl Into<Value>) -> Value {
-        if self.version == 0 { json!({ name: number.into() }) } else { number.into() }
+    /// An answer that is one number or text. Version 0 gives it a name.
+    fn single(&self, name: &str, value: impl Into<Value>) -> Value {
+        if self.version == 0 { json!({ name: value.into() }) } else { value.into() }
     }
 }
 

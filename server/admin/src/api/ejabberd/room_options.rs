@@ -1,125 +1,95 @@
 //! PURE: the options of a room, with ejabberd's names and values.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
-use althing_proto::sasl::Secret;
+use althing_base::config::Config;
+use althing_proto::room_options::{Translation, change_from_ejabberd, to_ejabberd};
 
 use super::arguments::word;
 use crate::operations::Error;
-use crate::operations::rooms::{NewRoomMember, PrivateMessageSenders, RoomOptionChanges, RoomOptions};
-use crate::operations::values::Password;
+use crate::operations::rooms::NewRoomMember;
 
-/// What options ask for.
-#[derive(Default)]
+/// The fields of the configuration form, without their prefix.
+type Fields = BTreeMap<String, String>;
+
+/// The changes that options ask for.
 pub(super) struct Changes {
-    pub(super) options: RoomOptionChanges,
+    pub(super) fields: Fields,
     pub(super) members: Vec<NewRoomMember>,
 }
 
 impl Changes {
-    /// As in ejabberd, everybody can find and enter a new room, unless `options` say otherwise.
-    pub(super) fn for_new_room(mut options: Vec<(String, String)>) -> Result<Self, Error> {
-        let usual = RoomOptionChanges {
-            public: Some(true),
-            members_only: Some(false),
-            participants_can_change_subject: Some(true),
-            shows_addresses: Some(false),
-            ..RoomOptionChanges::default()
-        };
-        let mut changes = Changes { options: usual, members: Vec::new() };
-        // These two switch the effect of other options off.
-        options.sort_by_key(|(name, _)| matches!(name.as_str(), "moderated" | "password_protected"));
+    /// Translates `options` for a room that has the fields `current`. A new room has none.
+    pub(super) fn of(options: &[(String, String)], current: &Fields) -> Result<Self, Error> {
+        let mut members = Vec::new();
+        let mut others = Vec::new();
         for (name, value) in options {
-            let has_password = changes.options.password.as_ref().is_some_and(|it| !it.0.expose().is_empty());
-            changes.set(&name, value, has_password)?;
+            match name.as_str() {
+                "affiliations" => members.extend(affiliations(value)?),
+                _ => others.push((name.as_str(), value.as_str())),
+            }
         }
-        Ok(changes)
-    }
-
-    /// The change of one option of a room that has the options `current`.
-    pub(super) fn for_room(current: &RoomOptions, name: String, value: String) -> Result<Self, Error> {
-        let mut changes = Changes::default();
-        changes.set(&name, value, current.has_password)?;
-        Ok(changes)
-    }
-
-    fn set(&mut self, name: &str, value: String, has_password: bool) -> Result<(), Error> {
-        let invalid = |expected: &str| Error::invalid(format!("the option {name} must be {expected}"));
-        let (flag, options) =
-            (value.parse::<bool>().map_err(|_| invalid("true or false")), &mut self.options);
-        match name {
-            "title" => options.name = Some(value),
-            "description" => options.description = Some(value),
-            "lang" => options.language = Some(value),
-            "persistent" => options.persistent = Some(flag?),
-            "public" => options.public = Some(flag?),
-            "members_only" => options.members_only = Some(flag?),
-            "mam" => options.archived = Some(flag?),
-            "allow_user_invites" => options.members_can_invite = Some(flag?),
-            "allow_change_subj" => options.participants_can_change_subject = Some(flag?),
-            "anonymous" => options.shows_addresses = Some(!flag?),
-            "max_users" => options.max_occupants = Some(value.parse().map_err(|_| invalid("at most 65535"))?),
-            // In ejabberd, strangers need permission to write only if this is false and `moderated` is true, its default.
-            "members_by_default" => options.moderated = Some(!flag?),
-            "moderated" => options.moderated = if flag? { options.moderated } else { Some(false) },
-            "allow_private_messages" if flag.clone()? => {
-                options.private_messages = Some(PrivateMessageSenders::Anyone)
-            }
-            "allow_private_messages" => options.private_messages = Some(PrivateMessageSenders::Nobody),
-            "allowpm" if value == "none" => options.private_messages = Some(PrivateMessageSenders::Nobody),
-            "allowpm" => options.private_messages = Some(word(name, &value)?),
-            "password" => options.password = Some(Password(Secret::new(value))),
-            "password_protected" if !flag.clone()? => {
-                options.password = Some(Password(Secret::new(String::new())))
-            }
-            "password_protected" if has_password => {}
-            "password_protected" => return Err(invalid("false until the option password is set")),
-            "captcha_protected" | "logging" | "allow_subscription" => {
-                if flag? {
-                    return Err(invalid("false, because Althing does not have this feature"));
-                }
-            }
-            "affiliations" => {
-                for entry in value.split([',', ';']).filter(|entry| !entry.is_empty()) {
-                    let parts = entry.split_once([':', '=']);
-                    let (affiliation, user) = parts.ok_or_else(|| invalid("like owner=ann@example.org"))?;
-                    self.members
-                        .push(NewRoomMember { user: user.to_owned(), affiliation: word(name, affiliation)? });
-                }
-            }
-            _ => return Err(Error::invalid(format!("Althing's rooms do not have the option \"{name}\""))),
+        let senders = current.get("allowpm").map_or("anyone", String::as_str);
+        let Translation { fields, problems } = change_from_ejabberd(others, senders);
+        if !problems.is_empty() {
+            let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();
+            return Err(Error::invalid(problems.join("; ")));
         }
-        Ok(())
+        let is_true = |value: Option<&String>| value.is_some_and(|value| value == "true");
+        let has_password = match fields.get("roomsecret") {
+            Some(password) => !password.is_empty(),
+            None => is_true(current.get("passwordprotectedroom")),
+        };
+        if is_true(fields.get("passwordprotectedroom")) && !has_password {
+            return Err(Error::invalid(
+                "the option password_protected must be false until the option password is set",
+            ));
+        }
+        if fields.get("maxusers").is_some_and(|most| most.parse::<u16>().is_err()) {
+            return Err(Error::invalid("the option max_users must be a number up to 65535"));
+        }
+        let fields = fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        Ok(Changes { fields, members })
     }
 }
 
-/// The answer of `get_room_options`.
-pub(super) fn describe(options: &RoomOptions) -> Value {
-    let has_private_messages = options.private_messages != PrivateMessageSenders::Nobody;
-    let mut described = json!({
-        "title": options.name,
-        "description": options.description,
-        "lang": options.language,
-        "max_users": options.max_occupants.to_string(),
-        "allowpm": if has_private_messages { json!(options.private_messages) } else { json!("none") },
-    });
-    for (name, flag) in [
-        ("persistent", options.persistent),
-        ("public", options.public),
-        ("members_only", options.members_only),
-        ("mam", options.archived),
-        ("allow_user_invites", options.members_can_invite),
-        ("allow_change_subj", options.participants_can_change_subject),
-        ("anonymous", !options.shows_addresses),
-        ("members_by_default", !options.moderated),
-        ("moderated", true),
-        ("allow_private_messages", has_private_messages),
-        ("password_protected", options.has_password),
-        ("captcha_protected", false),
-        ("logging", false),
-        ("allow_subscription", false),
-    ] {
-        described[name] = flag.to_string().into();
+fn affiliations(list: &str) -> Result<Vec<NewRoomMember>, Error> {
+    let member = |entry: &str| {
+        let (affiliation, user) = entry
+            .split_once([':', '='])
+            .ok_or_else(|| Error::invalid("the option affiliations must be like owner=ann@example.org"))?;
+        Ok(NewRoomMember { user: user.to_owned(), affiliation: word("affiliations", affiliation)? })
+    };
+    list.split([',', ';']).filter(|entry| !entry.is_empty()).map(member).collect()
+}
+
+/// The fields of a new room, unless its options say otherwise. It is always persistent, because it begins without occupants.
+pub(super) fn initial_fields(config: &Config) -> Fields {
+    let rooms = &config.extensions().rooms;
+    let follows_site = config.extensions().compatibility.api_room_defaults;
+    // Without the setting, everybody can find and enter the room, as with ejabberd's own defaults.
+    let either = |site, usual| if follows_site { site } else { usual };
+    let flags = [
+        ("publicroom", either(rooms.default_public, true)),
+        ("membersonly", either(rooms.default_members_only, false)),
+        ("allowinvites", either(rooms.default_members_invite, false)),
+        ("moderatedroom", either(rooms.default_moderated, false)),
+        ("enablearchiving", either(rooms.default_archived, true)),
+        ("changesubject", either(rooms.default_change_subject, true)),
+    ];
+    let mut fields: Fields =
+        flags.into_iter().map(|(name, flag)| (name.to_owned(), flag.to_string())).collect();
+    let whois = if either(rooms.default_non_anonymous, false) { "anyone" } else { "moderators" };
+    fields.insert("whois".to_owned(), whois.to_owned());
+    if either(rooms.default_subscriptions, false) {
+        fields.insert("allow_subscription".to_owned(), true.to_string());
     }
-    described
+    fields
+}
+
+/// The answer of `get_room_options`.
+pub(super) fn describe(fields: &Fields) -> Value {
+    json!(to_ejabberd(fields))
 }

@@ -1,13 +1,16 @@
 //! The commands for rooms.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
 use super::arguments::{Arguments, address, word};
-use super::room_options::{Changes, describe};
+use super::room_options::{Changes, describe, initial_fields};
 use super::{Answer, Context, PAGE, Refusal, YES, if_found};
+use crate::health::record_api_room;
 use crate::operations::rooms::{
-    DestroyRoom, GetRoom, ListOccupants, ListRoomMembers, ListRooms, Occupant, PutRoom, PutRoomMember,
-    RemoveRoomMember, RoomMember,
+    DestroyRoom, GetRoomFields, ListOccupants, ListRoomMembers, ListRooms, Occupant, PutRoom, PutRoomFields,
+    PutRoomMember, RemoveRoomMember, RoomMember, RoomOptionChanges,
 };
 use crate::operations::{Error, ErrorKind, Operation, parse_address};
 
@@ -43,23 +46,34 @@ async fn create(context: &Context, arguments: Arguments, options: Vec<(String, S
     if context.host_of(&service)? != parse_address(&host)?.as_str() {
         return Err(Error::invalid(format!("{service} does not belong to {host}")).into());
     }
-    let Changes { options, members } = Changes::for_new_room(options)?;
-    let room = address(&room, &service)?;
-    change(context, PutRoom { room, options, members, invite: false, only_create: true }).await
+    let node = &context.operations.node;
+    let mut changes = Changes::of(&options, &BTreeMap::new())?;
+    let chosen: Vec<_> = changes.fields.keys().cloned().collect();
+    for (name, value) in initial_fields(&node.config()) {
+        changes.fields.entry(name).or_insert(value);
+    }
+    let answer = change(context, put(address(&room, &service)?, changes, true)).await?;
+    record_api_room(node, &chosen);
+    Ok(answer)
+}
+
+fn put(room: String, Changes { fields, members }: Changes, only_create: bool) -> PutRoomFields {
+    let put = PutRoom { room, options: RoomOptionChanges::default(), members, invite: false, only_create };
+    PutRoomFields { put, fields }
 }
 
 pub(super) async fn change_room_option(context: &Context, arguments: Arguments) -> Answer {
     let [room, service, option, value] =
         arguments.alias("name", "room").texts(["room", "service", "option", "value"])?;
+    let room = address(&room, &service)?;
     // `PutRoom` would create a missing room.
-    let room = context.run(GetRoom { room: address(&room, &service)? }).await.map_err(refusal)?;
-    let Changes { options, members } = Changes::for_room(&room.options, option, value)?;
-    change(context, PutRoom { room: room.room, options, members, invite: false, only_create: false }).await
+    let current = context.run(GetRoomFields { room: room.clone() }).await.map_err(refusal)?;
+    change(context, put(room, Changes::of(&[(option, value)], &current.fields)?, false)).await
 }
 
 pub(super) async fn get_room_options(context: &Context, arguments: Arguments) -> Answer {
-    let room = if_found(context.run(GetRoom { room: room(arguments)? }).await)?;
-    Ok(room.map_or_else(|| json!({}), |room| describe(&room.options)))
+    let room = if_found(context.run(GetRoomFields { room: room(arguments)? }).await)?;
+    Ok(room.map_or_else(|| json!({}), |room| describe(&room.fields)))
 }
 
 pub(super) async fn destroy_room(context: &Context, arguments: Arguments) -> Answer {
@@ -106,6 +120,41 @@ pub(super) async fn get_room_affiliations(context: &Context, arguments: Argument
     };
     let page = |after| ListRoomMembers { room: room.clone(), after, limit: PAGE };
     Ok(context.list(page, item).await.map_err(refusal)?.into())
+}
+
+pub(super) async fn get_room_affiliation(context: &Context, arguments: Arguments) -> Answer {
+    let [room, service, user] = arguments.alias("name", "room").texts(["room", "service", "jid"])?;
+    let room = address(&room, &service)?;
+    let user = parse_address(&user)?.into_bare();
+    let page = |after| ListRoomMembers { room: room.clone(), after, limit: PAGE };
+    let members = context.list(page, |member| member).await.map_err(refusal)?;
+    // The ban of a domain applies to its users who have no affiliation of their own.
+    let find = |address: &str| members.iter().find(|member| member.user == address);
+    let member = find(user.as_str()).or_else(|| find(user.domain().as_str()));
+    Ok(context
+        .single("affiliation", member.map_or_else(|| json!("none"), |member| json!(member.affiliation))))
+}
+
+pub(super) async fn get_room_occupants_number(context: &Context, arguments: Arguments) -> Answer {
+    let room = context.run(GetRoomFields { room: room(arguments)? }).await.map_err(refusal)?;
+    Ok(context.single("occupants", room.occupants))
+}
+
+/// The rooms that the user has joined. The store has no index for this, so it reads the occupants of all rooms.
+pub(super) async fn get_user_rooms(context: &Context, arguments: Arguments) -> Answer {
+    let prefix = format!("{}/", arguments.user()?);
+    let page = |after| ListRooms { domain: None, after, limit: PAGE };
+    let occupied = context.list(page, |listed| (listed.occupants > 0).then_some(listed.room)).await?;
+    let is_user = |occupant: Occupant| occupant.clients.iter().any(|client| client.starts_with(&prefix));
+    let mut joined = Vec::new();
+    for room in occupied.into_iter().flatten() {
+        let page = |after| ListOccupants { room: room.clone(), after, limit: PAGE };
+        // The room may have ended meanwhile.
+        if if_found(context.list(page, is_user).await)?.is_some_and(|matches| matches.contains(&true)) {
+            joined.push(room);
+        }
+    }
+    Ok(joined.into())
 }
 
 pub(super) async fn get_room_occupants(context: &Context, arguments: Arguments) -> Answer {

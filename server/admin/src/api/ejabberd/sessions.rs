@@ -1,16 +1,18 @@
 //! The commands for sessions and statistics.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use althing_proto::time::Timestamp;
 
 use super::arguments::Arguments;
 use super::{Answer, Context, PAGE, if_found, unfinished};
-use crate::operations::Error;
-use crate::operations::server::{GetCluster, GetStatistics};
-use crate::operations::sessions::{EndSessions, ListSessions, Session, SessionTransport};
+use crate::operations::server::{GetCluster, GetStatistics, Link, ListServers};
+use crate::operations::sessions::{EndSessions, GetPresence, ListSessions, Session, SessionTransport};
 use crate::operations::users::{GetUser, ListUsers, User};
 use crate::operations::values::Time;
+use crate::operations::{Error, Scope};
 
 /// What `convert` makes of each session of a user, or of all users.
 async fn sessions<T>(
@@ -28,11 +30,22 @@ pub(super) async fn connected_users(context: &Context, arguments: Arguments) -> 
 
 pub(super) async fn connected_users_number(context: &Context, arguments: Arguments) -> Answer {
     let [] = arguments.texts([])?;
-    Ok(context.number("num_sessions", context.run(GetCluster {}).await?.sessions))
+    Ok(context.single("num_sessions", context.run(GetCluster {}).await?.sessions))
 }
 
 pub(super) async fn user_resources(context: &Context, arguments: Arguments) -> Answer {
     Ok(sessions(context, Some(arguments.user()?), |session| session.resource).await?.into())
+}
+
+pub(super) async fn num_resources(context: &Context, arguments: Arguments) -> Answer {
+    Ok(context.single("resources", sessions(context, Some(arguments.user()?), drop).await?.len()))
+}
+
+pub(super) async fn get_presence(context: &Context, arguments: Arguments) -> Answer {
+    let user = arguments.user()?;
+    let presence = context.run(GetPresence { user: user.clone() }).await?;
+    let jid = presence.resource.map_or_else(|| user.clone(), |resource| format!("{user}/{resource}"));
+    Ok(json!({ "jid": jid, "show": presence.show, "status": presence.status.unwrap_or_default() }))
 }
 
 pub(super) async fn user_sessions_info(context: &Context, arguments: Arguments) -> Answer {
@@ -77,7 +90,7 @@ pub(super) async fn kick_user(context: &Context, arguments: Arguments) -> Answer
     let ended = context.run(EndSessions { user: arguments.user()?, resource: None, reason: None }).await?;
     match context.version {
         _ if ended.unanswered > 0 => Err(unfinished("a response from another node")),
-        0 | 1 => Ok(context.number("num_resources", ended.sessions)),
+        0 | 1 => Ok(context.single("num_resources", ended.sessions)),
         _ => Ok(ended.sessions.to_string().into()),
     }
 }
@@ -87,6 +100,32 @@ pub(super) async fn status(context: &Context, arguments: Arguments) -> Answer {
     let (name, version) = (context.run(GetCluster {}).await?.node.name, env!("CARGO_PKG_VERSION"));
     Ok(format!("The node {name} is started. Status: started. Althing {version} is running in that node")
         .into())
+}
+
+pub(super) async fn list_cluster(context: &Context, arguments: Arguments) -> Answer {
+    let [] = arguments.texts([])?;
+    let status = context.run(GetCluster {}).await?;
+    let others = status.members.into_iter().filter(|member| member.connected).map(|member| member.name);
+    let names: BTreeSet<_> = others.chain([status.node.name]).collect();
+    Ok(names.into_iter().collect())
+}
+
+pub(super) async fn incoming_s2s_number(context: &Context, arguments: Arguments) -> Answer {
+    let links = server_links(context, arguments).await?;
+    Ok(context.single("s2s_incoming", links.iter().map(|link| link.incoming.len()).sum::<usize>()))
+}
+
+pub(super) async fn outgoing_s2s_number(context: &Context, arguments: Arguments) -> Answer {
+    let links = server_links(context, arguments).await?;
+    Ok(context.single("s2s_outgoing", links.iter().filter(|link| link.outgoing.is_some()).count()))
+}
+
+async fn server_links(context: &Context, arguments: Arguments) -> Result<Vec<Link>, Error> {
+    let [] = arguments.texts([])?;
+    if !context.operations.node.config().federation.enabled {
+        return context.caller.need(Scope::ServerRead).map(|()| Vec::new());
+    }
+    Ok(context.run(ListServers { domain: None }).await?.links)
 }
 
 pub(super) async fn stats(context: &Context, arguments: Arguments) -> Answer {
@@ -105,7 +144,7 @@ pub(super) async fn stats(context: &Context, arguments: Arguments) -> Answer {
             );
         }
     };
-    Ok(context.number("stat", number))
+    Ok(context.single("stat", number))
 }
 
 async fn count_users(context: &Context) -> Result<u64, Error> {

@@ -1,4 +1,4 @@
-//! The commands for accounts and profiles.
+//! The commands for accounts.
 
 use hyper::StatusCode;
 use serde_json::json;
@@ -7,7 +7,6 @@ use althing_proto::sasl::Secret;
 
 use super::arguments::{Arguments, address};
 use super::{Answer, Context, NO, PAGE, Refusal, YES, coded, unfinished};
-use crate::operations::profiles::PutProfile;
 use crate::operations::sessions::EndSessions;
 use crate::operations::users::{CheckPassword, DeleteUser, GetUser, ListUsers, PutUser, UserAction};
 use crate::operations::values::Password;
@@ -114,29 +113,4 @@ async fn change(context: &Context, change: PutUser) -> Answer {
         }
         Err(error) => Err(error.into()),
     }
-}
-
-pub(super) async fn set_nickname(context: &Context, arguments: Arguments) -> Answer {
-    let [user, host, nickname] = arguments.texts(["user", "host", "nickname"])?;
-    let (user, nickname) = (address(&user, &host)?, Some(nickname));
-    context.change(PutProfile { user, nickname, ..PutProfile::default() }).await
-}
-
-pub(super) async fn set_vcard(context: &Context, arguments: Arguments) -> Answer {
-    let [user, host, name, content] = arguments.texts(["user", "host", "name", "content"])?;
-    let mut profile = PutProfile { user: address(&user, &host)?, ..PutProfile::default() };
-    let field = match name.as_str() {
-        "FN" => &mut profile.full_name,
-        "NICKNAME" => &mut profile.nickname,
-        "TITLE" => &mut profile.title,
-        "URL" => &mut profile.url,
-        "DESC" => &mut profile.description,
-        _ => {
-            let detail =
-                format!("the field \"{name}\" cannot be set, only FN, NICKNAME, TITLE, URL and DESC");
-            return Err(Error::invalid(detail).into());
-        }
-    };
-    *field = Some(content);
-    context.change(profile).await
 }

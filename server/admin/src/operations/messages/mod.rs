@@ -18,6 +18,7 @@ use super::parse_address;
 use crate::operations::prelude::*;
 
 pub use retract::RetractMessage;
+pub(crate) use send::SendStanza;
 pub use send::{SendMessage, SendType};
 
 pub(super) const TABLE: &[Entry] = &[Entry::of::<SendMessage>(), Entry::of::<RetractMessage>()];

@@ -6,6 +6,7 @@ use althing_base::rules::delivery_rules::is_chat_state;
 use althing_cluster::feature::Feature;
 use althing_engine::assembly::stream_limits;
 use althing_engine::routing::messages::submission::{SendError, Sent, Submission, max_message_bytes, submit};
+use althing_proto::jid::Jid;
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza, is_reserved_for_server};
 use althing_proto::xml::build::ElementExt;
@@ -77,7 +78,41 @@ impl Operation for SendMessage {
         .example(r#"{"from": "ann@example.org", "to": "ben@example.org", "body": "Hello"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<SentMessage, Error> {
-        let Parties { from, to, is_for_room } = Parties::parse(call, &self.from, &self.to).await?;
+        self.send(call, None, None).await
+    }
+}
+
+/// A message with the attributes that only the ejabberd API has. It counts as `send_message`.
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct SendStanza {
+    pub(crate) message: SendMessage,
+    /// The resource of the sending account. It needs no session.
+    pub(crate) resource: Option<String>,
+    /// The attribute `xml:lang`.
+    pub(crate) language: Option<String>,
+}
+
+impl Operation for SendStanza {
+    type Output = SentMessage;
+
+    const SPEC: Spec = SendMessage::SPEC;
+
+    async fn run(self, call: &Call<'_>) -> Result<SentMessage, Error> {
+        self.message.send(call, self.resource.as_deref(), self.language.as_deref()).await
+    }
+}
+
+impl SendMessage {
+    async fn send(
+        self,
+        call: &Call<'_>,
+        resource: Option<&str>,
+        language: Option<&str>,
+    ) -> Result<SentMessage, Error> {
+        let Parties { mut from, to, is_for_room } = Parties::parse(call, &self.from, &self.to).await?;
+        if let Some(resource) = resource {
+            from = Jid::from(from.to_bare().with_resource_str(resource).map_err(Error::invalid)?);
+        }
         let kind = match (self.kind, is_for_room) {
             (None | Some(SendType::Groupchat), true) => MessageType::Groupchat,
             (None | Some(SendType::Chat), false) => MessageType::Chat,
@@ -117,6 +152,9 @@ impl Operation for SendMessage {
             message.set(name!("id"), name);
         }
         message.set(name!("type"), kind.name());
+        if let Some(language) = language {
+            message.set_lang(language);
+        }
         let message = Stanza::from_parts(Kind::Message(kind), Some(from), Some(to), message);
         // As a client's would be. An error would make an event handler retry, and hold up all other users.
         let may_be_discarded = call.caller.is_plugin() && is_chat_state(&message);
@@ -134,9 +172,7 @@ impl Operation for SendMessage {
             sent => Ok(sent?.into()),
         }
     }
-}
 
-impl SendMessage {
     /// The message without its attributes.
     fn content(&self, call: &Call<'_>, kind: MessageType) -> Result<Element, Error> {
         let mut message = Element::bare("message", ns::CLIENT);

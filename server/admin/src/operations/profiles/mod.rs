@@ -5,6 +5,7 @@ mod get_avatar;
 mod put;
 mod put_avatar;
 mod remove_avatar;
+mod vcard;
 
 use althing_modules::pubsub::profile::PublishError;
 use althing_proto::stanza::StanzaCondition;
@@ -16,6 +17,7 @@ pub use get_avatar::{Avatar, GetAvatar};
 pub use put::PutProfile;
 pub use put_avatar::PutAvatar;
 pub use remove_avatar::RemoveAvatar;
+pub(crate) use vcard::{GetVcardField, PutVcardField};
 
 pub(super) const TABLE: &[Entry] = &[
     Entry::of::<GetProfile>(),

@@ -1,6 +1,7 @@
 //! Chat rooms (XEP-0045), their members and occupants.
 
 mod destroy;
+mod form;
 mod get;
 mod kick;
 mod list;
@@ -32,6 +33,7 @@ use super::{Caller, parse_address};
 use crate::operations::prelude::*;
 
 pub use destroy::DestroyRoom;
+pub(crate) use form::{GetRoomFields, PutRoomFields};
 pub use get::{GetRoom, Room};
 pub use kick::KickOccupant;
 pub use list::ListRooms;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use althing_modules::rooms::operator::{self, Change, RoomError, Update};
+use althing_modules::rooms::operator::{self, Change, RoomError, RoomOption, Update};
 use althing_proto::stanza::StanzaCondition;
 
 use super::{RoomAffiliation, RoomOptionChanges, parse_member};
@@ -60,6 +60,17 @@ impl Operation for PutRoom {
         .example(r#"{"room": "team@conference.example.org", "options": {"name": "Team"}, "members": [{"user": "ann@example.org", "affiliation": "owner"}, {"user": "ben@example.org"}], "invite": true}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<StoredRoom, Error> {
+        self.store(call, Vec::new()).await
+    }
+}
+
+impl PutRoom {
+    /// Performs the operation, and also sets the fields `options` of the configuration form.
+    pub(super) async fn store(
+        self,
+        call: &Call<'_>,
+        mut options: Vec<RoomOption>,
+    ) -> Result<StoredRoom, Error> {
         let (room, mut affiliations) = (call.room(&self.room)?, BTreeMap::new());
         for NewRoomMember { user, affiliation } in self.members {
             let member = parse_member(call, &user, affiliation.into())?;
@@ -72,7 +83,7 @@ impl Operation for PutRoom {
                 Err(RoomError::NoRoom(_)) => true,
                 found => found.map(|_| false)?,
             };
-        let options = self.options.into_fields();
+        options.extend(self.options.into_fields());
         let update = Update { creates, options, affiliations, reason: None, invites: self.invite };
         let role = &call.caller.role;
         let created = match operator::change(call.node, &room, &Change::Update(update.clone()), role).await {

@@ -20,6 +20,7 @@ pub const ALL: &[(&str, &str)] = bundled!(
     "fcm",
     "github",
     "quarantine",
+    "restapi",
     "scim",
     "slack-webhook",
     "welcome"

@@ -19,7 +19,7 @@ use althing_proto::stanza::{Kind, PresenceType, Stanza};
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name, writer};
-use althing_storage::{ImportData, MAX_NODE_USERS, NewDocument};
+use althing_storage::{AddedNodeOptions, ImportData, MAX_NODE_USERS, NewDocument};
 
 use crate::messages::{self, Message, SameTime, Unusable, address};
 use crate::report::Report;
@@ -202,9 +202,9 @@ impl Account {
                 return Ok(bytes);
             }
             Record::DefaultPrivacyList(name) => self.default_list = Some(name),
-            // `ejabberdctl ban_account` keeps the password, and stores only this.
+            // `ejabberdctl ban_account` keeps the password, and stores only this. Some versions of `unban_account` leave it empty.
             Record::Private(element) if element.is("banned", "jabber:ejabberd:banned") => {
-                self.is_disabled = true
+                self.is_disabled |= element.children().next().is_some();
             }
             Record::Private(element) => {
                 let bytes = size(&element);
@@ -291,6 +291,11 @@ impl Account {
         });
         data.extend((!self.credentials.is_empty()).then(|| ImportData::Keys(Box::new(self.credentials))));
         data
+    }
+
+    /// The options of its nodes that are imported separately, by the name of the node.
+    pub(super) fn added_node_options(&self) -> Vec<(String, AddedNodeOptions)> {
+        self.nodes.added_options()
     }
 
     /// Only the nodes, for a pubsub service.

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use althing_engine::routing::messages::inbox::with_id_and_delay;
 use althing_engine::session::state::roster_pushes::item_element;
+use althing_modules::pubsub::options::changed_fields;
 use althing_modules::{archived_id, write_archive_preferences, write_privacy_rule};
 use althing_proto::form::{Field, Form, FormKind};
 use althing_proto::jid::BareJid;
@@ -31,11 +32,11 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name, own, writer};
 use althing_services::backup::partial::PartialFile;
 use althing_storage::{
-    AccountStatus, ArchiveQuery, Bindings, GetAccountIds, GetAccountStatus, GetArchivePreferences,
-    GetEntryLink, GetInboxMessage, GetNodeOptions, ItemChoice, ListAccounts, ListInbox, ListPluginValues,
-    ListPrivate, ListPubsubNodes, ListSubscriptions, LoadDocument, LoadPrivacy, LoadRoster,
-    LoadUngroupedRoster, MAX_PAGE, NodeName, Provisioned, PubsubItem, PubsubNode, ReadArchive, ReadItems,
-    UploadId, ValueOwner, WhichList,
+    AccountStatus, AddedNodeOptions, ArchiveQuery, Bindings, GetAccountIds, GetAccountStatus,
+    GetAddedNodeOptions, GetArchivePreferences, GetEntryLink, GetInboxMessage, GetNodeOptions, ItemChoice,
+    ListAccounts, ListInbox, ListPluginValues, ListPrivate, ListPubsubNodes, ListSubscriptions, LoadDocument,
+    LoadPrivacy, LoadRoster, LoadUngroupedRoster, MAX_PAGE, NodeName, Provisioned, PubsubItem, PubsubNode,
+    ReadArchive, ReadItems, UploadId, ValueOwner, WhichList,
 };
 
 use crate::messages::{is_id_by, remove_children};
@@ -558,12 +559,18 @@ impl<'a, 'o> Export<'a, 'o> {
         if nodes.is_empty() {
             return Ok(());
         }
-        let names =
+        let names: Vec<NodeName> =
             nodes.iter().map(|(node, _)| NodeName { owner: user.clone(), node: node.clone() }).collect();
+        let added = match self.store.has_added_node_options()? {
+            true => self.store.ask(GetAddedNodeOptions { nodes: names.clone() })?,
+            false => vec![AddedNodeOptions::default(); names.len()],
+        };
         let options = self.store.ask(GetNodeOptions { nodes: names })?;
         self.out.start("pubsub", ns::PUBSUB_OWNER, &[])?;
-        for ((name, node), options) in nodes.iter().zip(options) {
-            self.node_settings(user, name, node, &NodeConfig { options, ..node.config.clone() })?;
+        for (((name, node), options), added) in nodes.iter().zip(options).zip(added) {
+            let mut form = NodeConfig { options, ..node.config.clone() }.form(FormKind::Submit);
+            form.fields.extend(changed_fields(&added));
+            self.node_settings(user, name, node, form)?;
         }
         self.out.end()?;
         self.out.start("pubsub", ns::PUBSUB, &[])?;
@@ -580,12 +587,11 @@ impl<'a, 'o> Export<'a, 'o> {
         user: &BareJid,
         name: &str,
         node: &PubsubNode,
-        config: &NodeConfig,
+        form: Form,
     ) -> anyhow::Result<()> {
         let of_node = |element: &str| Element::builder(element, ns::PUBSUB_OWNER).set(name!("node"), name);
         let entry =
             |element: &str, jid: &str| Element::builder(element, ns::PUBSUB_OWNER).set(name!("jid"), jid);
-        let form = config.form(FormKind::Submit);
         let plain = |field: Field| Field { label: None, options: Vec::new(), ..field };
         let form = Form { fields: form.fields.into_iter().map(plain).collect(), ..Form::submit() };
         self.out.element(&of_node("configure").append(form.to_element()).build())?;

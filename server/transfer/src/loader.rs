@@ -8,6 +8,7 @@ mod files;
 mod groups;
 mod identity;
 mod plugin_values;
+mod pubsub_options;
 mod restoration;
 mod rooms;
 
@@ -669,6 +670,7 @@ impl<'a> Loader<'a> {
             Some(keys) => anyhow::Ok(keys),
             None => Ok(Credentials::derive(password.expose(), settings.scram_iterations, salt)?),
         };
+        let node_options = account.added_node_options();
         let data =
             account.finish(&mut Context { settings, now, origin: &origin, report: &mut self.report }, derive);
         let mut is_held_back = false;
@@ -688,7 +690,9 @@ impl<'a> Loader<'a> {
         if is_held_back {
             self.report.warn(DAMAGED);
         }
+        let node_options = pubsub_options::changes(&owner.jid, None, &data, node_options);
         data.into_iter().try_for_each(|data| self.put(owner, &origin, data))?;
+        self.import_node_options(&origin, node_options)?;
         self.update_link(owner)
     }
 

@@ -40,6 +40,12 @@ pub trait Server {
         Ok(true)
     }
 
+    /// Whether all nodes know the added options of pubsub nodes.
+    #[doc(hidden)]
+    fn has_added_node_options(&mut self) -> anyhow::Result<bool> {
+        Ok(true)
+    }
+
     /// Whether all nodes know plug-ins.
     fn has_plugins(&mut self) -> anyhow::Result<bool> {
         Ok(true)
@@ -115,6 +121,10 @@ impl Server for LocalStore {
 
     fn has_holds(&mut self) -> anyhow::Result<bool> {
         Ok(self.storage.engine.supports(Feature::Holds))
+    }
+
+    fn has_added_node_options(&mut self) -> anyhow::Result<bool> {
+        Ok(self.storage.engine.supports(Feature::NotificationTypes))
     }
 
     fn has_plugins(&mut self) -> anyhow::Result<bool> {

@@ -52,6 +52,8 @@ pub struct Store {
     has_bindings: Option<bool>,
     /// The same for [`Server::has_holds`].
     has_holds: Option<bool>,
+    /// The same for [`Server::has_added_node_options`].
+    has_added_node_options: Option<bool>,
     /// The plug-ins whose values are transferred. If it is not set, all are read when they are needed.
     pub(super) plugins: Option<Vec<PluginHead>>,
 }
@@ -66,6 +68,7 @@ impl Store {
             kept_alive_at: Instant::now(),
             has_bindings: None,
             has_holds: None,
+            has_added_node_options: None,
             plugins: None,
         })
     }
@@ -123,6 +126,12 @@ impl Store {
     pub(super) fn has_holds(&mut self) -> anyhow::Result<bool> {
         let is_supported = self.has_holds.map_or_else(|| self.server.has_holds(), Ok)?;
         Ok(*self.has_holds.insert(is_supported))
+    }
+
+    pub(super) fn has_added_node_options(&mut self) -> anyhow::Result<bool> {
+        let is_supported =
+            self.has_added_node_options.map_or_else(|| self.server.has_added_node_options(), Ok)?;
+        Ok(*self.has_added_node_options.insert(is_supported))
     }
 
     /// SCIM's hold and groups. Claimed groups are left out, like the grant that keeps them current.

@@ -13,7 +13,7 @@ use althing_modules::rooms;
 use althing_services::missing_keys;
 use althing_storage::{
     Change, Command, DropUploads, ExtendedAction, GetUploads, ImportAction, ImportBindings, ImportData,
-    ImportProvisioned, Imported, LifeCycle, Query, UpdateImport,
+    ImportNodeOptions, ImportProvisioned, Imported, LifeCycle, Query, UpdateImport,
 };
 #[doc(inline)]
 pub use althing_transfer::{HostSettings, ImportSettings};
@@ -37,6 +37,7 @@ fn check_version(node: &NodeContext, since: u16) -> anyhow::Result<()> {
 pub(super) fn is_for_import(query: &Query) -> bool {
     matches!(query, Query::GetImportState(_) | Query::ListImportMarks(_) | Query::CheckImportMarks(_))
         || matches!(query.name(), "GetBindings" | "FindPerson" | "HaveIdsAgreed" | "IsGroupVisible")
+        || query.name() == "GetAddedNodeOptions"
         || matches!(query, Query::GetAccount(_) | Query::ListAccounts(_) | Query::GetGroupMembers(_))
         || matches!(query, Query::ListDeletions(_) | Query::CheckPeer(_) | Query::LoadUngroupedRoster(_))
         || matches!(query, Query::ListPlugins(_) | Query::GetPluginValue(_))
@@ -76,6 +77,9 @@ pub(super) async fn import(node: &Arc<NodeContext>, command: &[u8]) -> anyhow::R
     let command = Command::decode(command).context("the command and the node are from different releases")?;
     check_version(node, command.since())?;
     if let Some(change) = ImportProvisioned::of(&command) {
+        return Ok(Answer::Imported { outcomes: run(node, change.clone()).await? });
+    }
+    if let Some(change) = ImportNodeOptions::of(&command) {
         return Ok(Answer::Imported { outcomes: run(node, change.clone()).await? });
     }
     if let Some(change) = ImportBindings::of(&command) {

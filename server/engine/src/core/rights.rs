@@ -85,7 +85,7 @@ impl Rights {
     #[must_use]
     pub fn hides(self, stanza: &Stanza) -> bool {
         self.access == Access::Chat
-            && stanza.kind() == Kind::Message(MessageType::Headline)
+            && matches!(stanza.kind(), Kind::Message(MessageType::Headline | MessageType::Normal))
             && stanza.from().is_some_and(|from| from.node().is_some())
             && notified_node(stanza).is_some_and(|name| !self.may_read_node(name))
     }

@@ -277,7 +277,7 @@ pub(super) async fn make_private(request: &Request) -> Result<(), Refused> {
     let mut after = before.clone();
     change(&mut after)?;
     if after != before {
-        request.change(NODE, change).await?;
+        request.change(NODE, None, change).await?;
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use althing_proto::xml::build::ElementExt;
 use althing_storage::{ListPubsubNodes, PubsubNode, ReadItems, StorageError};
 
 use super::items::{MAX_PAGE, page_element, page_of};
-use super::{Refused, Request, expiry, peer};
+use super::{Refused, Request, expiry, options, peer};
 
 /// The name of a service.
 pub(super) const SERVICE_NAME: &str = "Publish-Subscribe";
@@ -47,10 +47,12 @@ async fn about(request: &Request, name: &str) -> Result<Element, Refused> {
     if !requester.may_discover(&state) {
         requester.check_read(&state)?;
     }
+    let mut form = meta_data(request, &state);
+    form.fields.extend(options::meta_data_fields(&request.stored(name).added_options().await?));
     let info = Info {
         identities: vec![Identity::new("pubsub", "leaf")],
         features: [ns::PUBSUB, ns::DISCO_INFO, ns::DISCO_ITEMS].map(str::to_owned).into(),
-        forms: vec![meta_data(request, &state)],
+        forms: vec![form],
     };
     Ok(info.to_element(Some(name)))
 }

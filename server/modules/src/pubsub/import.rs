@@ -6,17 +6,16 @@ use std::collections::{BTreeMap, HashMap};
 use althing_proto::form::{FORM_TYPE, Field, Form, FormKind};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
-use althing_proto::pubsub::{
-    AccessModel, Affiliation, MAX_ITEMS, NodeConfig, SubscriptionState, unsupported_precondition,
-};
+use althing_proto::pubsub::{AccessModel, Affiliation, MAX_ITEMS, NodeConfig, SubscriptionState};
 use althing_proto::time::Timestamp;
 use althing_proto::vcard::Photo;
 use althing_proto::xml::{Element, own, writer};
-use althing_storage::{ImportData, PubsubItem};
+use althing_storage::{AddedNodeOptions, ImportData, PubsubItem};
 
 use super::avatars::{DATA, METADATA, payloads_of};
 use super::bookmark_forms::{by_room, room_of, to_item, to_stored};
 use super::bookmarks::{NODE, STORAGE};
+use super::options;
 use super::request::account_config;
 
 /// The nodes of one account.
@@ -28,6 +27,7 @@ pub struct ImportedNodes {
 
 struct ImportedNode {
     config: NodeConfig,
+    added: AddedNodeOptions,
     /// Whether the source has said how many items the node keeps.
     has_limit: bool,
     affiliations: BTreeMap<BareJid, Affiliation>,
@@ -77,6 +77,7 @@ impl ImportedNodes {
         }
         self.nodes.entry(name.to_owned()).or_insert_with(|| ImportedNode {
             config,
+            added: AddedNodeOptions::default(),
             has_limit: false,
             affiliations: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
@@ -93,7 +94,12 @@ impl ImportedNodes {
             .into_iter()
             .partition(|field| field.var.as_deref().is_some_and(|var| known.field(var).is_some()));
         for field in others {
-            if unsupported_precondition(&Form::submit().with(field.clone())).is_some() {
+            if let Some(var) = field.var.clone().filter(|var| options::is_added(var)) {
+                match options::with(&node.added, &Form::submit().with(field)) {
+                    Ok(added) => node.added = added,
+                    Err(_) => unused.push(UnusedOption::Invalid(var)),
+                }
+            } else if options::unmet_precondition(std::slice::from_ref(&field)).is_some() {
                 unused.extend(UnusedOption::unknown(&field));
             }
         }
@@ -218,6 +224,18 @@ impl ImportedNodes {
         let info = metadata.children().find(|info| info.name() == "info" && info.attr("url").is_none())?;
         let data = self.nodes.get(DATA).filter(|data| data.config.access == AccessModel::Open)?;
         Photo::from_base64(info.attr("type")?, &data.payload(info.attr("id")?)?.text())
+    }
+
+    /// The nodes whose added options have an effect, by name. [`finish`](Self::finish) does not return these options.
+    #[doc(hidden)]
+    pub fn added_options(&self) -> Vec<(String, AddedNodeOptions)> {
+        let effective = |(name, node): (&String, &ImportedNode)| {
+            let mut added = node.added.clone();
+            // Headlines reach only available users anyway, and ejabberd sets this option on every PEP node.
+            added.is_presence_based &= added.has_normal_notifications;
+            (added != AddedNodeOptions::default()).then(|| (name.clone(), added))
+        };
+        self.nodes.iter().filter_map(effective).collect()
     }
 
     /// The largest number of items in a node.

@@ -7,7 +7,7 @@ use althing_proto::pubsub::{Affiliation, Event};
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
-use althing_storage::PubsubNode;
+use althing_storage::{AddedNodeOptions, PubsubNode};
 
 use super::order::Order;
 use super::{Answer, Refused, Request, avatars, name_of, notify};
@@ -27,7 +27,8 @@ pub(super) fn for_node(
     answer(namespace, element.build())
 }
 
-fn submitted(element: Option<&Element>) -> Result<Option<Form>, Refused> {
+/// The form in an element of the request.
+pub(super) fn submitted(element: Option<&Element>) -> Result<Option<Form>, Refused> {
     let form = element.map(Form::find).transpose();
     let form = form.map_err(|error| StanzaError::new(StanzaCondition::NotAcceptable, error.to_string()))?;
     Ok(form.flatten())
@@ -41,8 +42,9 @@ pub(super) async fn create(request: &Request, pubsub: &Element, wanted: &Element
     let form = submitted(pubsub.get_child("configure", ns::PUBSUB))?;
     let given = wanted.attr("node").filter(|name| !name.is_empty());
     let config = request.configured(&request.default_config(given), form.as_ref())?;
+    let added = request.changed_options(&AddedNodeOptions::default(), form.as_ref())?;
     let name = given.map_or_else(|| request.random_name(), |name| Ok(name.to_owned()))?;
-    match (request.create(&name, config).await?, given) {
+    match (request.create(&name, config, added).await?, given) {
         (true, Some(_)) => Ok(Answer::default()),
         (true, None) => Ok(for_node(ns::PUBSUB, "create", &name, [])),
         (false, _) => Err(StanzaCondition::Conflict.into()),
@@ -51,7 +53,7 @@ pub(super) async fn create(request: &Request, pubsub: &Element, wanted: &Element
 
 /// §8.3: the configuration of a new node.
 pub(super) fn default_configuration(request: &Request, pubsub: &Element) -> Answer {
-    let form = request.form(&request.default_config(None), FormKind::Form);
+    let form = request.form(&request.default_config(None), &AddedNodeOptions::default(), FormKind::Form);
     let namespace = pubsub.ns();
     answer(&namespace, Element::builder("default", namespace.as_str()).append(form).build())
 }
@@ -60,7 +62,8 @@ pub(super) fn default_configuration(request: &Request, pubsub: &Element) -> Answ
 pub(super) async fn configuration(request: &Request, wanted: &Element) -> Result<Answer, Refused> {
     let name = name_of(wanted)?;
     let state = request.find_own(name).await?;
-    Ok(for_node(ns::PUBSUB_OWNER, "configure", name, [request.form(&state.config, FormKind::Form)]))
+    let added = request.stored(name).added_options().await?;
+    Ok(for_node(ns::PUBSUB_OWNER, "configure", name, [request.form(&state.config, &added, FormKind::Form)]))
 }
 
 /// §8.2.4: changes the configuration.
@@ -74,11 +77,12 @@ pub(super) async fn configure(request: &Request, wanted: &Element) -> Result<Ans
         state.config = request.configured(&state.config, Some(&form))?;
         Ok(())
     };
-    let state = request.change(name, change).await?;
+    let state = request.change(name, Some(&form), change).await?;
     if !state.config.notifies_config {
         return Ok(Answer::default());
     }
-    let form = state.config.has_payloads.then(|| request.form(&state.config, FormKind::Result));
+    let added = request.stored(name).added_options().await?;
+    let form = state.config.has_payloads.then(|| request.form(&state.config, &added, FormKind::Result));
     Ok(request.announce(name, &state, Event::Configured { form }, None).await?.into())
 }
 
@@ -152,7 +156,7 @@ pub(super) async fn set_affiliations(request: &Request, wanted: &Element) -> Res
         }
         Ok(())
     };
-    request.change(name_of(wanted)?, change).await?;
+    request.change(name_of(wanted)?, None, change).await?;
     Ok(Answer::default())
 }
 

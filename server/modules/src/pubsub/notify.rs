@@ -3,7 +3,7 @@
 //! Each node of the cluster passes a notification to those of its clients that want it (`interests.rs`). For contacts on other
 //! servers, the publishing node chooses the clients (`remote_clients.rs`).
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use althing_base::rules::privacy_rules::{Decision, Rules};
@@ -11,15 +11,20 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, Hidden};
 use althing_engine::core::pipeline::{Effects, Packet, View};
 use althing_proto::jid::{BareJid, Jid};
+use althing_proto::ns;
 use althing_proto::privacy::Kinds;
 use althing_proto::pubsub::{AccessModel, SubscriptionState};
 use althing_proto::roster::RosterItem;
-use althing_proto::stanza::Stanza;
-use althing_storage::{ListSubscriptions, LoadPrivacy, LoadRoster, PubsubNode, StorageError, WhichList};
+use althing_proto::stanza::{MessageType, Stanza};
+use althing_proto::xml::Element;
+use althing_storage::{
+    AddedNodeOptions, ListSubscriptions, LoadPrivacy, LoadRoster, PubsubNode, StorageError, WhichList,
+};
 
 use super::access::Requester;
 use super::order::{Order, with_order};
 use super::remote_clients::{self, RemoteClients};
+use super::store::StoredNode;
 use super::{Refused, Request};
 
 /// The accounts that see the owner's presence, the owner's own among them.
@@ -139,12 +144,53 @@ impl Relations {
     }
 }
 
+/// The subscribers of a node whose `pubsub#notification_type` is `normal` (XEP-0060 §16.4.4).
+struct NormalSubscribers {
+    addresses: Vec<Jid>,
+    /// Whether the messages must not be kept for those who are offline.
+    is_presence_based: bool,
+}
+
+impl NormalSubscribers {
+    /// Takes the addresses out of `subscribers` if the node has this type of notifications.
+    fn take(subscribers: &mut Vec<Jid>, added: &AddedNodeOptions) -> Self {
+        let addresses = if added.has_normal_notifications { std::mem::take(subscribers) } else { Vec::new() };
+        NormalSubscribers { addresses, is_presence_based: added.is_presence_based }
+    }
+
+    /// The effects that send the content of `headline` to each of them. The messages have no position, because a session must not
+    /// drop an event that a later one has overtaken.
+    fn notify(self, node: &NodeContext, headline: &Stanza) -> Effects {
+        let Some(from) = headline.from().filter(|_| !self.addresses.is_empty()) else {
+            return Effects::new();
+        };
+        let hint = self.is_presence_based.then(|| Element::bare("no-store", ns::HINTS));
+        let content = headline.element().children().cloned().chain(hint);
+        let message = Stanza::message(MessageType::Normal, from.clone(), None, content);
+        let (connected, others): (Vec<Jid>, Vec<Jid>) = self.addresses.into_iter().partition(|jid| {
+            jid.try_as_full()
+                .is_ok_and(|full| !node.serves(jid.domain().as_str()) || node.routes.locate(full).is_some())
+        });
+        // A normal message to an absent resource would be refused (RFC 6121 §8.5.3.2.1), so its account gets it. Apps subscribe
+        // a new resource at each login, so an account that is reached through another one needs no copy.
+        let reached: HashSet<BareJid> = connected.iter().map(Jid::to_bare).collect();
+        let is_needed = |jid: &&Jid| {
+            jid.resource().is_none() || !self.is_presence_based && !reached.contains(&jid.to_bare())
+        };
+        let accounts: BTreeSet<BareJid> = others.iter().filter(is_needed).map(Jid::to_bare).collect();
+        let all = connected.into_iter().chain(accounts.into_iter().map(Jid::from));
+        all.map(|jid| Effect::Route(message.with_to(jid))).collect()
+    }
+}
+
 /// The receivers of a notification.
 pub(super) struct Receivers {
     /// Accounts whose sessions get it. It is sent to each node of the cluster once.
     accounts: Audience,
     /// Other addresses.
     others: Vec<Jid>,
+    /// Subscribers who get normal messages instead of headlines.
+    normal: NormalSubscribers,
 }
 
 impl Receivers {
@@ -156,6 +202,7 @@ impl Receivers {
             Effect::Route(message.with_to(jid))
         };
         let mut effects: Effects = self.others.into_iter().map(route).collect();
+        effects.extend(self.normal.notify(node, message));
         let is_local = |user: &BareJid| node.serves(user.domain().as_str());
         let mut local = self.accounts;
         let foreign: Vec<BareJid> = local.to.iter().filter(|user| !is_local(user)).cloned().collect();
@@ -170,6 +217,18 @@ impl Receivers {
     }
 }
 
+/// The subscriptions of a node, and the options that determine how they are notified.
+async fn load_subscriptions(
+    stored: StoredNode<'_>,
+    state: &PubsubNode,
+) -> Result<(Vec<(Jid, SubscriptionState)>, AddedNodeOptions), StorageError> {
+    if state.subscriptions == 0 {
+        return Ok(Default::default());
+    }
+    let subscriptions = stored.context.storage.list(ListSubscriptions::of(stored.owner, stored.name));
+    futures_util::future::try_join(subscriptions, stored.added_options()).await
+}
+
 /// The subscribers of a node of a service who may read it. `with_pending`: also those whom the owner has not approved yet.
 pub(super) async fn subscribers(
     node: &NodeContext,
@@ -181,14 +240,12 @@ pub(super) async fn subscribers(
         let reader = Requester { is_subscribed: true, sees_presence: true, ..Requester::new(jid.to_bare()) };
         (*subscription == SubscriptionState::Subscribed || with_pending) && reader.check_read(state).is_ok()
     };
-    let all = match state.subscriptions {
-        0 => Vec::new(),
-        _ => node.storage.list(ListSubscriptions::of(service, name)).await?,
-    };
-    let receivers = all.into_iter().filter(is_notified).map(|(jid, _)| jid);
-    let (others, to): (Vec<Jid>, Vec<Jid>) = receivers.partition(|jid| jid.resource().is_some());
+    let (all, added) = load_subscriptions(StoredNode { context: node, owner: service, name }, state).await?;
+    let mut receivers: Vec<Jid> = all.into_iter().filter(is_notified).map(|(jid, _)| jid).collect();
+    let normal = NormalSubscribers::take(&mut receivers, &added);
+    let (others, to): (Vec<Jid>, Vec<Jid>) = receivers.into_iter().partition(|jid| jid.resource().is_some());
     let to = to.iter().map(Jid::to_bare).collect();
-    Ok(Receivers { accounts: Audience { to, hidden: None }, others })
+    Ok(Receivers { accounts: Audience { to, hidden: None }, others, normal })
 }
 
 /// The receivers of notifications of the node `name`. `with_pending`: also users whom the owner has not approved yet.
@@ -214,10 +271,7 @@ pub(super) async fn receivers(
         let reader = Requester { is_owner, groups, sees_presence: true, ..Requester::new(user.clone()) };
         reader.check_read(state).is_ok()
     });
-    let subscriptions = match state.subscriptions {
-        0 => Vec::new(),
-        _ => node.storage.list(ListSubscriptions::of(owner, name)).await?,
-    };
+    let (subscriptions, added) = load_subscriptions(request.stored(name), state).await?;
     // Subscribers are notified whatever their clients ask for, as long as they may read the node.
     let is_notified = |(jid, subscription): &(Jid, SubscriptionState)| {
         (*subscription == SubscriptionState::Subscribed || with_pending)
@@ -228,6 +282,7 @@ pub(super) async fn receivers(
     audience.retain(|user| !known.contains(user.as_str()));
     let mut remote = audience.take_remote(node, owner, name).await;
     remote.retain(|jid| !known.contains(jid.as_str()));
+    let normal = NormalSubscribers::take(&mut others, &added);
     others.extend(remote);
-    Ok(Receivers { accounts: audience, others })
+    Ok(Receivers { accounts: audience, others, normal })
 }

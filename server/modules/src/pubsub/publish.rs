@@ -5,14 +5,15 @@ use tracing::warn;
 use althing_engine::core::pipeline::Effects;
 use althing_proto::form::Form;
 use althing_proto::ns;
-use althing_proto::pubsub::{AccessModel, Event, MAX_ITEMS, NodeConfig, SendLast, unsupported_precondition};
+use althing_proto::pubsub::{AccessModel, Event, MAX_ITEMS, NodeConfig, SendLast};
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name, writer};
-use althing_storage::{PublishItem, PubsubChange, PubsubItem, PubsubNode, StorageError};
+use althing_storage::{AddedNodeOptions, PublishItem, PubsubChange, PubsubItem, PubsubNode, StorageError};
 
 use super::access::{Requester, error};
 use super::items::{check_not_inherited, event_of, stored_items};
+use super::options::unmet_precondition;
 use super::{ATTEMPTS, Answer, Refused, Request, bookmarks, changes_too_often, name_of, store};
 use crate::inbox::read::{DISPLAYED, store_published};
 
@@ -53,7 +54,7 @@ pub(super) fn preconditions(pubsub: &Element) -> Result<Option<Form>, Refused> {
     let form = pubsub.get_child("publish-options", ns::PUBSUB).map(Form::find).transpose();
     let form =
         form.map_err(|error| StanzaError::new(StanzaCondition::NotAcceptable, error.to_string()))?.flatten();
-    if let Some(var) = form.as_ref().and_then(unsupported_precondition) {
+    if let Some(var) = form.as_ref().and_then(|form| unmet_precondition(&form.fields)) {
         let text = Some(format!("the precondition {var} is not supported"));
         return Err(StanzaError { text, ..precondition_not_met() }.into());
     }
@@ -81,6 +82,16 @@ fn check_event_type(config: &NodeConfig, item: Option<&PubsubItem>) -> Result<()
     }
 }
 
+/// §7.1.3.5: refuses a payload that exceeds the node's own limit.
+fn check_payload_size(added: &AddedNodeOptions, item: Option<&PubsubItem>) -> Result<(), StanzaError> {
+    match added.max_payload_bytes.zip(item) {
+        Some((limit, item)) if item.payload.len() > limit as usize => {
+            Err(error(StanzaCondition::NotAcceptable, "payload-too-big"))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Publishes an item, and returns the notifications. `created` is the configuration of a new node, to which the options are added.
 pub(super) async fn publish_item(
     request: &Request,
@@ -90,14 +101,16 @@ pub(super) async fn publish_item(
     created: &NodeConfig,
 ) -> Result<Effects, Refused> {
     for _ in 0..ATTEMPTS {
-        let Some(mut state) = request.stored(name).find().await? else {
+        let Some((mut state, added)) = request.stored(name).find_whole().await? else {
             // §7.1.4
             if !request.may_create() {
                 return Err(StanzaCondition::ItemNotFound.into());
             }
             let config = request.configured(created, options)?;
             check_event_type(&config, item)?;
-            request.create(name, config).await?;
+            let added = request.changed_options(&AddedNodeOptions::default(), options)?;
+            added.iter().try_for_each(|added| check_payload_size(added, item))?;
+            request.create(name, config, added).await?;
             continue;
         };
         let requester = request.requester(name, &state).await?;
@@ -106,10 +119,14 @@ pub(super) async fn publish_item(
             return Err(StanzaCondition::Forbidden.into());
         }
         // §7.1.5: the options are conditions for a node that exists.
-        if options.is_some() && request.configured(&state.config, options)? != state.config {
+        if options.is_some()
+            && (request.configured(&state.config, options)? != state.config
+                || request.changed_options(&added, options)?.is_some())
+        {
             return Err(precondition_not_met().into());
         }
         check_event_type(&state.config, item)?;
+        check_payload_size(&added, item)?;
         let mut position = None;
         if let Some(item) = item.filter(|_| state.config.persists) {
             check_replaced(request, (name, &state), &requester, item).await?;

@@ -14,17 +14,18 @@ use althing_proto::ns;
 use althing_proto::privacy::Kinds;
 use althing_proto::pubsub::{Affiliation, Event, MAX_ITEMS, NodeConfig, SubscriptionState};
 use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition, StanzaError};
-use althing_proto::xml::Element;
-use althing_proto::xml::build::ElementExt;
+use althing_proto::xml::build::{BuilderExt, ElementExt};
+use althing_proto::xml::{Element, name};
 use althing_storage::{
-    CheckPeer, FindSubscriptions, ListPubsubNodes, PeerPolicy, PubsubNode, PutPubsubNode, StorageError,
+    AddedNodeOptions, CheckPeer, FindSubscriptions, ListPubsubNodes, PeerPolicy, PubsubNode, PutPubsubNode,
+    StorageError,
 };
 
 use super::access::{Requester, error};
 use super::notify::Audience;
 use super::order::Order;
 use super::store::{self, StoredNode};
-use super::{access, bookmarks, discovery, items, nodes, notify, publish, subscriptions};
+use super::{access, bookmarks, discovery, items, nodes, notify, options, publish, subscriptions};
 use crate::vcard4;
 
 /// How often a change is tried if others change the same node at the same time.
@@ -135,6 +136,10 @@ impl Request {
         // These only add to the element that says what is wanted.
         let adds = |name| matches!(name, "publish-options" | "options" | "set");
         let wanted = pubsub.children().find(|child| !adds(child.name()));
+        if wanted.is_none() && pubsub.has_child("options", ns::PUBSUB) {
+            // §6.3.4: subscriptions have no options that could be read or changed.
+            return Err(unsupported("subscription-options"));
+        }
         let wanted = wanted.ok_or(StanzaCondition::BadRequest)?;
         let is_get = self.packet.stanza.kind() == Kind::Iq(IqType::Get);
         match (is_get, pubsub.is_ns(ns::PUBSUB_OWNER), wanted.name()) {
@@ -142,7 +147,7 @@ impl Request {
             (false, false, "publish") => publish::publish(self, pubsub, wanted).await,
             (false, false, "retract") => items::retract(self, wanted).await,
             (false, false, "create") => nodes::create(self, pubsub, wanted).await,
-            (false, false, "subscribe") => subscriptions::subscribe(self, wanted).await,
+            (false, false, "subscribe") => subscriptions::subscribe(self, pubsub, wanted).await,
             (false, false, "unsubscribe") => subscriptions::unsubscribe(self, wanted).await,
             (true, false, "subscriptions") => subscriptions::own(self, wanted).await,
             (true, false, "affiliations") => nodes::own_affiliations(self, wanted).await,
@@ -247,18 +252,25 @@ impl Request {
     }
 
     /// Creates a node. Returns `false` if it exists by now.
-    pub(super) async fn create(&self, name: &str, config: NodeConfig) -> Result<bool, Refused> {
+    pub(super) async fn create(
+        &self,
+        name: &str,
+        config: NodeConfig,
+        added: Option<AddedNodeOptions>,
+    ) -> Result<bool, Refused> {
         let creator = self.is_for_service().then(|| self.from.to_bare());
         let affiliations = creator.iter().map(|user| (user.clone(), Affiliation::Owner)).collect();
-        self.put(name, None, PubsubNode { config, affiliations, creator, ..PubsubNode::default() }).await
+        self.put(name, None, PubsubNode { config, affiliations, creator, ..PubsubNode::default() }, added)
+            .await
     }
 
-    /// Writes all of a node but its items. Returns `false` if it is not as the sender has `seen` it.
+    /// Writes all of a node but its items, and its added options only if they are given. Returns `false` if it is not as the sender has `seen` it.
     pub(super) async fn put(
         &self,
         name: &str,
         seen: Option<u64>,
         state: PubsubNode,
+        added: Option<AddedNodeOptions>,
     ) -> Result<bool, Refused> {
         let change = PutPubsubNode {
             owner: self.owner.clone(),
@@ -270,19 +282,25 @@ impl Request {
             limit: u32::try_from(self.node.config().limits.pubsub_nodes).unwrap_or(u32::MAX),
             most_items: self.most_items(),
         };
-        Ok(store::put(&self.node, change).await?)
+        Ok(store::put(&self.node, change, added).await?)
     }
 
-    /// Changes a node that the sender may configure, also if others change it at the same time.
+    /// Changes a node that the sender may configure, also if others change it at the same time. The added options are taken
+    /// from `form`.
     pub(super) async fn change(
         &self,
         name: &str,
+        form: Option<&Form>,
         change: impl Fn(&mut PubsubNode) -> Result<(), Refused>,
     ) -> Result<PubsubNode, Refused> {
         for _ in 0..ATTEMPTS {
             let mut state = self.find_own(name).await?;
             change(&mut state)?;
-            if self.put(name, Some(state.revision), state.clone()).await? {
+            let added = match form {
+                Some(_) => self.changed_options(&self.stored(name).added_options().await?, form)?,
+                None => None,
+            };
+            if self.put(name, Some(state.revision), state.clone(), added).await? {
                 state.revision += 1;
                 self.stored(name).delete_excess(&state, self.most_items()).await;
                 return Ok(state);
@@ -299,10 +317,14 @@ impl Request {
 
     /// The configuration `before` with the submitted changes.
     pub(super) fn configured(&self, before: &NodeConfig, form: Option<&Form>) -> Result<NodeConfig, Refused> {
-        let refuse = |error: FormError| StanzaError::new(StanzaCondition::NotAcceptable, error.to_string());
-        let mut config = form.map_or_else(|| Ok(before.clone()), |form| before.with(form)).map_err(refuse)?;
+        if let Some(var) = form.and_then(|form| options::unsupported_of_node(&form.fields)) {
+            let text = format!("this value of {var} is not supported: leave the option out");
+            return Err(StanzaError::new(StanzaCondition::NotAcceptable, text).into());
+        }
+        let mut config =
+            form.map_or_else(|| Ok(before.clone()), |form| before.with(form)).map_err(not_acceptable)?;
         if self.is_for_service() {
-            config = config.for_service().map_err(refuse)?;
+            config = config.for_service().map_err(not_acceptable)?;
         }
         if config.options != before.options && !store::is_upgraded(&self.node) {
             // The older nodes accept and ignore these options. A refusal would stop clients that work with them.
@@ -312,12 +334,27 @@ impl Request {
         Ok(config)
     }
 
-    /// The configuration as a form, with the choices that there are.
-    pub(super) fn form(&self, config: &NodeConfig, kind: FormKind) -> Element {
-        match self.is_for_service() {
-            true => config.service_form(kind).to_element(),
-            false => config.form(kind).to_element(),
+    /// The added options with the submitted changes. `None` if they stay as `before`.
+    pub(super) fn changed_options(
+        &self,
+        before: &AddedNodeOptions,
+        form: Option<&Form>,
+    ) -> Result<Option<AddedNodeOptions>, Refused> {
+        let after = form.map(|form| options::with(before, form)).transpose().map_err(not_acceptable)?;
+        let changed = after.filter(|after| after != before);
+        if changed.is_some() && !store::has_added_options(&self.node) {
+            let text =
+                "these node options are not available until all cluster nodes are upgraded: try again later";
+            return Err(StanzaError::new(StanzaCondition::ResourceConstraint, text).into());
         }
+        Ok(changed)
+    }
+
+    /// The configuration as a form, with the choices that there are.
+    pub(super) fn form(&self, config: &NodeConfig, added: &AddedNodeOptions, kind: FormKind) -> Element {
+        let mut form = if self.is_for_service() { config.service_form(kind) } else { config.form(kind) };
+        form.fields.extend(options::form_fields(added));
+        form.to_element()
     }
 
     /// The effects that notify all who want it of a change, which has this `position` in the order of the store.
@@ -340,6 +377,17 @@ impl Request {
 /// Whether the user's domain offers anonymous logins (XEP-0175). The restrictions apply to its registered users too.
 pub(super) fn is_in_guest_domain(node: &NodeContext, user: &Jid) -> bool {
     node.config().auth.anonymous_hosts.iter().any(|host| host == user.domain().as_str())
+}
+
+fn not_acceptable(error: FormError) -> StanzaError {
+    StanzaError::new(StanzaCondition::NotAcceptable, error.to_string())
+}
+
+/// The error for a feature of XEP-0060 §10 that the service or the node lacks.
+pub(super) fn unsupported(feature: &str) -> Refused {
+    let detail = Element::builder("unsupported", ns::PUBSUB_ERRORS).set(name!("feature"), feature).build();
+    StanzaError { application: Some(Box::new(detail)), ..StanzaCondition::FeatureNotImplemented.into() }
+        .into()
 }
 
 pub(super) fn changes_too_often() -> Refused {

@@ -11,10 +11,11 @@ use althing_proto::jid::BareJid;
 use althing_proto::pubsub::NodeOptions;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    ChangeSubscriptions, CheckPeer, ConfigureNode, DeletePubsubNode, GetConfiguredNode, GetNodeOptions,
-    GetPubsubNode, GetPubsubPosition, GetPubsubPositions, ITEMS_PER_STEP, ItemsChanged, LastItem,
-    ListSubscriptions, MAX_CHANGED_SUBSCRIPTIONS, NodeName, PeerPolicy, PubsubChange, PubsubNode,
-    PutPubsubNode, ReadLastItems, RetractItems, StorageError, TrimItems,
+    AddedNodeOptions, ChangeSubscriptions, CheckPeer, ConfigureNode, ConfigureWholeNode, DeletePubsubNode,
+    GetAddedNodeOptions, GetConfiguredNode, GetNodeOptions, GetPubsubNode, GetPubsubPosition,
+    GetPubsubPositions, ITEMS_PER_STEP, ItemsChanged, LastItem, ListSubscriptions, MAX_CHANGED_SUBSCRIPTIONS,
+    NodeName, PeerPolicy, PubsubChange, PubsubNode, PutPubsubNode, ReadLastItems, RetractItems, StorageError,
+    TrimItems,
 };
 
 /// Items that use more bytes than this are not deleted by one change.
@@ -23,6 +24,11 @@ const MAX_BYTES_AT_ONCE: u64 = 4 << 20;
 /// Whether all nodes of the cluster know options, positions and steps.
 pub(super) fn is_upgraded(node: &NodeContext) -> bool {
     node.links.supports(ProtocolFeature::PubsubOptions)
+}
+
+/// Whether all nodes of the cluster know [`AddedNodeOptions`]. Until then, every pubsub node has the default ones.
+pub(super) fn has_added_options(node: &NodeContext) -> bool {
+    node.storage.engine.supports(ProtocolFeature::NotificationTypes)
 }
 
 /// The position of the last change of any item of `owner`. Items that are read afterwards are at least as new.
@@ -72,8 +78,17 @@ pub(super) async fn options_and_policies(
     }
 }
 
-/// Creates or configures a node. Returns `false` if it is not as the caller has seen it.
-pub(super) async fn put(node: &NodeContext, change: PutPubsubNode) -> Result<bool, StorageError> {
+/// Creates or configures a node. Its added options stay as they are unless `added` has new ones. Returns `false` if the node is
+/// not as the caller has seen it.
+pub(super) async fn put(
+    node: &NodeContext,
+    change: PutPubsubNode,
+    added: Option<AddedNodeOptions>,
+) -> Result<bool, StorageError> {
+    if let Some(added) = added {
+        let change = ConfigureNode { options: change.config.options, node: change };
+        return node.storage.run(ConfigureWholeNode { node: change, added }).await;
+    }
     match is_upgraded(node) {
         true => node.storage.run(ConfigureNode { options: change.config.options, node: change }).await,
         false => node.storage.run(change).await,
@@ -116,6 +131,33 @@ impl StoredNode<'_> {
             state.config.options = options;
             (state, policies.pop())
         }))
+    }
+
+    /// As [`find`](Self::find), with the added options from the same request to the store.
+    pub(super) async fn find_whole(self) -> Result<Option<(PubsubNode, AddedNodeOptions)>, StorageError> {
+        if !has_added_options(self.context) {
+            return Ok(self.find().await?.map(|state| (state, AddedNodeOptions::default())));
+        }
+        let node = GetConfiguredNode { owner: self.owner.clone(), node: self.name.to_owned() };
+        let (found, mut added) = self.context.storage.ask((node, self.added_options_query())).await?;
+        Ok(found.map(|(mut state, options)| {
+            state.config.options = options;
+            (state, added.pop().unwrap_or_default())
+        }))
+    }
+
+    /// The added options of the node.
+    pub(super) async fn added_options(self) -> Result<AddedNodeOptions, StorageError> {
+        if !has_added_options(self.context) {
+            return Ok(AddedNodeOptions::default());
+        }
+        Ok(self.context.storage.ask(self.added_options_query()).await?.pop().unwrap_or_default())
+    }
+
+    fn added_options_query(self) -> GetAddedNodeOptions {
+        GetAddedNodeOptions {
+            nodes: vec![NodeName { owner: self.owner.clone(), node: self.name.to_owned() }],
+        }
     }
 
     /// Deletes the oldest items until `keep` are left; with `now`, only expired ones. Beside older nodes it does nothing, and the

@@ -16,7 +16,9 @@ use althing_storage::{
 };
 
 use super::access::error;
-use super::nodes::{answer, for_node};
+use super::nodes::{answer, for_node, submitted};
+use super::options::unsupported_of_subscription;
+use super::request::unsupported;
 use super::{
     ATTEMPTS, Answer, Refused, Request, changes_too_often, is_in_guest_domain, last_items, name_of, store,
 };
@@ -129,9 +131,24 @@ fn subscriber(request: &Request, wanted: &Element) -> Result<Option<Jid>, Refuse
     Ok(Some(named).filter(|jid| jid.to_bare() == request.from.to_bare()))
 }
 
+/// §6.3.7: refuses options that a subscription cannot have.
+fn check_options(pubsub: &Element) -> Result<(), Refused> {
+    let form = submitted(pubsub.get_child("options", ns::PUBSUB))?;
+    let Some(var) = form.as_ref().and_then(|form| unsupported_of_subscription(&form.fields)) else {
+        return Ok(());
+    };
+    let text = Some(format!("this value of {var} is not supported: leave the option out"));
+    Err(StanzaError { text, ..error(StanzaCondition::BadRequest, "invalid-options") }.into())
+}
+
 /// §6.1: subscribes the sender to a node.
-pub(super) async fn subscribe(request: &Request, wanted: &Element) -> Result<Answer, Refused> {
+pub(super) async fn subscribe(
+    request: &Request,
+    pubsub: &Element,
+    wanted: &Element,
+) -> Result<Answer, Refused> {
     let name = name_of(wanted)?;
+    check_options(pubsub)?;
     // §6.1.3.1
     let jid = subscriber(request, wanted)?;
     let jid = jid.ok_or_else(|| error(StanzaCondition::BadRequest, "invalid-jid"))?;
@@ -157,6 +174,10 @@ pub(super) async fn subscribe(request: &Request, wanted: &Element) -> Result<Ans
             }
             None if own.len() >= MAX_OF_ACCOUNT => return Err(too_many()),
             _ => {}
+        }
+        // §6.1.3.10
+        if request.stored(name).added_options().await?.refuses_subscriptions {
+            return Err(unsupported("subscribe"));
         }
         if request.change_subscriptions(name, &state, vec![(jid.clone(), Some(subscribed))]).await? {
             let mut effects = match subscribed {

@@ -61,7 +61,8 @@ const EMPTY_ITEMS: &str = "PEP items without a payload are not imported";
 const TEMPORARY_ARCHIVES: &str = "archives of rooms without a persistent configuration are not imported";
 /// The host of shared roster groups in the index, so that they come after all users.
 const LAST_HOST: &str = "\u{10FFFF}";
-/// The options of a PEP node that XEP-0060 §16.4.4 has under the same name. The others describe ejabberd.
+/// The options of a PEP node that XEP-0060 §16.4.4 has under the same name. The others describe ejabberd, as does
+/// `max_payload_size`, which it copies to every node.
 const NODE_OPTIONS: &[&str] = &[
     "access_model",
     "deliver_notifications",
@@ -69,14 +70,20 @@ const NODE_OPTIONS: &[&str] = &[
     "description",
     "item_expire",
     "itemreply",
+    "language",
     "max_items",
+    "notification_type",
     "notify_config",
     "notify_delete",
     "notify_retract",
+    "notify_sub",
     "persist_items",
+    "presence_based_delivery",
     "publish_model",
+    "purge_offline",
     "roster_groups_allowed",
     "send_last_published_item",
+    "subscribe",
     "title",
     "type",
 ];

@@ -72,6 +72,10 @@ impl Server for Connection {
         knows(self, storage::HaveIdsAgreed { domain: String::new(), issuer: String::new() }.into())
     }
 
+    fn has_added_node_options(&mut self) -> anyhow::Result<bool> {
+        knows(self, storage::GetAddedNodeOptions { nodes: Vec::new() }.into())
+    }
+
     fn has_plugins(&mut self) -> anyhow::Result<bool> {
         knows(self, storage::ListPlugins.into())
     }

@@ -3,6 +3,7 @@
 //! Who may do what is decided before a change is sent. A change names the revision of the node that the decision is based
 //! on, and does nothing if the node has changed since.
 
+mod added_options;
 mod large_items;
 pub(super) mod memberships;
 mod oldest;
@@ -22,6 +23,8 @@ use crate::concern::prelude::*;
 use crate::concerns::documents::delete_document;
 use crate::concerns::subscriptions;
 use crate::keyspace::{Holds, Keyspace, push_user};
+#[doc(hidden)]
+pub use added_options::{AddedNodeOptions, ConfigureWholeNode, GetAddedNodeOptions, ImportNodeOptions};
 pub use large_items::{DropItemParts, ItemUpload, PutItemPart};
 pub use memberships::ListServiceAffiliations;
 pub use oldest::{ITEMS_PER_STEP, TrimItems};
@@ -46,6 +49,7 @@ pub(crate) const ROWS: &[Keyspace] = &[
     memberships::MEMBERSHIPS,
     oldest::OLDEST,
     options::OPTIONS,
+    added_options::ADDED_OPTIONS,
     positions::POSITION,
 ];
 
@@ -483,7 +487,7 @@ fn delete_node(
     if node.subscriptions > 0 {
         subscriptions::delete_all(rows, owner, name)?;
     }
-    for kind in [&oldest::OLDEST, &options::OPTIONS] {
+    for kind in [&oldest::OLDEST, &options::OPTIONS, &added_options::ADDED_OPTIONS] {
         rows.take(within(kind, owner, name))?;
     }
     memberships::change_affiliations(rows, (owner, name), &node.affiliations, &[])?;

@@ -57,6 +57,7 @@ fn is_shallow(query: &Query) -> bool {
                     | AddedQuery::GetBindings(_)
                     | AddedQuery::GetDeactivation(_)
                     | AddedQuery::GetGroupReports(_)
+                    | AddedQuery::GetAddedNodeOptions(_)
             )
         ),
         Query::CheckPeer(_)

@@ -166,7 +166,9 @@ impl Loader<'_> {
             return Ok(());
         };
         let (settings, now) = (&self.store.settings, clock::now());
+        let options = draft.added_node_options();
         let all = draft.into_nodes(&mut Context { settings, now, origin: &origin, report: &mut self.report });
+        let options = super::pubsub_options::changes(&service, creator.as_ref(), &all, options);
         for data in all {
             if data.check(&service).is_err() {
                 self.report.skip(&origin, "pubsub nodes and items: larger than this server can store");
@@ -181,6 +183,6 @@ impl Loader<'_> {
                 ImportAction::Extended(ExtendedAction::ServiceNode { creator: creator.clone(), data });
             self.queue(&service, action, Note { origin: origin.clone(), kind, effect: Effect::New })?;
         }
-        Ok(())
+        self.import_node_options(&origin, options)
     }
 }

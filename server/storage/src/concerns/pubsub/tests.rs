@@ -1,11 +1,11 @@
 //! Nodes and items in each kind of store.
 
-use althing_proto::pubsub::{ItemReply, MAX_ITEMS, NodeOptions};
+use althing_proto::pubsub::{AccessModel, ItemReply, MAX_ITEMS, NodeOptions};
 
 use super::*;
 use crate::conformance::{on_every_backend, with_users};
 use crate::tagged::assert_golden;
-use crate::{Answer, Command, ItemsChanged, LoadDocument, MeasureAccount, Query, Reply, Storage};
+use crate::{Answer, Command, Imported, ItemsChanged, LoadDocument, MeasureAccount, Query, Reply, Storage};
 
 const NODE: &str = "urn:xmpp:bookmarks:1";
 
@@ -65,6 +65,7 @@ on_every_backend!(
     changes_of_items_have_increasing_positions,
     many_items_are_deleted_in_steps,
     options_stay_with_their_node_and_expire_its_items,
+    added_options_stay_with_their_node,
 );
 
 /// A client chooses the names in a request. With 64 KiB, an attribute is as long as it can be.
@@ -368,6 +369,58 @@ async fn options_stay_with_their_node_and_expire_its_items(storage: Storage) {
     assert_eq!(ids(&storage, ItemChoice::First { after: None, limit: 9 }).await, ["new"]);
     assert_eq!(storage.run(DeletePubsubNode { owner: juliet(), node: node() }).await, Ok(true));
     assert_eq!(storage.ask(GetNodeOptions { nodes: vec![name] }).await, Ok(vec![NodeOptions::default()]));
+}
+
+fn normal_notifications() -> AddedNodeOptions {
+    AddedNodeOptions { has_normal_notifications: true, ..AddedNodeOptions::default() }
+}
+
+async fn added_options_stay_with_their_node(storage: Storage) {
+    with_users(&storage).await;
+    let name = || NodeName { owner: juliet(), node: NODE.to_owned() };
+    let stored = async || storage.ask(GetAddedNodeOptions { nodes: vec![name()] }).await.unwrap();
+    let configure =
+        |seen| ConfigureNode { node: put(juliet(), NODE, seen, 9), options: NodeOptions::default() };
+    let reset = |seen| ConfigureWholeNode { node: configure(seen), added: AddedNodeOptions::default() };
+    let import =
+        |access| ImportNodeOptions { name: name(), creator: None, access, added: normal_notifications() };
+
+    assert_eq!(storage.run(configure(None)).await, Ok(true));
+    assert_eq!(storage.run(import(AccessModel::Open)).await, Ok(vec![Imported::Conflict]));
+    assert_eq!(storage.run(import(AccessModel::Presence)).await, Ok(vec![Imported::Added]));
+    assert_eq!(storage.run(configure(Some(1))).await, Ok(true));
+    assert_eq!(storage.run(reset(Some(1))).await, Ok(false));
+    assert_eq!(stored().await, [normal_notifications()]);
+
+    assert_eq!(storage.run(DeletePubsubNode { owner: juliet(), node: NODE.to_owned() }).await, Ok(true));
+    assert_eq!(stored().await, [AddedNodeOptions::default()]);
+    assert_eq!(storage.run(reset(None)).await, Ok(true));
+    assert_eq!(storage.run(import(AccessModel::Presence)).await, Ok(vec![Imported::Conflict]));
+}
+
+#[test]
+fn golden_bytes_of_added_options() {
+    let name = || NodeName { owner: BareJid::new("j@d").unwrap(), node: "n".to_owned() };
+    let added = || AddedNodeOptions {
+        max_payload_bytes: Some(9),
+        language: "de".to_owned(),
+        contacts: vec!["j@d".to_owned()],
+        ..normal_notifications()
+    };
+    let node = ConfigureNode { node: put(name().owner, "n", Some(1), 2), options: NodeOptions::default() };
+    let commands: [(&str, Command); 2] = [
+        (
+            "0564036a4064016e01010000000100000201010100000102000003c8000000010000010902646501036a4064",
+            ConfigureWholeNode { node, added: added() }.into(),
+        ),
+        (
+            "0565036a4064016e0000010000010902646501036a4064",
+            ImportNodeOptions { name: name(), creator: None, access: AccessModel::Open, added: added() }
+                .into(),
+        ),
+    ];
+    assert_golden!(Command, commands);
+    assert_golden!(Query, [("056401036a4064016e", Query::from(GetAddedNodeOptions { nodes: vec![name()] }))]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use althing_proto::xml::Element;
 
 use super::{Openfire, property, time};
 use crate::model::Record;
-use crate::readers::elements::{RoomConfig, into_client};
+use crate::readers::elements::{RoomConfig, flag, into_client, setting};
 use crate::readers::index::{normal_address, normal_name};
 use crate::readers::output::{Outcome, Output};
 use crate::readers::sql::Row;
@@ -51,9 +51,6 @@ impl Openfire {
         out.put(Record::Room { name: name.to_owned(), host, config: config.0 })?;
         if is_locked {
             out.warn(&format!("{} was locked, and is for members only here", jid.escape_debug()))?;
-        }
-        if row.flag("usereservednick") || !row.flag("canchangenick") {
-            out.skip("this server has no options that bind occupants to their nicknames")?;
         }
         if row.flag("fmucenabled") {
             out.skip("this server has no federated rooms (XEP-0289)")?;
@@ -129,6 +126,15 @@ fn config(row: &Row) -> Outcome<RoomConfig> {
         "presencebroadcast",
         ROLES.into_iter().filter(|(_, bit)| roles & bit != 0).map(|(role, _)| role),
     );
+    for (name, column, restricting) in [
+        ("reservednick", "usereservednick", true),
+        ("canchangenick", "canchangenick", false),
+        ("registration", "canregister", false),
+    ] {
+        if row.optional(column).is_some() && row.flag(column) == restricting {
+            config.0.push(setting(format!("x-muc#roomconfig_{name}"), [flag(restricting)]));
+        }
+    }
     Ok(config)
 }
 

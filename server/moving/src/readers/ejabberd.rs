@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use althing_proto::foreign::erlang::{self, Term};
 use althing_proto::foreign::records::{RawRecord, Records};
 use althing_proto::ns;
+use althing_proto::room_options::{self, Translation};
 use althing_proto::sasl::Secret;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
@@ -430,17 +431,17 @@ fn read_room(
     if !is_true(options.get("persistent")) && subscribers.is_empty() {
         return out.omit("temporary rooms are not imported").map(|()| false);
     }
-    out.put(Record::Room { name: name.to_owned(), host: host.to_owned(), config: room_config(options).0 })?;
+    let Translation { fields, problems } = translate_options(options);
+    out.put(Record::Room { name: name.to_owned(), host: host.to_owned(), config: room_config(fields).0 })?;
     read_affiliations(options, subscribers, out)?;
     let (subject, author) = (options.get("subject"), options.get("subject_author"));
     if let Some(subject) = subject.text().or(subject.at(0).at(2).text()).filter(|text| !text.is_empty()) {
         let nick = author.text().or(author.at(0).text()).filter(|nick| !nick.is_empty()).map(str::to_owned);
         out.put(Record::Subject { text: subject.to_owned(), nick, stamp: None })?;
     }
-    for option in ["hats_users", "captcha_protected", "logging"] {
-        if is_true(options.get(option)) || !options.get(option).parts().is_empty() {
-            out.skip(&format!("the room option `{option}` is not imported"))?;
-        }
+    let hats = Some("hats_users").filter(|option| !options.get(option).parts().is_empty());
+    for option in hats.into_iter().chain(problems.iter().map(|problem| problem.option.as_str())) {
+        out.skip(&format!("the room option `{option}` is not imported"))?;
     }
     // In a moderated room, ejabberd gives a returning occupant their last role.
     let is_muted = |role: &Term| role.at(1).atom().or(role.at(1).at(0).atom()) == Some("visitor");
@@ -677,33 +678,39 @@ fn read_node_state(node: &str, row: &Term, out: &mut Output<'_>) -> Outcome {
     out.put_all(state.map(|state| Record::NodeSubscription { node, jid, state }))
 }
 
-fn room_config(options: &Term) -> RoomConfig {
+/// Translates the stored options of a room, apart from its vCard.
+fn translate_options(options: &Term) -> Translation {
+    // An absent flag is off.
+    let absent =
+        ["public", "allow_change_subj", "mam", "password_protected", "moderated", "members_by_default"]
+            .map(|name| (name, "false"));
+    let stored: Vec<_> = room_options::ejabberd_names()
+        .filter(|name| !matches!(*name, "vcard" | "persistent"))
+        .filter_map(|name| Some((name, option_text(options.get(name))?)))
+        .collect();
+    let stored = stored.iter().map(|(name, text)| (*name, text.as_str()));
+    room_options::from_ejabberd(absent.into_iter().chain([("persistent", "true")]).chain(stored))
+}
+
+/// The value of an option as ejabberd's API writes it.
+fn option_text(value: &Term) -> Option<String> {
+    if let Term::List(items) = value {
+        let words: Vec<_> = items.iter().filter_map(Term::atom).collect();
+        return (!words.is_empty()).then(|| words.join(","));
+    }
+    value.atom().or(value.text()).map(str::to_owned).or_else(|| Some(value.integer()?.to_string()))
+}
+
+fn room_config(mut fields: BTreeMap<&'static str, String>) -> RoomConfig {
     let mut config = RoomConfig::default();
-    let is_set = |name| is_true(options.get(name));
-    for (name, key) in [("roomname", "title"), ("roomdesc", "description"), ("lang", "lang")] {
-        config.set(name, options.get(key).text());
+    fields.remove("passwordprotectedroom");
+    config.set_password(fields.remove("roomsecret").as_deref());
+    for (name, value) in fields {
+        match name {
+            "presencebroadcast" => config.set(name, value.split(',')),
+            _ => config.set(name, [value]),
+        }
     }
-    for (name, key) in [
-        ("publicroom", "public"),
-        ("membersonly", "members_only"),
-        ("changesubject", "allow_change_subj"),
-        ("allowinvites", "allow_user_invites"),
-        ("enablearchiving", "mam"),
-    ] {
-        config.set_flag(name, is_set(key));
-    }
-    config.set_flag("persistentroom", true);
-    // With `members_by_default`, guests of a moderated room can speak.
-    config.set_flag("moderatedroom", is_set("moderated") && !is_set("members_by_default"));
-    config.set(
-        "whois",
-        [if options.get("anonymous").atom() == Some("false") { "anyone" } else { "moderators" }],
-    );
-    config.set_password(options.get("password").text().filter(|_| is_set("password_protected")));
-    config.set("maxusers", options.get("max_users").integer().map(|most| most.to_string()));
-    config.set("presencebroadcast", options.get("presence_broadcast").parts().iter().filter_map(Term::atom));
-    let is_forbidden = options.get("allow_private_messages").atom() == Some("false");
-    config.set("allowpm", options.get("allowpm").atom().or(is_forbidden.then_some("none")));
     config
 }
 

@@ -696,7 +696,7 @@ fn translate_options(options: &Term) -> Translation {
 fn option_text(value: &Term) -> Option<String> {
     if let Term::List(items) = value {
         let words: Vec<_> = items.iter().filter_map(Term::atom).collect();
-        return (!words.is_empty()).then(|| words.join(","));
+        return Some(words.join(","));
     }
     value.atom().or(value.text()).map(str::to_owned).or_else(|| Some(value.integer()?.to_string()))
 }

@@ -5,6 +5,8 @@ use althing_proto::ns;
 use althing_proto::stanza::Stanza;
 use althing_proto::xml::Element;
 
+use super::subscription_events::alerting_message_in;
+
 /// The children of a message that refers to an earlier one. Its text or its encrypted content is no news.
 const FOLLOW_UPS: [(&str, &str); 3] = [
     // XEP-0308.
@@ -51,9 +53,13 @@ pub fn is_alert_for(account: &BareJid, message: &Stanza) -> bool {
     is_alert(message.element()) && message.from().is_none_or(|from| from.to_bare() != *account)
 }
 
-/// Whether a message has something new to read or to answer.
+/// Whether a message has something new to read or to answer, also inside a room's event for a subscriber.
 #[must_use]
 pub fn is_alert(message: &Element) -> bool {
+    has_news(message) || alerting_message_in(message).is_some_and(has_news)
+}
+
+fn has_news(message: &Element) -> bool {
     let has_any = |children: &[(&str, &str)]| children.iter().any(|(name, ns)| message.has_child(name, *ns));
     // Without a payload, the message only carries keys, whatever its text says.
     let has_only_keys = omemo(message).is_some_and(|omemo| omemo.children().all(|it| it.name() != "payload"));

@@ -17,4 +17,6 @@ pub mod removed_messages;
 pub mod room_events;
 pub mod shared_stanza;
 #[doc(hidden)]
+pub mod subscription_events;
+#[doc(hidden)]
 pub mod wildcard;

@@ -135,6 +135,7 @@ added! {
         1323 ReportGroups since Holds;
         1324 MoveToNewIssuer since Holds;
         1340 SwapBackupHead since ContinuousBackups;
+        1400 CommitRoomAndCopy since RoomSubscriptions;
         1380 ConfigureWholeNode since NotificationTypes;
         1381 ImportNodeOptions since NotificationTypes;
         65000 SwapSample since LargeMessages, if test;
@@ -154,6 +155,7 @@ added! {
         1322 ListProvisioned since Holds;
         1323 HaveIdsAgreed since Holds;
         1340 GetBackupHead since ContinuousBackups;
+        1400 ListRoomMemberships since RoomSubscriptions;
         1380 GetAddedNodeOptions since NotificationTypes;
         65000 GetSample since LargeMessages, if test;
     }

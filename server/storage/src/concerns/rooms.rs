@@ -11,6 +11,7 @@ mod keys;
 mod lifecycle;
 pub(super) mod push_index;
 mod sending;
+mod subscribers;
 
 use std::ops::Bound::{Excluded, Included};
 use std::ops::Range;
@@ -35,6 +36,10 @@ pub(super) use lifecycle::TombstoneRow;
 pub use lifecycle::{CreateOrEndRoom, GetRoomTombstone, RoomTombstone};
 pub use push_index::{BuildPushIndex, ReadPushIndex};
 pub use sending::{CommitRoomAndSend, GetRoomOverflows, RoomCopies, RoomCopy};
+pub use subscribers::{
+    CommitRoomAndCopy, CopiedMessage, CopiedText, ListRoomMemberships, RoomCopied, StoredCopy,
+    SubscribedAccount,
+};
 
 /// `H` room: the [`RoomHead`].
 const HEADS: Keyspace = Keyspace::of_addresses(b'H', Holds::Data);

@@ -39,6 +39,14 @@ pub struct InboxShares {
 impl InboxShares {
     /// Every sender can fill the whole inbox.
     pub const UNLIMITED: InboxShares = InboxShares { sender: 100, strangers: 100 };
+
+    /// The part of `quota` that one stranger can use.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_one_stranger(self, quota: InboxQuota) -> InboxQuota {
+        let Fill { messages, bytes } = Limits::of(quota, self).stranger;
+        InboxQuota { messages, bytes }
+    }
 }
 
 /// As [`StoreMessage`] or [`StoreStreamMessage`], for a receiver without a session. It also fails with

@@ -105,7 +105,8 @@ pub(crate) async fn release(node: &Arc<NodeContext>, account: &BareJid, id: Stan
 
 /// As [`release`], for a message that may have been stored without a notification. Waits for the store to return. After a timeout,
 /// a session finds the message together with the next one, or at its next login.
-pub(crate) async fn release_when_possible(node: Arc<NodeContext>, account: BareJid, id: StanzaId) {
+#[doc(hidden)]
+pub async fn release_when_possible(node: Arc<NodeContext>, account: BareJid, id: StanzaId) {
     let released = async {
         while node.storage.run(ReleaseMessages { messages: vec![(account.clone(), id)] }).await.is_err() {
             tokio::time::sleep(RELEASE_RETRY_DELAY).await;
@@ -144,15 +145,31 @@ pub(crate) fn rule_for(stanza: &Stanza, reachable: bool) -> Rule {
 
 /// Notifies the available sessions of the account of pending messages, after bringing the route table up to date.
 pub(crate) async fn notify_available(node: &Arc<NodeContext>, account: &BareJid) {
+    if update_routes(node).await {
+        notify_available_and_wait(node, account).await;
+    }
+}
+
+/// As [`notify_available`], for many accounts with one update of the route table.
+#[doc(hidden)]
+pub async fn notify_all_available(node: &Arc<NodeContext>, accounts: &[BareJid]) {
+    if update_routes(node).await {
+        accounts.iter().for_each(|account| notify_available_now(node, account));
+    }
+}
+
+/// Brings the route table up to date. Returns whether that has succeeded.
+async fn update_routes(node: &NodeContext) -> bool {
     for _ in 0..ATTEMPTS {
         match node.routes.barrier().await {
-            Ok(()) => return notify_available_and_wait(node, account).await,
-            Err(error) => warn!(jid = %account, %error, "route table update failed: messages may be late"),
+            Ok(()) => return true,
+            Err(error) => warn!(%error, "route table update failed: messages may be late"),
         }
         // If this node is cut off from the cluster, it ends its sessions. Sessions of other nodes then look for messages
         // themselves.
         tokio::time::sleep(Duration::from_millis(250)).await;
     }
+    false
 }
 
 /// Notifies the available sessions of the account of pending messages. Uses this node's route table as it is.

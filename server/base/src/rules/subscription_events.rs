@@ -1,0 +1,94 @@
+//! PURE: the events in which a room passes its messages to subscribers (MucSub, `urn:xmpp:mucsub:0`).
+
+use althing_proto::jid::BareJid;
+use althing_proto::ns;
+use althing_proto::stanza::{Kind, MessageType, Stanza};
+use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::{Element, name};
+
+/// The names of all nodes begin with this.
+const NODE_PREFIX: &str = "urn:xmpp:mucsub:nodes:";
+/// The namespace of `<silent/>`.
+const PUSH_HINTS: &str = "urn:althing:push:0";
+
+/// An event of a room, apart from its recipient.
+pub struct Event {
+    pub room: BareJid,
+    pub node: &'static str,
+    /// The id of the event and of its item.
+    pub id: String,
+    pub message: Stanza,
+    /// Whether it is for the author of the message, whom it must not alert.
+    pub is_silent: bool,
+}
+
+impl Event {
+    /// The stanza for one subscriber.
+    #[must_use]
+    pub fn stanza_for(&self, to: &BareJid) -> Stanza {
+        let item = Element::builder("item", ns::PUBSUB_EVENT)
+            .set(name!("id"), &self.id)
+            .append(self.message.with_to(to.clone()).to_element());
+        let items = Element::builder("items", ns::PUBSUB_EVENT).set(name!("node"), self.node).append(item);
+        let element = Element::builder("message", ns::CLIENT)
+            .set(name!("id"), &self.id)
+            .append(Element::builder("event", ns::PUBSUB_EVENT).append(items))
+            .append_all(self.is_silent.then(|| Element::bare("silent", PUSH_HINTS)));
+        let (kind, from) = (Kind::Message(MessageType::Normal), self.room.clone().into());
+        Stanza::from_parts(kind, Some(from), Some(to.clone().into()), element.build())
+    }
+}
+
+/// The message in an event.
+#[must_use]
+pub fn message_in(event: &Element) -> Option<&Element> {
+    let items = event.get_child("event", ns::PUBSUB_EVENT)?.get_child("items", ns::PUBSUB_EVENT)?;
+    items.attr("node").filter(|node| node.starts_with(NODE_PREFIX))?;
+    items.get_child("item", ns::PUBSUB_EVENT)?.get_child("message", ns::CLIENT)
+}
+
+/// As [`message_in`], unless the event is [silent](Event::is_silent).
+#[must_use]
+pub fn alerting_message_in(event: &Element) -> Option<&Element> {
+    message_in(event).filter(|_| !event.has_child("silent", PUSH_HINTS))
+}
+
+/// As [`alerting_message_in`], as a stanza. Anybody can send an event, so the message must come from its sender.
+#[must_use]
+pub fn alerting_stanza_in(event: &Stanza) -> Option<Stanza> {
+    let message = Stanza::parse(alerting_message_in(event.element())?.clone()).ok()?;
+    (*event.from()? == message.from()?.to_bare()).then_some(message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rules::alerts::is_alert;
+
+    fn event(room: &str, is_silent: bool) -> Stanza {
+        let xml =
+            "<message xmlns='jabber:client' type='groupchat' from='r@rooms/ann'><body>x</body></message>";
+        let event = Event {
+            room: BareJid::new(room).unwrap(),
+            node: "urn:xmpp:mucsub:nodes:messages",
+            id: "1".to_owned(),
+            message: Stanza::parse(xml.parse().unwrap()).unwrap(),
+            is_silent,
+        };
+        event.stanza_for(&BareJid::new("ben@here").unwrap())
+    }
+
+    #[test]
+    fn an_event_alerts_as_its_message_does_unless_it_is_silent() {
+        assert!(is_alert(event("r@rooms", false).element()));
+        assert!(!is_alert(event("r@rooms", true).element()));
+        assert!(message_in(event("r@rooms", true).element()).is_some());
+    }
+
+    #[test]
+    fn only_a_room_speaks_for_its_occupants() {
+        let message = alerting_stanza_in(&event("r@rooms", false)).unwrap();
+        assert_eq!(message.from().unwrap().as_str(), "r@rooms/ann");
+        assert!(alerting_stanza_in(&event("other@rooms", false)).is_none());
+    }
+}

@@ -219,6 +219,8 @@ features! {
     RoomNickRules since 9,
     /// Pubsub nodes store the type of their notifications, and other options in a second row.
     NotificationTypes since 9,
+    /// Plug-ins can refuse requests for archives and upload slots in the legacy namespaces of XEP-0313 and XEP-0363.
+    LegacyNamespaces since 9,
 }
 
 impl Feature {

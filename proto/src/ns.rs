@@ -1,5 +1,7 @@
 //! The XML namespaces and features that the server uses, each with its specification.
 
+use minidom::NSChoice;
+
 /// RFC 6120 §4.8.1: the stream root element.
 pub const STREAM: &str = "http://etherx.jabber.org/streams";
 /// RFC 6120 §4.8.2: content of a client-to-server stream.
@@ -48,6 +50,8 @@ pub const DISCO_INFO: &str = "http://jabber.org/protocol/disco#info";
 pub const DISCO_ITEMS: &str = "http://jabber.org/protocol/disco#items";
 /// XEP-0363: HTTP file upload.
 pub const UPLOAD: &str = "urn:xmpp:http:upload:0";
+/// XEP-0363 before version 0.3.
+pub const LEGACY_UPLOAD: &str = "urn:xmpp:http:upload";
 /// XEP-0363 §5: the purpose of an uploaded file.
 pub const UPLOAD_PURPOSE: &str = "urn:xmpp:http:upload:purpose:0";
 /// XEP-0049: private XML storage.
@@ -154,6 +158,11 @@ pub const DIRECT_INVITATION: &str = "jabber:x:conference";
 pub const CLIENT_STATE: &str = "urn:xmpp:csi:0";
 /// XEP-0313: message archives.
 pub const MAM: &str = "urn:xmpp:mam:2";
+/// XEP-0313 version 0.5.
+pub const LEGACY_MAM: &str = "urn:xmpp:mam:1";
+/// Matches [`MAM`] and [`LEGACY_MAM`].
+#[doc(hidden)]
+pub const ANY_MAM: NSChoice<'static> = NSChoice::AnyOf(&[MAM, LEGACY_MAM]);
 /// XEP-0060: publish-subscribe.
 pub const PUBSUB: &str = "http://jabber.org/protocol/pubsub";
 /// XEP-0060 §8: requests of the owner of a node.

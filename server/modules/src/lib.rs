@@ -17,6 +17,8 @@ pub use register::{anonymous, before_login, new_address, remove_account};
 pub use roster::groups;
 #[doc(hidden)]
 pub use search::people;
+#[doc(hidden)]
+pub use search::service as search_service;
 pub use statistics::{
     MAX_OVER_NODES as FIGURES_NOT_ADDED, by_node as figures_by_node, of_node as figures_of_node,
 };
@@ -102,6 +104,7 @@ fn truncate_to_bytes(text: &str, most: usize) -> &str {
     &text[..end.unwrap_or(0)]
 }
 
+mod legacy_namespaces;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]

@@ -4,7 +4,9 @@
 //! nodes, and there is nothing to build when a node starts. A search looks up one field in the directory, reads a
 //! limited number of entries, and compares the other fields.
 
+mod openfire;
 pub mod people;
+pub mod service;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,8 +22,8 @@ use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View};
 use althing_proto::form::{Field, Form, FormError, FormKind};
-use althing_proto::jid::{BareJid, NodePart, escaping};
-use althing_proto::stanza::{IqType, Kind, StanzaCondition, StanzaError};
+use althing_proto::jid::{BareJid, Jid, NodePart, escaping};
+use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition, StanzaError};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 use althing_proto::{ns, vcard};
@@ -45,6 +47,8 @@ const MAX_TEXT: usize = 200;
 /// The form field `search`, as in Openfire. It matches the words of all names, ignoring case and accents.
 const ANY_NAME: SearchField = SearchField { name: "search", label: "Any Name", number: 6 };
 
+const EMAIL: SearchField = SearchField { name: "email", label: "Email Address", number: 5 };
+
 /// Number of accounts that one request to the store checks.
 const ACCOUNTS_AT_ONCE: usize = 50;
 
@@ -58,7 +62,7 @@ struct SearchField {
 
 /// A search looks up the first one that it contains.
 const FIELDS: &[SearchField] = &[
-    SearchField { name: "email", label: "Email Address", number: 5 },
+    EMAIL,
     SearchField { name: "user", label: "User", number: 1 },
     SearchField { name: "nick", label: "Nickname", number: 4 },
     SearchField { name: "last", label: "Family Name", number: 3 },
@@ -94,49 +98,65 @@ impl Module for Search {
         if !view.node.config().search.enabled {
             return Outcome::Pass;
         }
-        if !view.node.serves(from.domain().as_str()) {
-            return Outcome::refuse(packet, StanzaCondition::Forbidden);
-        }
-        let Some(query) = packet.stanza.payload().filter(|query| query.name() == "query") else {
-            return Outcome::refuse(packet, StanzaCondition::BadRequest);
+        let query = match query_of(view.node, &packet.stanza) {
+            Ok(query) => query,
+            Err(error) => return Outcome::refuse(packet, error),
         };
         if packet.stanza.kind() == Kind::Iq(IqType::Get) {
-            return Outcome::reply(packet.stanza.result(Some(fields())));
+            return Outcome::reply(packet.stanza.result(Some(fields(&form()))));
         }
         let wanted = match SearchRequest::read(query) {
             Ok(wanted) => wanted,
-            Err(error) => {
-                return Outcome::refuse(
-                    packet,
-                    StanzaError::new(StanzaCondition::BadRequest, error.to_string()),
-                );
-            }
+            Err(error) => return Outcome::refuse(packet, StanzaError::from(error)),
         };
-        if !allows(view.node, from, Ability::Search)
-            && wanted.conditions.iter().any(|it| it.field == ANY_NAME.number)
-        {
-            return Outcome::refuse(packet, StanzaCondition::Forbidden);
+        match admit(view.node, from, &wanted.conditions) {
+            Ok(()) => find(packet, to.domain().as_str().to_owned(), wanted, view.node),
+            Err(error) => Outcome::refuse(packet, error),
         }
-        let settings = &view.node.config().search;
-        let rate = Rate::per_hour(settings.per_hour, settings.burst);
-        if !view.node.state::<Searches>().0.admit(from.to_bare(), rate) {
-            let text = "too many searches: try again later";
-            return Outcome::refuse(packet, StanzaError::new(StanzaCondition::ResourceConstraint, text));
-        }
-        find(packet, to.domain().as_str().to_owned(), wanted, view.node)
     }
+}
+
+/// The `<query/>` of a request from a user of this server.
+fn query_of<'a>(node: &NodeContext, request: &'a Stanza) -> Result<&'a Element, StanzaError> {
+    if !request.from().is_some_and(|from| node.serves(from.domain().as_str())) {
+        return Err(StanzaCondition::Forbidden.into());
+    }
+    request
+        .payload()
+        .filter(|query| query.name() == "query")
+        .ok_or_else(|| StanzaCondition::BadRequest.into())
+}
+
+/// Checks that `from` may search for these conditions, and counts the search.
+fn admit(node: &NodeContext, from: &Jid, conditions: &[Condition]) -> Result<(), StanzaError> {
+    if !allows(node, from, Ability::Search) && conditions.iter().any(|it| it.field == ANY_NAME.number) {
+        return Err(StanzaCondition::Forbidden.into());
+    }
+    let settings = &node.config().search;
+    let rate = Rate::per_hour(settings.per_hour, settings.burst);
+    if !node.state::<Searches>().0.admit(from.to_bare(), rate) {
+        return Err(StanzaError::new(
+            StanzaCondition::ResourceConstraint,
+            "too many searches: try again later",
+        ));
+    }
+    Ok(())
 }
 
 /// Rate limit for searches, by account.
 struct Searches(Limiter);
 
-/// §2.1: returns the search fields, as plain elements and as a form.
-fn fields() -> Element {
+/// §3: the form of a domain.
+fn form() -> Form {
     let form = Form::ask("User search").instruct(INSTRUCTIONS).typed(ns::SEARCH);
-    let form = FIELDS
+    FIELDS
         .iter()
         .chain([&ANY_NAME])
-        .fold(form, |form, field| form.with(Field::text(field.name).labelled(field.label)));
+        .fold(form, |form, field| form.with(Field::text(field.name).labelled(field.label)))
+}
+
+/// §2.1: returns the search fields, as plain elements and as this form.
+fn fields(form: &Form) -> Element {
     // `user` is in the form only: the schema has no such element.
     let plain = FIELDS.iter().filter(|field| field.name != "user");
     Element::builder("query", ns::SEARCH)
@@ -164,6 +184,12 @@ enum RequestError {
     OnlyAsterisk { field: &'static str },
     #[error("the search is empty")]
     Empty,
+}
+
+impl From<RequestError> for StanzaError {
+    fn from(error: RequestError) -> Self {
+        StanzaError::new(StanzaCondition::BadRequest, error.to_string())
+    }
 }
 
 /// The text that a field of a user has to contain.
@@ -205,6 +231,13 @@ impl SearchRequest {
             return Err(RequestError::Empty);
         }
         Ok(SearchRequest { conditions, form: form.is_some() })
+    }
+
+    /// Returns the `<query/>` with the results.
+    async fn run(&self, node: &NodeContext, domain: &str) -> Result<Element, StorageError> {
+        let limit = node.config().search.results;
+        let entries = find_users(node, domain, &self.conditions, limit).await?;
+        Ok(if self.form { table(&entries) } else { items(&entries) })
     }
 }
 
@@ -307,14 +340,10 @@ pub(super) fn listing(owner: &BareJid, vcard: &Element) -> (Vec<Word>, Bytes) {
 /// §2.1, §3: answers with the users who match in all fields.
 fn find(packet: &Packet, domain: String, wanted: SearchRequest, node: &Arc<NodeContext>) -> Outcome {
     let node = Arc::clone(node);
-    let results = node.config().search.results;
     let packet = packet.clone();
     Outcome::background(async move {
-        match find_users(&node, &domain, &wanted.conditions, results).await {
-            Ok(entries) => {
-                let query = if wanted.form { table(&entries) } else { items(&entries) };
-                vec![Effect::Route(packet.stanza.result(Some(query)))]
-            }
+        match wanted.run(&node, &domain).await {
+            Ok(query) => vec![Effect::Route(packet.stanza.result(Some(query)))],
             Err(error) => storage_failed(&packet, &error),
         }
     })
@@ -363,13 +392,25 @@ async fn find_users(
     limit: usize,
 ) -> Result<Vec<(BareJid, DirectoryEntry)>, StorageError> {
     let Some(first) = conditions.first() else { return Ok(Vec::new()) };
-    let (mut seen, mut found, unnamed) = (HashSet::new(), Vec::new(), DirectoryEntry::default());
+    let users = candidates(&node.storage, domain, first).await?;
+    select(node, users, limit, &|user, shown| matches(user, shown, conditions)).await
+}
+
+/// Up to `limit` of these candidates who match, and whom a search may show.
+async fn select(
+    node: &NodeContext,
+    mut users: Vec<(BareJid, Option<DirectoryEntry>)>,
+    limit: usize,
+    is_match: &(dyn Fn(&BareJid, &DirectoryEntry) -> bool + Sync),
+) -> Result<Vec<(BareJid, DirectoryEntry)>, StorageError> {
+    let mut seen = HashSet::new();
+    let mut found = Vec::new();
+    let unnamed = DirectoryEntry::default();
     let storage = &node.storage;
-    let mut users = candidates(storage, domain, first).await?;
     users.retain(|(user, shown)| {
         seen.insert(user.clone())
             && allows(node, user, Ability::Search)
-            && matches(user, shown.as_ref().unwrap_or(&unnamed), conditions)
+            && is_match(user, shown.as_ref().unwrap_or(&unnamed))
     });
     for users in users.chunks(ACCOUNTS_AT_ONCE) {
         let queries: Vec<_> = users.iter().map(|(user, _)| GetAccountStatus { user: user.clone() }).collect();

@@ -13,7 +13,7 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::{checks, senders};
 use althing_engine::session::recheck;
 use althing_engine::session::{announcements, sleepers};
-use althing_modules::{anonymous, block_lists, proxy65, pubsub, push, rooms, upload};
+use althing_modules::{anonymous, block_lists, proxy65, pubsub, push, rooms, search_service, upload};
 use althing_services::{backup, directory, domains, events, history, isolation, retention, webhooks};
 
 use crate::ticks;
@@ -110,6 +110,7 @@ impl TaskGroup {
         self.with_domains("ended_sessions", sleepers::wake_ended);
         self.restarting("uploads", upload::run);
         self.restarting("proxy65", proxy65::run);
+        self.restarting("user search", search_service::run);
         self.restarting("anonymous_accounts", |node| anonymous::run(node, clock::now));
     }
 

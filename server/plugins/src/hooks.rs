@@ -10,6 +10,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
+use althing_base::config::Config;
 use althing_base::runtime::rate_limit::network;
 use althing_base::runtime::shares::Holder;
 use althing_engine::core::context::NodeContext;
@@ -18,7 +19,7 @@ use althing_engine::routing::filters::Entrance;
 use althing_engine::routing::filters::plugins::{Action, Decision, Hooks, recipients};
 use althing_engine::routing::rooms::is_room;
 use althing_modules::rooms::trim_nick;
-use althing_modules::upload::file_name;
+use althing_modules::upload::{current_request, file_name};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza, StanzaCondition, StanzaError};
@@ -57,12 +58,14 @@ enum Purpose {
 }
 
 impl Purpose {
-    fn of(stanza: &Element) -> Option<Purpose> {
+    fn of(config: &Config, stanza: &Element) -> Option<Purpose> {
         let has = |namespace| stanza.children().any(|child| child.is_ns(namespace));
         match (stanza.name(), type_of(stanza)) {
             ("presence", "available") if has(ns::MUC) => Some(Purpose::Join),
-            ("iq", "get" | "set") if has(ns::MAM) => Some(Purpose::Archive),
-            ("iq", "get") if has(ns::UPLOAD) => Some(Purpose::Upload),
+            // Only the room knows whether the sender is an occupant already.
+            ("presence", "available") if config.extensions().compatibility.plain_joins => Some(Purpose::Join),
+            ("iq", "get" | "set") if has(ns::MAM) || has(ns::LEGACY_MAM) => Some(Purpose::Archive),
+            ("iq", "get") if has(ns::UPLOAD) || has(ns::LEGACY_UPLOAD) => Some(Purpose::Upload),
             ("iq", "set")
                 if stanza
                     .get_child("query", ns::REGISTER)
@@ -235,8 +238,9 @@ impl PluginSet {
         from: &Jid,
         holder: Holder,
     ) -> Option<StanzaError> {
-        let (purpose, user, config) =
-            (Purpose::of(stanza.element())?, from.to_bare(), Arc::clone(&node.config()));
+        let config = Arc::clone(&node.config());
+        let purpose = Purpose::of(&config, stanza.element())?;
+        let user = from.to_bare();
         let is_local = is_local_user(&config, from);
         let question = |veto, subject: &Jid, input| Question {
             veto,
@@ -249,7 +253,7 @@ impl PluginSet {
         if purpose == Purpose::Upload {
             let service = stanza.to().filter(|to| config.upload_host(to.domain().as_str()).is_some())?;
             // The service refuses a request without these.
-            let request = stanza.payload()?;
+            let request = current_request(stanza.payload()?);
             let (name, size) = (request.attr("filename")?, request.attr("size")?.trim().parse().ok()?);
             let input = describe_upload(&user, name, size, request.attr("content-type"));
             // Users may upload to the service of another domain.
@@ -293,10 +297,12 @@ fn describe_upload(user: &BareJid, name: &str, size: u64, content_type: Option<&
 }
 
 impl Hooks for PluginSet {
-    fn wants(&self, element: &Element) -> bool {
+    fn wants(&self, config: &Config, element: &Element) -> bool {
         self.enabled().flat_map(|plugin| &plugin.description.handlers).any(|handler| match handler {
             Handler::Stanza(interest) => interest.matches(element),
-            Handler::Veto(veto) => Purpose::of(element).is_some_and(|purpose| purpose.may_need(*veto)),
+            Handler::Veto(veto) => {
+                Purpose::of(config, element).is_some_and(|purpose| purpose.may_need(*veto))
+            }
             _ => false,
         })
     }
@@ -340,7 +346,7 @@ fn is_copy_of_room(node: &NodeContext, stanza: &Stanza) -> bool {
 pub(crate) struct Unknown;
 
 impl Hooks for Unknown {
-    fn wants(&self, element: &Element) -> bool {
+    fn wants(&self, _: &Config, element: &Element) -> bool {
         matches!(element.name(), "message" | "presence" | "iq")
     }
 

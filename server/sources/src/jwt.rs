@@ -45,7 +45,9 @@ impl Header {
 
 /// Checks that tokens are from one issuer, and for this server.
 pub(crate) struct Verifier {
+    /// Empty if `iss` is not checked.
     pub(crate) issuer: String,
+    /// Empty if a token must have no `aud`.
     pub(crate) audience: String,
     pub(crate) keys: KeySet,
 }
@@ -79,29 +81,50 @@ impl Verifier {
             let cure = "Check that sources.jwt has the keys of the token's issuer, and the `alg` of the key.";
             return Err(Step::refused("signature", format!("no key for {:?} verifies it", header.alg), cure));
         };
-        steps.push(Step::passed("token", "signature, issuer and audience are valid"));
+        let text = match self.issuer.is_empty() || self.audience.is_empty() {
+            true => "the signature is valid",
+            false => "signature, issuer and audience are valid",
+        };
+        steps.push(Step::passed("token", text));
         Ok(claims)
     }
 
     /// Checks all but the time and the user. Returns `None` if no key verifies the signature.
     fn verify(&self, token: &str, header: &Header, keys: &[Key]) -> Result<Option<Claims>, Step> {
         crate::signatures::install();
-        let mut validation = Validation::new(header.alg);
-        validation.set_required_spec_claims(&["exp", "iss", "aud"]);
-        validation.set_issuer(&[&self.issuer]);
-        validation.set_audience(&[&self.audience]);
-        validation.validate_exp = false;
+        let validation = self.validation(header.alg);
         let fitting = keys
             .iter()
             .filter(|key| key.algorithms.contains(&header.alg) && key.has_id(header.kid.as_deref()));
         for key in fitting.take(MAX_KEYS_TRIED) {
             match jsonwebtoken::decode::<Claims>(token, &key.material, &validation) {
+                // RFC 7519 §4.1.3: the token is meant for another recipient.
+                Ok(verified) if self.audience.is_empty() && verified.claims.contains_key("aud") => {
+                    let cure = "If such tokens are meant for this server, set audience in sources.jwt.";
+                    return Err(Step::refused("audience", describe(&verified.claims, "aud"), cure));
+                }
                 Ok(verified) => return Ok(Some(verified.claims)),
                 Err(error) if matches!(error.kind(), ErrorKind::InvalidSignature) => {}
                 Err(error) => return Err(refusal(error.kind(), token)),
             }
         }
         Ok(None)
+    }
+
+    fn validation(&self, algorithm: Algorithm) -> Validation {
+        let mut validation = Validation::new(algorithm);
+        validation.set_required_spec_claims(&["exp"]);
+        validation.validate_exp = false;
+        validation.validate_aud = !self.audience.is_empty();
+        if !self.issuer.is_empty() {
+            validation.required_spec_claims.insert("iss".to_owned());
+            validation.set_issuer(&[&self.issuer]);
+        }
+        if !self.audience.is_empty() {
+            validation.required_spec_claims.insert("aud".to_owned());
+            validation.set_audience(&[&self.audience]);
+        }
+        validation
     }
 }
 
@@ -144,7 +167,15 @@ impl Issuer {
     fn check_user(&self, claims: &Claims, user: &BareJid) -> Result<(), Step> {
         let claim = &self.config.user_claim;
         let pattern = self.config.name_pattern.as_deref();
-        if !claimed_name(claims, claim).is_some_and(|name| is_name_of(&name, user, pattern)) {
+        let name = claimed_name(claims, claim).unwrap_or_default();
+        if !self.config.has_issuer_and_audience() {
+            // Domains can share the key, so only the JID ties the token to one of them. Like ejabberd, ignore its resource.
+            let bare = name.split_once('/').map_or(name.as_str(), |(bare, _)| bare);
+            if !bare.contains('@') || !is_name_of(bare, user, None) {
+                let cure = "Set user_claim in sources.jwt to a claim with the JID, including its domain.";
+                return Err(Step::refused("name", describe(claims, claim), cure));
+            }
+        } else if !is_name_of(&name, user, pattern) {
             let cure = "Set user_claim in sources.jwt to a claim with the user name or the JID.";
             return Err(Step::refused("name", describe(claims, claim), cure));
         }
@@ -200,9 +231,11 @@ fn refusal(error: &ErrorKind, token: &str) -> Step {
         ErrorKind::InvalidAudience => {
             ("audience", "aud", "Configure the issuer to add the audience from sources.jwt to its tokens.")
         }
-        ErrorKind::MissingRequiredClaim(claim) => {
-            ("claims", claim.as_str(), "A token needs valid iss, aud and exp.")
-        }
+        ErrorKind::MissingRequiredClaim(claim) => (
+            "claims",
+            claim.as_str(),
+            "A token needs exp, and the issuer and audience from sources.jwt as iss and aud.",
+        ),
         _ => return malformed(),
     };
     Step::refused(name, describe(&unverified_claims(token).unwrap_or_default(), claim), cure)

@@ -20,7 +20,7 @@ use althing_cluster::boxed;
 use althing_proto::text::decode_pem;
 
 use super::steps::{Step, quote};
-use super::{pem, web};
+use super::{pem, shared_secret, web};
 
 /// Keys of this age are read again, so that a withdrawn key stops working.
 const REFRESH_AGE: Duration = Duration::from_secs(5 * 60);
@@ -85,7 +85,7 @@ impl Key {
     }
 }
 
-/// Reads a JWK Set, a single JWK, or public keys in PEM. Keys that cannot be used are skipped (RFC 7517 §5).
+/// Reads a JWK Set, a single JWK, public keys in PEM, or a shared secret. Keys that cannot be used are skipped (RFC 7517 §5).
 fn parse(text: &[u8], may_be_secret: bool) -> anyhow::Result<Arc<[Key]>> {
     let all = if text.trim_ascii_start().starts_with(b"{") {
         let set: Value = serde_json::from_slice(text).context("the keys are not JSON")?;
@@ -94,12 +94,12 @@ fn parse(text: &[u8], may_be_secret: bool) -> anyhow::Result<Arc<[Key]>> {
         let found = pem::read_keys(text);
         let has_jwk = text.windows(5).any(|word| word == b"\"kty\"");
         ensure!(!found.is_empty() || !has_jwk, "JSON keys must begin with a brace: remove any comments");
-        found
+        if found.is_empty() { Vec::from_iter(shared_secret::read_key(text)) } else { found }
     };
     let keys: Arc<[Key]> = all.iter().filter_map(|jwk| Key::read(jwk, may_be_secret)).collect();
     ensure!(
         !keys.is_empty(),
-        "there is no JWK, and no public key in PEM, for signatures: RSA of 2048 bits or more, P-256, P-384, Ed25519, or in a file a secret of 32 bytes or more"
+        "there is no JWK, and no public key in PEM, for signatures: RSA of 2048 bits or more, P-256, P-384, Ed25519, or in a file one line with a secret of 32 bytes or more"
     );
     Ok(keys)
 }

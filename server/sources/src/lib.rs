@@ -1,20 +1,21 @@
 //! Clients for the systems that decide who may log in. They know neither the node nor its accounts; `althing_engine::auth::sources`
 //! connects them, and is the interface for other programs.
 //!
-//! | file         | content                                              |
-//! |--------------|------------------------------------------------------|
-//! | `ldap`       | LDAP directories                                     |
-//! | `entry`      | their entries                                        |
-//! | `reader`     | searches for many of them                            |
-//! | `jwt`        | JSON Web Tokens                                      |
-//! | `signatures` | their signatures                                     |
-//! | `keys`       | the keys of their issuers                            |
-//! | `pem`        | such keys in PEM                                     |
-//! | `oidc`       | OpenID providers, for single sign-on                 |
-//! | `callback`   | web services                                         |
-//! | `name`       | whether a name from a source is that of an account   |
-//! | `steps`      | the steps of a request, for the log and the operator |
-//! | `web`        | TLS, HTTP and files with secrets                     |
+//! | file            | content                                              |
+//! |-----------------|------------------------------------------------------|
+//! | `ldap`          | LDAP directories                                     |
+//! | `entry`         | their entries                                        |
+//! | `reader`        | searches for many of them                            |
+//! | `jwt`           | JSON Web Tokens                                      |
+//! | `signatures`    | their signatures                                     |
+//! | `keys`          | the keys of their issuers                            |
+//! | `pem`           | such keys in PEM                                     |
+//! | `shared_secret` | such a key as plain text                             |
+//! | `oidc`          | OpenID providers, for single sign-on                 |
+//! | `callback`      | web services                                         |
+//! | `name`          | whether a name from a source is that of an account   |
+//! | `steps`         | the steps of a request, for the log and the operator |
+//! | `web`           | TLS, HTTP and files with secrets                     |
 
 #[doc(hidden)]
 pub mod callback;
@@ -29,6 +30,7 @@ mod name;
 pub mod oidc;
 mod pem;
 mod reader;
+mod shared_secret;
 mod signatures;
 mod steps;
 mod web;

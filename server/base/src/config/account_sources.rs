@@ -30,7 +30,7 @@ section! {
         /// the table `rooms` maps room addresses to group DNs.
         ldap: Vec<LdapSource> = Vec::new();
         /// Issuers of JSON Web Tokens, each in a table `[[sources.jwt]]`. `keys_file` or `keys_url` provides the keys, as JWKs or in
-        /// PEM. A token must have `issuer` and `audience`, and the user name or the JID in `user_claim` (default `sub`). Clients whose
+        /// PEM; a file can also hold a shared secret. A token must have `issuer` and `audience`, and the user name or the JID in `user_claim` (default `sub`). Clients whose
         /// token is refused get `discovery_url`, the URL of the issuer's OpenID configuration. If neither `keys_file` nor `keys_url`
         /// is set, the server discovers the keys there.
         jwt: Vec<JwtSource> = Vec::new();
@@ -57,6 +57,9 @@ section! {
         /// or a value of the OAuth parameter `error`. If such a refusal suspends an account, its device passwords and tokens are
         /// revoked permanently. After other suspensions, they work again with the next login.
         revocation_codes: Vec<String> = Vec::new();
+        /// Domains whose table in `sources.jwt` may omit `issuer` and `audience`, for tokens like those of ejabberd's `jwt_key`. The
+        /// table needs a `keys_file` that is used only for these tokens, and `user_claim` must hold a JID with the domain.
+        tokens_without_issuer: Vec<String> = Vec::new();
     }
 }
 
@@ -137,9 +140,11 @@ pub struct JwtSource {
     pub keys_url: Option<String>,
     /// Additional certificate authorities.
     pub ca: Option<PathBuf>,
-    /// The value of the claim `iss`.
+    /// The value of the claim `iss`. It can be empty only for a domain in `sources.tokens_without_issuer`.
+    #[serde(default)]
     pub issuer: String,
-    /// A value of the claim `aud`.
+    /// A value of the claim `aud`. It can be empty only for a domain in `sources.tokens_without_issuer`.
+    #[serde(default)]
     pub audience: String,
     /// The claim with the user name or the JID.
     #[serde(default = "default_user_claim")]
@@ -402,6 +407,46 @@ impl JwtSource {
         self.keys_url.as_deref().or(self.discovery_url.as_deref().filter(|_| self.keys_file.is_none()))
     }
 
+    /// Whether its tokens need both `iss` and `aud`. Otherwise only the key and the JID tie a token to this source.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_issuer_and_audience(&self) -> bool {
+        !self.issuer.is_empty() && !self.audience.is_empty()
+    }
+
+    /// RFC 8725 §3.8, §3.9: without these claims, the key must not sign tokens for anything else.
+    fn mistakes_without_issuer(&self, config: &Config) -> Vec<InvalidSetting> {
+        if self.has_issuer_and_audience() {
+            return Vec::new();
+        }
+        if !config.extensions().sources.tokens_without_issuer.contains(&self.domain) {
+            return vec![(
+                "issuer or audience is missing",
+                "the values used in the tokens; if they have none, list the domain in sources.tokens_without_issuer",
+            )];
+        }
+        let has_same_keys =
+            |other: &JwtSource| other.keys_file.is_some() && other.keys_file == self.keys_file;
+        mistakes([
+            (
+                self.keys_file.is_none()
+                    || config
+                        .sources
+                        .jwt
+                        .iter()
+                        .any(|other| other.has_issuer_and_audience() && has_same_keys(other)),
+                (
+                    "tokens without issuer or audience need their own key",
+                    "a keys_file that no table with issuer and audience uses",
+                ),
+            ),
+            (
+                self.name_pattern.is_some(),
+                ("tokens without issuer or audience must contain the JID", "no name_pattern"),
+            ),
+        ])
+    }
+
     fn mistakes(&self) -> Vec<InvalidSetting> {
         mistakes([
             (
@@ -418,10 +463,7 @@ impl JwtSource {
                 self.ca.is_some() && self.url_for_keys().is_none(),
                 ("ca has no effect", "ca with keys from a URL only"),
             ),
-            (
-                self.issuer.is_empty() || self.audience.is_empty() || self.user_claim.is_empty(),
-                ("issuer, audience or user_claim is empty", "the values used in the tokens"),
-            ),
+            (self.user_claim.is_empty(), ("user_claim is empty", "the claim with the user name or the JID")),
         ])
     }
 }
@@ -482,7 +524,18 @@ impl Config {
             refuse("sources.revocation_codes", code, mistake);
         }
         for source in &sources.jwt {
-            source.mistakes().into_iter().for_each(|mistake| refuse(JWT, &source.domain, mistake));
+            for mistake in source.mistakes().into_iter().chain(source.mistakes_without_issuer(self)) {
+                refuse(JWT, &source.domain, mistake);
+            }
+        }
+        for domain in &added.tokens_without_issuer {
+            if !sources.jwt.iter().any(|jwt| jwt.domain == *domain && !jwt.has_issuer_and_audience()) {
+                let mistake = (
+                    "the domain has no table in sources.jwt that omits issuer or audience",
+                    "the domain of such a table",
+                );
+                refuse("sources.tokens_without_issuer", domain, mistake);
+            }
         }
         for source in sources.http.iter().filter(|source| !is_web_url(&source.url)) {
             refuse(HTTP, &source.domain, ("url is invalid", WEB_URL));

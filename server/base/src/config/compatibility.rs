@@ -12,7 +12,5 @@ section! {
         unlocked_rooms: bool = false;
         /// Whether a presence without the MUC element joins a room.
         plain_joins: bool = false;
-        /// Whether an upload's signature is part of the PUT URL instead of a header. Reverse proxies may log such URLs.
-        upload_signature_in_url: bool = false;
     }
 }

@@ -194,6 +194,7 @@ impl Config {
             || self.pubsub_host(domain).is_some()
             || self.proxy65_host(domain).is_some()
             || self.upload_host(domain).is_some()
+            || self.search_host(domain).is_some()
             || self.components.external.iter().any(|external| external.domain == domain)
     }
 }

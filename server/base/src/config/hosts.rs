@@ -53,6 +53,9 @@ impl DomainService {
     }
 }
 
+/// The beginning of the address of a domain's user search service.
+const SEARCH_LABEL: &str = "search.";
+
 /// The settings of one domain.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -236,7 +239,25 @@ impl Config {
     pub fn domain_of<'a>(&'a self, address: &'a str) -> Option<&'a str> {
         let of_service =
             || DomainService::ALL.iter().find_map(|service| self.service_host(*service, address));
-        self.serves(address).then_some(address).or_else(of_service)
+        self.serves(address).then_some(address).or_else(of_service).or_else(|| self.search_host(address))
+    }
+
+    /// The address of the user search service of `domain`, as on Openfire. `None` if there is no such service.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn search_service(&self, domain: &str) -> Option<String> {
+        let address = format!("{SEARCH_LABEL}{domain}");
+        self.search_host(&address).is_some().then_some(address)
+    }
+
+    /// The domain whose user search service has this address. A served domain, a component or another service takes its place.
+    pub(super) fn search_host<'a>(&'a self, address: &'a str) -> Option<&'a str> {
+        let domain =
+            address.strip_prefix(SEARCH_LABEL).filter(|it| self.search.enabled && self.serves(it))?;
+        let is_taken = self.serves(address)
+            || self.is_component(address)
+            || DomainService::ALL.iter().any(|service| self.owner_of(*service, address).is_some());
+        (!is_taken).then_some(domain)
     }
 
     /// Whether the bare address `account` is among the administrators of its own domain.

@@ -259,7 +259,7 @@ fn weight(child: &Element) -> ContentKind {
         }
         (_, namespace) if alerts::is_conversation_namespace(namespace) => ContentKind::Lasting,
         // XEP-0313 §4.2: an archive result is part of a response, and of no use to a later session.
-        ("result", ns::MAM) => ContentKind::None,
+        ("result", ns::MAM | ns::LEGACY_MAM) => ContentKind::None,
         // XEP-0045 §7.5: the mark of a private message in a room.
         ("x", ns::MUC_USER) if child.children().next().is_none() => ContentKind::None,
         // These elements request something or describe how to process the rest.

@@ -152,7 +152,7 @@ fn grants_access(child: &Element) -> bool {
 fn is_chat_query(payload: &Element) -> bool {
     match payload.ns().as_str() {
         ns::PING | ns::TIME | ns::DISCO_INFO | ns::ROSTER | ns::VCARD | ns::MAM | ns::UPLOAD | INBOX => true,
-        ns::BLOCKING | ns::MUC_ADMIN | WEB_PUSH_KEY => true,
+        ns::BLOCKING | ns::MUC_ADMIN | WEB_PUSH_KEY | ns::LEGACY_MAM | ns::LEGACY_UPLOAD => true,
         ns::DISCO_ITEMS => payload.attr("node").is_none(),
         ns::PUBSUB => payload.children().all(|child| {
             child.is("items", ns::PUBSUB) && child.attr("node").is_some_and(|node| CHAT_NODES.contains(&node))
@@ -164,7 +164,7 @@ fn is_chat_query(payload: &Element) -> bool {
 fn is_chat_change(stanza: &Stanza, payload: &Element) -> bool {
     match payload.ns().as_str() {
         ns::SESSION | ns::CARBONS | ns::BLOCKING => true,
-        ns::MAM => payload.name() == "query",
+        ns::MAM | ns::LEGACY_MAM => payload.name() == "query",
         // Only the services that the server calls itself. Without a node, it could remove the registrations of other devices.
         PUSH => {
             payload.attr("node").is_some_and(|node| !node.is_empty())

@@ -40,7 +40,7 @@ impl RequestKind {
     pub(super) fn of(element: &Element) -> Option<Self> {
         let has = |namespace| element.children().any(|child| child.has_ns(namespace));
         match (element.name(), element.attr("type")) {
-            ("iq", Some("set")) if element.has_child("query", ns::MAM) => Some(RequestKind::Page),
+            ("iq", Some("set")) if element.has_child("query", ns::ANY_MAM) => Some(RequestKind::Page),
             ("iq", Some("get")) if !has(ns::PING) && !has(ns::DISCO_INFO) => Some(RequestKind::Data),
             ("iq", Some("get" | "set")) => Some(RequestKind::Small),
             ("presence", None) if has(ns::MUC) => Some(RequestKind::Join),

@@ -42,7 +42,7 @@ pub(super) fn is_bulk(stanza: &Stanza) -> bool {
         Kind::Message(MessageType::Normal | MessageType::Headline) => stanza
             .element()
             .children()
-            .any(|child| child.is("result", ns::MAM) || child.is("event", ns::PUBSUB_EVENT)),
+            .any(|child| child.is("result", ns::ANY_MAM) || child.is("event", ns::PUBSUB_EVENT)),
         _ => false,
     }
 }

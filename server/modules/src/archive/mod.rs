@@ -48,7 +48,8 @@ const GROUPCHAT_FIELD: &str = "urn:xmpp:mam:2#groupchat-field";
 pub(super) const TOMBSTONES: &str = "urn:xmpp:message-retract:1#tombstone";
 
 /// The features of an account. Service discovery omits them if the account's domain has no archives.
-pub(super) const ACCOUNT_FEATURES: [&str; 5] = [ns::MAM, EXTENDED, GROUPCHAT_FIELD, TOMBSTONES, FULL_TEXT];
+pub(super) const ACCOUNT_FEATURES: [&str; 6] =
+    [ns::MAM, ns::LEGACY_MAM, EXTENDED, GROUPCHAT_FIELD, TOMBSTONES, FULL_TEXT];
 
 /// Whether the account to which `packet` is addressed has an archive.
 pub(super) fn is_enabled_for(packet: &Packet, view: &View<'_>) -> bool {
@@ -80,7 +81,12 @@ impl Module for Archive {
     fn interests(&self) -> &'static [Interest] {
         const {
             let accounts = At::OWN_ACCOUNT.or(At::OTHER_ACCOUNT);
-            &[Interest::iq_get(ns::MAM, accounts), Interest::iq_set(ns::MAM, accounts)]
+            &[
+                Interest::iq_get(ns::MAM, accounts),
+                Interest::iq_set(ns::MAM, accounts),
+                Interest::iq_get(ns::LEGACY_MAM, accounts),
+                Interest::iq_set(ns::LEGACY_MAM, accounts),
+            ]
         }
     }
 
@@ -89,7 +95,9 @@ impl Module for Archive {
             return Vec::new();
         }
         let own = ACCOUNT_FEATURES.map(|var| Feature { var, at: At::OWN_ACCOUNT });
-        own.into_iter().chain([Feature { var: ns::RETRACTION, at: At::SERVER }]).collect()
+        // Smack 4.2 looks for the legacy feature on the domain, where ejabberd lists it.
+        let of_server = [ns::RETRACTION, ns::LEGACY_MAM].map(|var| Feature { var, at: At::SERVER });
+        own.into_iter().chain(of_server).collect()
     }
 
     /// XEP-0424: a retracted message is removed from the archives before the retraction is delivered.
@@ -116,9 +124,13 @@ impl Module for Archive {
             return Outcome::Pass;
         };
         match (packet.stanza.kind(), payload.name()) {
-            (Kind::Iq(IqType::Get), "query") => Outcome::reply(packet.stanza.result(Some(query::form()))),
-            (Kind::Iq(IqType::Get), "metadata") => metadata(packet, session, view.node),
-            (Kind::Iq(IqType::Get), "prefs") => preferences::get(packet, session, view.node),
+            (Kind::Iq(IqType::Get), "query") => {
+                Outcome::reply(packet.stanza.result(Some(query::form(query::namespace_of(payload)))))
+            }
+            (Kind::Iq(IqType::Get), "metadata") if payload.has_ns(ns::MAM) => {
+                metadata(packet, session, view.node)
+            }
+            (Kind::Iq(IqType::Get), "prefs") => preferences::get(packet, payload, session, view.node),
             (Kind::Iq(IqType::Set), "prefs") => preferences::set(packet, payload, session, view.node),
             (Kind::Iq(IqType::Set), "query") => match Query::read(payload) {
                 Ok(query) => page(packet, query, session, view.node),

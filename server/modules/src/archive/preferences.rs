@@ -13,17 +13,24 @@ use althing_proto::xml::{Element, name};
 use althing_proto::{jid, ns};
 use althing_storage::{ArchiveDefault, ArchivePreferences, GetArchivePreferences, SetArchivePreferences};
 
+use super::query::namespace_of;
 use super::{failed, storage_failed};
 
 /// §2.1: answers with the preferences of the user, or with the default of the operator if the user has set none.
-pub(super) fn get(packet: &Packet, session: &SessionState, node: &Arc<NodeContext>) -> Outcome {
+pub(super) fn get(
+    packet: &Packet,
+    request: &Element,
+    session: &SessionState,
+    node: &Arc<NodeContext>,
+) -> Outcome {
+    let namespace = namespace_of(request);
     let default: ArchiveDefault = node.config().archive.default.into();
     let (storage, account, packet) = (node.storage.clone(), session.account().clone(), packet.clone());
     Outcome::background(async move {
         match storage.ask(GetArchivePreferences { user: account.clone() }).await {
             Ok(preferences) => {
                 let nothing = || ArchivePreferences { default, always: Vec::new(), never: Vec::new() };
-                let payload = written(&preferences.unwrap_or_else(nothing));
+                let payload = written_in(namespace, &preferences.unwrap_or_else(nothing));
                 vec![Effect::Route(packet.stanza.result(Some(payload)))]
             }
             Err(error) => storage_failed(&packet, &error),
@@ -43,9 +50,9 @@ pub(super) fn set(
         Err(error) => return Outcome::refuse(packet, error),
     };
     let (node, account, packet) = (Arc::clone(node), session.account().clone(), packet.clone());
+    let applied = written_in(namespace_of(payload), &preferences);
     // Later stanzas of the client wait, because the new preferences apply to them.
     Outcome::later(async move {
-        let applied = written(&preferences);
         if let Err(error) =
             node.storage.run(SetArchivePreferences { user: account.clone(), preferences }).await
         {
@@ -74,8 +81,8 @@ pub fn read(payload: &Element) -> Result<ArchivePreferences, StanzaError> {
         }
     };
     let list = |name| -> Result<Vec<Jid>, StanzaError> {
-        let Some(list) = payload.get_child(name, ns::MAM) else { return Ok(Vec::new()) };
-        let jids = list.children().filter(|child| child.is("jid", ns::MAM));
+        let Some(list) = payload.get_child(name, ns::ANY_MAM) else { return Ok(Vec::new()) };
+        let jids = list.children().filter(|child| child.is("jid", ns::ANY_MAM));
         let mut jids: Vec<Jid> = jids
             .map(|child| jid::parse(child.text().trim()))
             .collect::<Result<_, _>>()
@@ -89,16 +96,20 @@ pub fn read(payload: &Element) -> Result<ArchivePreferences, StanzaError> {
 
 /// The `<prefs/>` element.
 pub fn written(preferences: &ArchivePreferences) -> Element {
+    written_in(ns::MAM, preferences)
+}
+
+fn written_in(namespace: &str, preferences: &ArchivePreferences) -> Element {
     let default = match preferences.default {
         ArchiveDefault::Always => "always",
         ArchiveDefault::Never => "never",
         ArchiveDefault::Roster => "roster",
     };
     let list = |name: &str, jids: &[Jid]| {
-        let jids = jids.iter().map(|jid| Element::builder("jid", ns::MAM).append(jid.as_str()).build());
-        Element::builder(name, ns::MAM).append_all(jids).build()
+        let jids = jids.iter().map(|jid| Element::builder("jid", namespace).append(jid.as_str()).build());
+        Element::builder(name, namespace).append_all(jids).build()
     };
-    Element::builder("prefs", ns::MAM)
+    Element::builder("prefs", namespace)
         .set(name!("default"), default)
         .append(list("always", &preferences.always))
         .append(list("never", &preferences.never))

@@ -15,9 +15,19 @@ use super::search::{FULL_TEXT_FIELD, Words};
 /// Maximum number of messages in a page. It is also the default if the client requests no number.
 pub(crate) const PAGE: u32 = 250;
 
+/// ejabberd's name for [`FULL_TEXT_FIELD`].
+const WITH_TEXT_FIELD: &str = "withtext";
+
+/// The namespace of a request, which its response repeats. Version 0.5 of the XEP differs only in this name.
+pub(crate) fn namespace_of(request: &Element) -> &'static str {
+    if request.has_ns(ns::LEGACY_MAM) { ns::LEGACY_MAM } else { ns::MAM }
+}
+
 /// A query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Query {
+    /// The namespace of the query and its results.
+    pub(crate) namespace: &'static str,
     /// The `queryid`. It is repeated in the results, so that the client can assign them to the query.
     pub(crate) id: Option<String>,
     /// The messages that the client wants.
@@ -34,10 +44,12 @@ impl Query {
     /// Reads the `<query/>` of a request.
     pub(crate) fn read(query: &Element) -> Result<Self, StanzaError> {
         let bad = |text: String| StanzaError::new(StanzaCondition::BadRequest, text);
+        let namespace = namespace_of(query);
         let (mut archive, mut words) = (ArchiveQuery::default(), Words::default());
         if let Some(form) = Form::find(query).map_err(|error: FormError| bad(error.to_string()))? {
-            if form.kind != FormKind::Submit || form.form_type() != Some(ns::MAM) {
-                return Err(bad(format!("expected a submitted form of type {}", ns::MAM)));
+            // ejabberd accepts either form type in both namespaces.
+            if form.kind != FormKind::Submit || !matches!(form.form_type(), Some(ns::MAM | ns::LEGACY_MAM)) {
+                return Err(bad(format!("expected a submitted form of type {namespace}")));
             }
             filter(&form, &mut archive, &mut words)?;
         }
@@ -53,11 +65,12 @@ impl Query {
         archive.before.extend(page.before.as_deref().filter(|id| !id.is_empty()).map(StanzaId::named));
         archive.limit = page.max.map_or(PAGE, |max| max.min(PAGE));
         Ok(Query {
+            namespace,
             id: query.attr("queryid").map(str::to_owned),
             archive,
             words,
             count,
-            flipped: query.get_child("flip-page", ns::MAM).is_some(),
+            flipped: query.get_child("flip-page", namespace).is_some(),
         })
     }
 }
@@ -68,6 +81,7 @@ fn filter(form: &Form, archive: &mut ArchiveQuery, words: &mut Words) -> Result<
     let time = |text: &str| {
         Timestamp::from_xep0082(text).ok_or_else(|| bad("a timestamp is not in XEP-0082 format"))
     };
+    let mut texts = Vec::new();
     for field in &form.fields {
         let Some(var) = field.var.as_deref() else { continue };
         let mut values = field.values.iter().map(String::as_str);
@@ -87,9 +101,7 @@ fn filter(form: &Form, archive: &mut ArchiveQuery, words: &mut Words) -> Result<
             ("end", Some(end)) => archive.end = Some(time(end)?),
             ("after-id", Some(after)) => archive.after.push(StanzaId::named(after)),
             ("before-id", Some(before)) => archive.before.push(StanzaId::named(before)),
-            (FULL_TEXT_FIELD, text) => {
-                *words = Words::parse(text.unwrap_or_default()).map_err(|error| bad(&error.to_string()))?;
-            }
+            (FULL_TEXT_FIELD | WITH_TEXT_FIELD, text) => texts.extend(text),
             ("include-groupchat", Some("true" | "false" | "1" | "0")) => {}
             ("include-groupchat", Some(_)) => return Err(bad("'include-groupchat' must be true or false")),
             ("with" | "start" | "end" | "after-id" | "before-id" | "include-groupchat", None) => {}
@@ -99,14 +111,16 @@ fn filter(form: &Form, archive: &mut ArchiveQuery, words: &mut Words) -> Result<
             }
         }
     }
+    *words = Words::parse(&texts.join(" ")).map_err(|error| bad(&error.to_string()))?;
     Ok(())
 }
 
 /// §4.1.5: returns the form with all supported fields.
-pub(crate) fn form() -> Element {
+pub(crate) fn form(namespace: &'static str) -> Element {
+    let text_field = if namespace == ns::LEGACY_MAM { WITH_TEXT_FIELD } else { FULL_TEXT_FIELD };
     let line = |var| Field::text(var);
     let form = Form::new(FormKind::Form)
-        .typed(ns::MAM)
+        .typed(namespace)
         .with(Field::jid("with"))
         .with(line("start"))
         .with(line("end"))
@@ -114,12 +128,12 @@ pub(crate) fn form() -> Element {
         .with(line("after-id"))
         .with(Field::new(FieldKind::ListMulti, "ids"))
         .with(Field::new(FieldKind::Boolean, "include-groupchat"))
-        .with(line(FULL_TEXT_FIELD));
+        .with(line(text_field));
     let mut form = form.to_element();
     for field in form.children_mut().filter(|field| field.attr("var") == Some("ids")) {
         field.append_child(rsm::open_list());
     }
-    Element::builder("query", ns::MAM).append(form).build()
+    Element::builder("query", namespace).append(form).build()
 }
 
 #[cfg(test)]
@@ -216,7 +230,7 @@ mod tests {
 
     #[test]
     fn the_form_has_all_fields_and_the_list_is_open() {
-        let xml = String::from(&form());
+        let xml = String::from(&form(ns::MAM));
         for var in ["with", "start", "end", "before-id", "after-id", "ids", "include-groupchat"] {
             assert!(
                 xml.contains(&format!("var='{var}'")) || xml.contains(&format!("var=\"{var}\"")),

@@ -40,13 +40,14 @@ pub(crate) fn of(mut page: ArchivePage, query: &Query, to: &Jid, most: usize) ->
         false => (ids.first().or(looked.as_ref()), looked.as_ref().or(ids.last())),
     };
     let ends = first.zip(last).map(|(first, last)| (first.as_str(), last.as_str()));
-    let mut fin = Element::builder("fin", ns::MAM).append(rsm::page(ends, page.count)).build();
+    let mut fin = Element::builder("fin", query.namespace).append(rsm::page(ends, page.count)).build();
     if complete {
         fin.set(name!("complete"), "true");
     }
     let results = page.messages.iter().zip(stanzas).zip(&ids);
-    let results =
-        results.map(|((message, stanza), id)| result_element(message, stanza, id, query.id.as_deref()));
+    let results = results.map(|((message, stanza), id)| {
+        result_element(query.namespace, message, stanza, id, query.id.as_deref())
+    });
     let mut results: Vec<Stanza> = results.map(|result| message_to(to, [result])).collect();
     if query.flipped {
         results.reverse();
@@ -90,6 +91,7 @@ fn truncate_page(messages: &mut Vec<ArchivedMessage>, backwards: bool, most: usi
 
 /// §4.2: the `<result/>` with one message.
 pub(crate) fn result_element(
+    namespace: &str,
     message: &ArchivedMessage,
     stanza: Option<Element>,
     id: &str,
@@ -97,7 +99,7 @@ pub(crate) fn result_element(
 ) -> Element {
     let delay = Element::builder("delay", ns::DELAY).set(name!("stamp"), message.stamp.to_xep0082()).build();
     let forwarded = Element::builder("forwarded", ns::FORWARD).append(delay).append_all(stanza).build();
-    let mut result = Element::builder("result", ns::MAM).set(name!("id"), id).append(forwarded).build();
+    let mut result = Element::builder("result", namespace).set(name!("id"), id).append(forwarded).build();
     if let Some(query) = query {
         result.set(name!("queryid"), query);
     }
@@ -138,7 +140,14 @@ mod tests {
 
     fn query(backwards: bool, flipped: bool) -> Query {
         let archive = ArchiveQuery { backwards, ..ArchiveQuery::default() };
-        Query { id: Some("q".to_owned()), archive, words: Default::default(), count: None, flipped }
+        Query {
+            namespace: ns::MAM,
+            id: Some("q".to_owned()),
+            archive,
+            words: Default::default(),
+            count: None,
+            flipped,
+        }
     }
 
     fn sent(query: &Query, most: usize) -> (Vec<String>, String) {

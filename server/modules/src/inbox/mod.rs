@@ -147,7 +147,7 @@ fn entry(conversation: &Conversation, has_message: bool, query_id: Option<&str>,
     if let Some(stanza) = &mut stanza {
         while stanza.remove_child("x", ns::MUC_USER).is_some() {}
     }
-    let result = has_message.then(|| results::result_element(&last.archived, stanza, &id, query_id));
+    let result = has_message.then(|| results::result_element(ns::MAM, &last.archived, stanza, &id, query_id));
     results::message_to(to, [entry.build()].into_iter().chain(result))
 }
 

@@ -194,7 +194,11 @@ fn describe_service(has_archives: bool) -> Element {
         OLDER_SEARCH,
     ];
     let identities = vec![Identity::new("conference", "text").named(SERVICE_NAME)];
-    let features = features.into_iter().chain(has_archives.then_some(ns::MAM)).map(str::to_owned).collect();
+    let features = features
+        .into_iter()
+        .chain([ns::MAM, ns::LEGACY_MAM].into_iter().filter(|_| has_archives))
+        .map(str::to_owned)
+        .collect();
     Info { identities, features, forms: Vec::new() }.to_element(None)
 }
 

@@ -234,6 +234,11 @@ async fn read_stanzas(node: &NodeContext, room: &BareJid, read: &Read) -> Result
         }
         Wanted::ArchivePage(query, authors) => {
             let Some(reader) = read.request.from() else { return Ok(Vec::new()) };
+            if query.namespace == ns::LEGACY_MAM
+                && let Err(error) = crate::legacy_namespaces::check_support(node)
+            {
+                return Ok(read.request.error(error).into_iter().collect());
+            }
             let found = match scheduler::read(node, reader, ArchiveOf::Room(room), query).await {
                 Ok(found) => found?,
                 Err(busy) => return Ok(read.request.error(busy).into_iter().collect()),

@@ -3,6 +3,7 @@
 //! | file            | content                                                         |
 //! |-----------------|-----------------------------------------------------------------|
 //! | `slot.rs`       | PURE: requests for slots, their signatures, names and paths     |
+//! | `legacy.rs`     | PURE: requests and slots in the namespace before version 0.3    |
 //! | `media_type.rs` | PURE: which types are valid, and which a browser may show       |
 //! | `service.rs`    | the component of each domain, which grants slots                |
 //! | `quota.rs`      | the limits of users and components, and the records of files    |
@@ -45,6 +46,7 @@ mod files;
 mod headers;
 mod http;
 mod imported;
+mod legacy;
 mod listing;
 mod media_type;
 mod quota;
@@ -85,6 +87,8 @@ pub use expiry::expiry_days_here;
 use files::Files;
 pub use http::answer;
 pub use imported::{imported_file, imported_id};
+#[doc(hidden)]
+pub use legacy::current_request;
 pub use listing::{FilePage, OwnedFile, find_file, list_files};
 pub use remote::{delete_here, find_here, read_here};
 use repair::Repair;

@@ -10,7 +10,7 @@ use futures_util::TryStreamExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Body;
 use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
-use hyper::{HeaderMap, Request, Response, StatusCode};
+use hyper::{HeaderMap, Request, Response, StatusCode, Uri};
 use tokio::time::timeout;
 use tracing::debug;
 
@@ -40,7 +40,7 @@ pub(super) async fn put<B>(
 where
     B: Body<Data = Bytes, Error: Display>,
 {
-    let slot = check(node, request.uri().path(), request.headers())?;
+    let slot = check(node, request.uri(), request.headers())?;
     let uploads = node.state::<Uploads>();
     let running = uploads.admission.enter(&slot).await?;
     let body = pin!(request.into_body());
@@ -69,10 +69,12 @@ where
 }
 
 /// Checks the request against its slot (§7).
-fn check(node: &NodeContext, path: &str, headers: &HeaderMap) -> Result<Slot, Refusal> {
-    let (id, name) = slot::read_path(path).ok_or(Refusal::NotFound)?;
+fn check(node: &NodeContext, url: &Uri, headers: &HeaderMap) -> Result<Slot, Refusal> {
+    let (id, name) = slot::read_path(url.path()).ok_or(Refusal::NotFound)?;
     let secret = node.stream_secret.get().ok_or(Refusal::Unavailable)?;
-    let signed = header(headers, AUTHORIZATION).and_then(|signed| SlotKey::new(secret).verify(signed));
+    let key = SlotKey::new(secret);
+    let signed = header(headers, AUTHORIZATION).and_then(|signed| key.verify(signed));
+    let signed = signed.or_else(|| key.open(&id, url.query()?));
     let slot = signed.filter(|slot| slot.id == id && slot.name == name && slot.valid_until > node.now());
     let slot = slot.ok_or(Refusal::Forbidden)?;
     let found = header(headers, CONTENT_LENGTH).and_then(|length| length.parse().ok());

@@ -24,7 +24,8 @@ use althing_proto::xml::name;
 use althing_storage::{IN_BUCKET, StorageError};
 
 use super::slot::{self, SlotKey, SlotRequest};
-use super::{Uploads, quota};
+use super::{Uploads, legacy, quota};
+use crate::legacy_namespaces;
 
 /// Maximum number of requests that are answered at the same time.
 const MAX_PARALLEL: usize = 32;
@@ -61,18 +62,24 @@ impl Service {
             return None;
         }
         let payload = stanza.payload().filter(|_| stanza.kind() == Kind::Iq(IqType::Get));
-        let Some(request) = payload.filter(|payload| payload.has_ns(ns::UPLOAD)) else {
+        let is_legacy = payload.is_some_and(|payload| payload.has_ns(ns::LEGACY_UPLOAD));
+        let Some(request) = payload.filter(|payload| is_legacy || payload.has_ns(ns::UPLOAD)) else {
             return stanza.error(StanzaCondition::ServiceUnavailable);
         };
+        if is_legacy && let Err(error) = legacy_namespaces::check_support(node) {
+            return stanza.error(error);
+        }
         let granted = match owner(stanza.from(), node) {
-            Some(owner) => self.grant(request, owner, node).await,
+            Some(owner) => self.grant(&legacy::current_request(request), owner, node).await,
             None => {
                 let text = "only users with an account on this server, and components with upload = true, can upload files";
                 Err(StanzaError::new(StanzaCondition::Forbidden, text))
             }
         };
         match granted {
+            Ok(slot) if is_legacy => Some(stanza.result(Some(legacy::slot(&slot)))),
             Ok(slot) => Some(stanza.result(Some(slot.to_element()))),
+            Err(error) if is_legacy => stanza.error(legacy::error(error)),
             Err(error) => stanza.error(error),
         }
     }
@@ -109,8 +116,10 @@ impl Service {
         let slot = request.grant(id, owner, now);
         let get = format!("{}{}", self.url, slot::path(&slot.id, &slot.name));
         let Some(bucket) = node.state::<Uploads>().bucket.load_full() else {
-            let authorization = Some(SlotKey::new(secret).sign(&slot));
-            return Ok(Granted { put: get.clone(), authorization, get });
+            // Some clients ignore a slot's headers, and nodes of earlier releases ignore the query. Either one is sufficient.
+            let key = SlotKey::new(secret);
+            let query = key.seal(&slot).ok_or(StanzaCondition::InternalServerError)?;
+            return Ok(Granted { put: format!("{get}?{query}"), authorization: Some(key.sign(&slot)), get });
         };
         // The server does not see the upload, so the file counts until the cleanup finds that it is missing.
         let put = bucket.upload_url(&slot, now);
@@ -169,11 +178,16 @@ impl Component for Service {
     /// §3.
     fn description(&self) -> Option<Info> {
         let limit = Field { kind: None, ..Field::text("max-file-size") };
-        let form = Form::result().typed(ns::UPLOAD).with(limit.value(self.max_file_bytes.to_string()));
+        let limit = limit.value(self.max_file_bytes.to_string());
+        let namespaces = [ns::UPLOAD, ns::LEGACY_UPLOAD];
         Some(Info {
             identities: vec![Identity::new("store", "file").named("HTTP File Upload")],
-            features: [ns::UPLOAD.to_owned()].into_iter().chain(slot::purposes(&self.settings)).collect(),
-            forms: vec![form],
+            features: namespaces
+                .map(str::to_owned)
+                .into_iter()
+                .chain(slot::purposes(&self.settings))
+                .collect(),
+            forms: namespaces.map(|namespace| Form::result().typed(namespace).with(limit.clone())).into(),
         })
     }
 

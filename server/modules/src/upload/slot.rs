@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use minidom::Element;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +30,11 @@ const SLOT_VALIDITY: Duration = Duration::from_secs(300);
 
 /// The purpose of the key. The number changes with the fields of [`Slot`].
 const KEY_PURPOSE: &[u8] = b"upload slots 1";
+/// The same for the key that encrypts the slot in a URL.
+const URL_KEY_PURPOSE: &[u8] = b"upload slots in URLs 1";
+
+/// The beginning of the query parameter with a slot.
+const SLOT_PARAMETER: &str = "slot=";
 
 /// Characters that may stand in a path as they are (RFC 3986 §2.3).
 pub(super) const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -203,21 +209,27 @@ impl Slot {
     }
 }
 
-/// The key with which slots are signed. All nodes of a cluster derive the same one from their common secret.
-pub(super) struct SlotKey(hmac::Key);
+/// The keys that protect slots. All nodes of a cluster derive the same ones from their common secret.
+pub(super) struct SlotKey {
+    for_headers: hmac::Key,
+    for_urls: hmac::Tag,
+}
 
 impl SlotKey {
-    /// Derives the key.
+    /// Derives the keys.
     pub(super) fn new(secret: &[u8; 32]) -> Self {
-        let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), KEY_PURPOSE);
-        SlotKey(hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref()))
+        let derive = |purpose| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), purpose);
+        SlotKey {
+            for_headers: hmac::Key::new(hmac::HMAC_SHA256, derive(KEY_PURPOSE).as_ref()),
+            for_urls: derive(URL_KEY_PURPOSE),
+        }
     }
 
     /// The signed slot, for the header `Authorization`.
     pub(super) fn sign(&self, slot: &Slot) -> String {
         // Encoding cannot fail for this type.
         let fields = wire::encode(slot).unwrap_or_default();
-        let tag = hmac::sign(&self.0, &fields);
+        let tag = hmac::sign(&self.for_headers, &fields);
         format!("Bearer {}.{}", URL_SAFE_NO_PAD.encode(&fields), URL_SAFE_NO_PAD.encode(tag))
     }
 
@@ -226,9 +238,32 @@ impl SlotKey {
         let (scheme, token) = authorization.split_once(' ')?;
         let (fields, tag) = token.trim().split_once('.').filter(|_| scheme.eq_ignore_ascii_case("bearer"))?;
         let (fields, tag) = (URL_SAFE_NO_PAD.decode(fields).ok()?, URL_SAFE_NO_PAD.decode(tag).ok()?);
-        hmac::verify(&self.0, &fields, &tag).ok()?;
+        hmac::verify(&self.for_headers, &fields, &tag).ok()?;
         wire::decode(&fields).ok()
     }
+
+    /// The slot as the query of its PUT URL. It is encrypted, so that the log of a reverse proxy does not show who owns a file.
+    pub(super) fn seal(&self, slot: &Slot) -> Option<String> {
+        let mut fields = wire::encode(slot).ok()?.to_vec();
+        self.cipher()?.seal_in_place_append_tag(nonce(&slot.id)?, Aad::from(slot.id), &mut fields).ok()?;
+        Some(format!("{SLOT_PARAMETER}{}", URL_SAFE_NO_PAD.encode(fields)))
+    }
+
+    /// Reads the slot in the query of a PUT URL. `None` if this server has not sealed it for the file `id`.
+    pub(super) fn open(&self, id: &UploadId, query: &str) -> Option<Slot> {
+        let sealed = query.split('&').find_map(|parameter| parameter.strip_prefix(SLOT_PARAMETER))?;
+        let mut sealed = URL_SAFE_NO_PAD.decode(sealed).ok()?;
+        wire::decode(self.cipher()?.open_in_place(nonce(id)?, Aad::from(id), &mut sealed).ok()?).ok()
+    }
+
+    fn cipher(&self) -> Option<LessSafeKey> {
+        UnboundKey::new(&CHACHA20_POLY1305, self.for_urls.as_ref()).ok().map(LessSafeKey::new)
+    }
+}
+
+/// Each slot has a new random id, and is sealed once.
+fn nonce(id: &UploadId) -> Option<Nonce> {
+    Some(Nonce::assume_unique_for_key(*id.first_chunk::<NONCE_LEN>()?))
 }
 
 #[cfg(test)]
@@ -323,5 +358,21 @@ mod tests {
             assert_eq!(key.verify(&forged), None, "{forged}");
         }
         assert!(token.is_ascii() && !token.contains('\n'));
+    }
+
+    #[test]
+    fn the_query_is_valid_for_one_file_and_hides_its_owner() {
+        let key = SlotKey::new(&[1; 32]);
+        let user = BareJid::new("juliet@capulet.lit").unwrap();
+        let slot = read("filename='a' size='1'>").unwrap().grant([3; 16], user, NOW);
+        let query = key.seal(&slot).unwrap();
+        assert_eq!(key.open(&slot.id, &format!("retry=1&{query}")).as_ref(), Some(&slot));
+        assert_eq!(key.open(&[4; 16], &query), None);
+        assert_eq!(SlotKey::new(&[2; 32]).open(&slot.id, &query), None);
+        for length in 0..query.len() {
+            assert_eq!(key.open(&slot.id, &query[..length]), None);
+        }
+        let bytes = URL_SAFE_NO_PAD.decode(query.strip_prefix(SLOT_PARAMETER).unwrap()).unwrap();
+        assert!(!String::from_utf8_lossy(&bytes).contains("juliet"));
     }
 }

@@ -124,7 +124,7 @@ impl Site {
         let slot = answer.payload().unwrap();
         let child = |name| slot.get_child(name, ns::UPLOAD).unwrap();
         let (put, get) = (child("put"), child("get"));
-        assert_eq!(put.attr("url"), get.attr("url"));
+        assert_eq!(put.attr("url").unwrap().split('?').next(), get.attr("url"));
         let header = put.get_child("header", ns::UPLOAD).unwrap();
         assert_eq!(header.attr("name"), Some("Authorization"));
         let path = get.attr("url").unwrap().strip_prefix("https://localhost:5281").unwrap().to_owned();

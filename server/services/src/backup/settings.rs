@@ -43,7 +43,8 @@ const KEPT: KeyList = &[
     ),
     (
         "sources",
-        "ldap jwt http local_accounts timeout_s logins_at_once oidc unbound_issuers revocation_codes",
+        "ldap jwt http local_accounts timeout_s logins_at_once oidc unbound_issuers revocation_codes \
+         tokens_without_issuer",
     ),
     (
         "registration",
@@ -61,7 +62,7 @@ const KEPT: KeyList = &[
          default_persistent default_public default_members_only default_members_invite default_moderated \
          default_non_anonymous default_archived default_change_subject default_subscriptions subscribers",
     ),
-    ("compatibility", "api_room_defaults unlocked_rooms plain_joins upload_signature_in_url"),
+    ("compatibility", "api_room_defaults unlocked_rooms plain_joins"),
     ("moderation", "block_lists refresh_s"),
     (
         "federation",

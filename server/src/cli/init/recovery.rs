@@ -34,13 +34,14 @@ events.audit_retention_days = 36500
 const PLANNED: [&str; 3] = ["xmpp.domains", "xmpp.admins", "xmpp.hosts"];
 
 /// The keys whose tables name files and URLs, and the keys that are only valid together with them or with a component.
-const EXTERNAL: [&str; 9] = [
+const EXTERNAL: [&str; 10] = [
     "sources.ldap",
     "sources.jwt",
     "sources.http",
     "sources.oidc",
     "sources.local_accounts",
     "sources.unbound_issuers",
+    "sources.tokens_without_issuer",
     "console.roles",
     "filters.rules",
     "moderation.block_lists",

@@ -37,6 +37,10 @@ pub(super) async fn compare(
     if source.user_claim == "sub" || config.extensions().sources.unbound_issuers.contains(&source.issuer) {
         return Ok(Holder::Same);
     }
+    // `sub` identifies a person only together with the issuer (RFC 7519 §4.1.2).
+    if source.issuer.is_empty() {
+        return Ok(Holder::Same);
+    }
     let claims = unverified_claims(token.expose()).unwrap_or_default();
     if let Some(Person { issuer, id }) =
         sign_on::state_of(node, user).await?.filter(|it| !it.binding.is_open).map(|it| it.binding.person)

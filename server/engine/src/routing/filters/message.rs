@@ -29,6 +29,7 @@ const SIGNALS: &[&str] = &[
     ns::ADDRESS,
     ns::PUBSUB_EVENT,
     ns::MAM,
+    ns::LEGACY_MAM,
     "urn:xmpp:mds:displayed:0",
 ];
 

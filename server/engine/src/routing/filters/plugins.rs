@@ -45,7 +45,7 @@ pub enum Decision {
 #[doc(hidden)]
 pub trait Hooks: Send + Sync {
     /// Whether a hook may apply to this element of a stream. It must be cheap.
-    fn wants(&self, element: &Element) -> bool;
+    fn wants(&self, config: &Config, element: &Element) -> bool;
 
     /// Runs the hooks for a stanza.
     fn screen(
@@ -93,7 +93,7 @@ fn current(node: &NodeContext, is_wanted: impl FnOnce(&dyn Hooks) -> bool) -> Op
 
 /// The hooks, if one of them may apply to `element`.
 pub(crate) fn interested_in(node: &NodeContext, element: &Element) -> Option<Arc<dyn Hooks>> {
-    current(node, |hooks| hooks.wants(element))
+    current(node, |hooks| hooks.wants(&node.config(), element))
 }
 
 /// Asks the plug-ins about an action.

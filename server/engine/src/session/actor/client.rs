@@ -159,7 +159,7 @@ impl Session {
     fn redelivery_time(&self, stanza: &Stanza) -> Option<Timestamp> {
         let matters = match stanza.kind() {
             Kind::Message(kind) => {
-                kind != MessageType::Error && !stanza.element().has_child("result", ns::MAM)
+                kind != MessageType::Error && !stanza.element().has_child("result", ns::ANY_MAM)
             }
             Kind::Iq(kind) => matches!(kind, IqType::Get | IqType::Set),
             Kind::Presence(_) => false,
@@ -392,12 +392,13 @@ fn with_delay(message: &[u8], jid: &FullJid, at: Timestamp) -> Option<Bytes> {
         && let Some(content) = text.strip_suffix(END)
         && !content.contains(ns::DELAY)
         && !content.contains(ns::MAM)
+        && !content.contains(ns::LEGACY_MAM)
     {
         let delay = writer::to_string(&delay_element(jid.domain().as_str(), at), ns::CLIENT);
         return Some([content, &delay, END].concat().into());
     }
     let stanza = own_xml::read_stanza(message)?;
-    let has_time = |child: &Element| child.is("delay", ns::DELAY) || child.is("result", ns::MAM);
+    let has_time = |child: &Element| child.is("delay", ns::DELAY) || child.is("result", ns::ANY_MAM);
     (!stanza.element().children().any(has_time)).then(|| delayed(&stanza, &jid.to_bare(), at).to_bytes())
 }
 

@@ -103,7 +103,7 @@ impl Session {
         let (delivery, from) = (&self.delivery, stanza.from());
         match stanza.kind() {
             // Archive results follow the rule of the response that ends their page.
-            Kind::Message(_) if !stanza.element().has_child("result", ns::MAM) => {
+            Kind::Message(_) if !stanza.element().has_child("result", ns::ANY_MAM) => {
                 delivery.has_pending()
                     || delivery.is_blocked(&self.around())
                     || delivery.is_early() && message_entry::id_of(stanza, self.state.account()).is_some()

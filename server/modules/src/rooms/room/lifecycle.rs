@@ -205,6 +205,13 @@ impl Room {
     pub(super) fn unlock_if_overdue(&mut self) {
         if matches!(self.settings.phase, Phase::Locked(since) if self.facts.now.since(since) >= LOCK_TIMEOUT)
         {
+            self.unlock();
+        }
+    }
+
+    /// Opens a locked room with its default configuration (§10.1.2).
+    pub(super) fn unlock(&mut self) {
+        if matches!(self.settings.phase, Phase::Locked(_)) {
             self.configure(self.settings.options.clone());
         }
     }

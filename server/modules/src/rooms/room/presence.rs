@@ -1,5 +1,7 @@
 //! PURE: presence to a room: entering (§7.2), changes of the nickname (§7.6) and the status (§7.7), and leaving (§7.14).
 
+use std::borrow::Cow;
+
 use althing_base::rules::room_events::{Event, Notice};
 use althing_engine::core::rights::JOIN_ONLY;
 use althing_engine::routing::rooms::rates::Cost;
@@ -61,7 +63,8 @@ impl Room {
         let request = stanza.element().get_child("x", ns::MUC);
         let mut cause = Cause { id: stanza.id(), ..Cause::default() };
         if incoming.is_repeated {
-            return request.map_or(Ok(()), |request| self.welcome_again(sender, request, &cause));
+            let request = self.join_request(stanza);
+            return request.map_or(Ok(()), |request| self.welcome_again(sender, &request, &cause));
         }
         let address = self.address_for(incoming.nick().unwrap_or_default())?;
         if incoming.nick() != Some(address.resource().as_str()) {
@@ -71,11 +74,11 @@ impl Room {
         let presence = Stanza::from_parts(stanza.kind(), None, None, reflected(stanza)).to_standalone();
         let device = Device { jid: sender.jid.clone(), session: sender.session, presence: presence.into() };
         let Some(current) = self.occupant_of(&sender.jid) else {
-            let Some(request) = request else {
+            let Some(request) = self.join_request(stanza) else {
                 self.answer(incoming.stanza, muc::not_in_room(&address));
                 return Ok(());
             };
-            return self.enter(incoming, request, address, device, &cause);
+            return self.enter(incoming, &request, address, device, &cause);
         };
         let (old_nick, is_same_nick) = (current.nick().to_owned(), current.address == address);
         let is_unchanged = self.device(&sender.jid).is_some_and(|known| known.presence == device.presence);
@@ -105,6 +108,16 @@ impl Room {
             self.welcome(&sender.jid, request, &cause, false);
         }
         Ok(())
+    }
+
+    /// The request in the presence of a client that is not in the room. Without the MUC element, there is one only if
+    /// `compatibility.plain_joins` overrides §7.2.18.
+    fn join_request<'a>(&self, presence: &'a Stanza) -> Option<Cow<'a, Element>> {
+        let allows_plain = self.facts.config.extensions().compatibility.plain_joins;
+        match presence.element().get_child("x", ns::MUC) {
+            Some(request) => Some(Cow::Borrowed(request)),
+            None => allows_plain.then(|| Cow::Owned(Element::bare("x", ns::MUC))),
+        }
     }
 
     /// The address of the occupant with this nickname, without spaces around it (§17.1). If users of other servers can enter, it is
@@ -184,6 +197,11 @@ impl Room {
         occupant.devices.push(device);
         self.announce(occupant, &Cause::default(), Some(&sender.jid));
         self.welcome(&sender.jid, Some(request), cause, false);
+        // After the welcome, which tells the owner that the room is new. A client without MUC support cannot configure it.
+        let is_plain = !incoming.stanza.element().has_child("x", ns::MUC);
+        if is_plain || self.facts.config.extensions().compatibility.unlocked_rooms {
+            self.unlock();
+        }
         Ok(())
     }
 
@@ -226,7 +244,8 @@ impl Room {
             Some(occupant) => occupant.devices.len().checked_sub(MAX_DEVICES)?,
             None => self.occupants.len().checked_sub(self.occupant_limit(&sender.user))?,
         };
-        self.check_admission(sender, stanza.element().get_child("x", ns::MUC)?, nick).ok()?;
+        let request = self.join_request(stanza)?;
+        self.check_admission(sender, &request, nick).ok()?;
         let cost = Cost::of(stanza, incoming.bytes);
         if !self.rates.has_credit(sender.user.clone(), cost, &self.facts.config.rooms, self.facts.uptime) {
             return None;

@@ -130,7 +130,7 @@ impl Room {
                     .build()
             }
             (ns::REGISTER, _) => self.describe_registration(sender)?,
-            (ns::MAM, _) if self.is_archived() => query::form(),
+            (ns::MAM | ns::LEGACY_MAM, _) if self.is_archived() => query::form(query::namespace_of(query)),
             _ => return Err(StanzaCondition::ServiceUnavailable.into()),
         }))
     }
@@ -164,7 +164,7 @@ impl Room {
         if payload.has_ns(ns::VCARD) && is_get {
             return Ok(Some(Wanted::Vcard));
         }
-        if !payload.has_ns(ns::MAM) || !self.is_archived() {
+        if !payload.has_ns(ns::ANY_MAM) || !self.is_archived() {
             return Ok(None);
         }
         // XEP-0313 §6.1.2.
@@ -175,7 +175,7 @@ impl Room {
         )?;
         match (payload.name(), is_get) {
             ("query", true) => Ok(None),
-            ("metadata", true) => Ok(Some(Wanted::ArchiveEnds)),
+            ("metadata", true) if payload.has_ns(ns::MAM) => Ok(Some(Wanted::ArchiveEnds)),
             ("query", false) => {
                 let query = Query::read(payload)?;
                 // Also in a non-anonymous room, which may have messages from an anonymous time.
@@ -240,7 +240,8 @@ impl Room {
             either(options.is_non_anonymous, "muc_nonanonymous", "muc_semianonymous"),
             either(options.password.is_some(), "muc_passwordprotected", "muc_unsecured"),
         ];
-        let archive = [ns::MAM, EXTENDED, FULL_TEXT].into_iter().filter(|_| self.is_archived());
+        let archive =
+            [ns::MAM, ns::LEGACY_MAM, EXTENDED, FULL_TEXT].into_iter().filter(|_| self.is_archived());
         let mut form = Form::result()
             .typed(ROOM_INFO)
             .with(Field::text("muc#roomconfig_roomname").labelled("Name").value(&options.name))

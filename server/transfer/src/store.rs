@@ -7,7 +7,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use althing_base::runtime::clock;
-use althing_cluster::wire;
 use althing_modules::rooms::export::ExportedSettings;
 use althing_modules::rooms::operator::Member;
 use althing_modules::upload::Absence;
@@ -230,7 +229,7 @@ impl Store {
     /// The affiliations of a room, including bans.
     pub(super) fn room_members(&mut self, room: &BareJid) -> anyhow::Result<Vec<Member>> {
         let rows = self.list(ReadRoomRows::new(room, RoomPart::Affiliations))?;
-        rows.iter().map(|row| Ok(wire::decode(&row.value)?)).collect()
+        rows.iter().map(|row| Ok(Member::from_row(&row.value)?)).collect()
     }
 
     /// Waits while the account is being deleted, because the deletion would remove imported data too.

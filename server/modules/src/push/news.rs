@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use althing_base::rules::alerts::{is_alert_for, is_call, is_encrypted};
 use althing_base::rules::push::{Notice, Urgency};
+use althing_base::rules::subscription_events::alerting_stanza_in;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
@@ -51,17 +52,22 @@ pub(super) struct RoomFacts {
     pub(super) is_hidden: bool,
     /// Whether the message mentions the user. Set only if the notification setting for each client type has yet to be checked.
     pub(super) is_mention: Option<bool>,
+    /// Whether the message has come in an event for a subscriber, so that nobody has checked the user's setting yet.
+    pub(super) is_event: bool,
 }
 
 impl Summary {
     /// Whether `message` is the summarized message or its tombstone.
     pub(super) fn is_of(&self, message: &Stanza) -> bool {
-        self.fingerprint == fingerprint(message)
+        self.fingerprint == fingerprint(alerting_stanza_in(message).as_ref().unwrap_or(message))
     }
 }
 
 /// Builds the notice for a message to `account`.
 pub(super) fn news_of(account: &BareJid, message: &Stanza, room: RoomFacts) -> News {
+    let in_event = alerting_stanza_in(message);
+    let room = RoomFacts { is_event: in_event.is_some(), ..room };
+    let message = in_event.as_ref().unwrap_or(message);
     let element = message.element();
     let urgency = match room.author.is_some() || is_alert_for(account, message) || is_call_iq(message) {
         true if is_call(element) && message.kind() != Kind::Message(MessageType::Groupchat) => Urgency::Call,

@@ -156,6 +156,13 @@ pub(super) fn unchecked(message: &Stanza, account: &BareJid, nick: &str) -> Room
 
 /// Whether the user's setting for the type of a direct service's device rules out an alert for such a message.
 pub(super) async fn is_muted(node: &NodeContext, target: &Target, news: &News) -> bool {
+    if let Some(room) = news.conversation.as_ref()
+        && news.message.as_ref().is_some_and(|message| message.room.is_event)
+    {
+        let client = target.registered.device.as_ref().map_or(ClientType::Phone, |it| it.client_type());
+        let settings = Setting::read_each(node, &[(&target.account, client)], room).await;
+        return settings == Ok(vec![Some(Setting::Never)]);
+    }
     let is_mention = news.message.as_ref().and_then(|message| message.room.is_mention);
     let (Some(device), Some(is_mention), Some(room)) =
         (&target.registered.device, is_mention, &news.conversation)
@@ -305,8 +312,11 @@ impl AbsentDevices {
         for ((mut devices, text), number) in alerts.into_iter().zip(numbers) {
             let Some(number) = number else { continue };
             devices.0.position.room_text = number;
-            let facts =
-                RoomFacts { author: Some(text.author.clone()), is_hidden: !text.is_shown, is_mention: None };
+            let facts = RoomFacts {
+                author: Some(text.author.clone()),
+                is_hidden: !text.is_shown,
+                ..RoomFacts::default()
+            };
             let news = News { is_overdue, ..news_of(devices.account(), &text.message, facts) };
             devices.0.into_targets().for_each(|target| enqueue(node, target, vec![news.clone()]));
         }

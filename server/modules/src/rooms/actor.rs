@@ -46,7 +46,7 @@ use super::publisher::Publisher;
 use super::room::{Facts, Found, Incoming, Read, Room, Sender, Step, needs_commands, retracted_id};
 use super::stored::{self, Interruption};
 use super::text_searches::{self, Finished, TextSearches};
-use super::{bot_copies, followers, mentions, private_copies, purge, search};
+use super::{bot_copies, followers, mentions, private_copies, purge, search, subscriptions};
 use crate::inbox::activity;
 use crate::reserved::is_reserved_address;
 
@@ -353,6 +353,7 @@ impl Actor<'_> {
             has_older_node: !self.node.links.supports(ProtocolFeature::RoomPrivateMessages),
             stores_nick_rules: self.node.storage.engine.supports(ProtocolFeature::RoomNickRules),
             stores_followers: self.node.storage.has_push_ledgers(),
+            stores_subscriptions: subscriptions::are_supported(self.node),
             max_message_bytes: self.node.storage.max_message_bytes(),
             config,
         }
@@ -471,6 +472,11 @@ impl Actor<'_> {
                     is_repeated,
                     found: Found::default(),
                 };
+                let user = &incoming.sender.user;
+                if room.is_subscriber(user) && !room.knows_account(user, *session) {
+                    // A subscriber's message needs an occupant id, although no presence has preceded it.
+                    self.read_accounts(room, [(user.clone(), *session)].into()).await?;
+                }
                 incoming.found = search::find(self.node, self.jid, room, &incoming).await?;
                 if needs_commands(stanza) {
                     incoming.found.commands = self.node.state::<CommandSource>().0(self.node, self.jid).await;
@@ -624,11 +630,21 @@ impl Actor<'_> {
         let node = self.node;
         private_copies::store(node, self.jid, room).await?;
         let for_bots = bot_copies::store(node, room.take_bot_copies()).await?;
-        let Step { commands, commit, tombstone, publication, routed, reads, messages, mentions, texts } =
-            room.finish_step()?;
+        let Step {
+            commands,
+            commit,
+            tombstone,
+            publication,
+            routed,
+            reads,
+            messages,
+            mentions,
+            texts,
+            fan_out,
+        } = room.finish_step()?;
         let mut foreign = publisher.apply_for_foreign(node, &publication);
         if let Some(commit) = commit {
-            foreign = self.outboxes.commit(room, commit, tombstone, foreign).await?;
+            foreign = self.outboxes.commit(room, commit, tombstone, foreign, fan_out).await?;
         }
         self.refusal = None;
         self.former_members.clear();

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use althing_base::rules::own_xml;
 use althing_base::rules::removed_messages::tombstone;
+use althing_base::rules::subscription_events::message_in;
 use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::rooms::requests::{self, Request};
@@ -90,9 +91,11 @@ pub async fn occupant_id(
 }
 
 /// PURE: whether a stanza of a room has the words of `user`: as an occupant, in a notification of a mention (XEP-0452), in an
-/// invitation or its refusal (§7.8.2), or as a moderator (XEP-0425).
+/// invitation or its refusal (§7.8.2), or as a moderator (XEP-0425). An event for a subscriber has the words of its message.
 #[must_use]
 pub fn has_words_of(stanza: &Element, user: &BareJid, ids: Option<&OccupantIds>) -> bool {
+    let stanza =
+        message_in(stanza).filter(|_| !stanza.has_child("occupant-id", ns::OCCUPANT_ID)).unwrap_or(stanza);
     let mut requests = stanza.get_child("x", ns::MUC_USER).into_iter().flat_map(Element::children);
     let notifications = stanza.children().filter(|child| child.name() == "mentions");
     let mut mentioning = notifications.flat_map(Element::children).flat_map(Element::children);

@@ -17,6 +17,8 @@ pub struct ExportedSettings {
     pub is_persistent: bool,
     /// Whether an application has created it.
     pub is_managed: bool,
+    /// Whether it has a password.
+    pub has_password: bool,
     /// The secret from which its occupant ids are derived.
     pub secret: [u8; 32],
     /// The user who has set the subject.
@@ -49,6 +51,7 @@ impl ExportedSettings {
             elements: [Form { fields, ..Form::submit() }.to_element()].into_iter().chain(subject).collect(),
             is_persistent: settings.options.is_persistent,
             is_managed: settings.is_managed,
+            has_password: settings.options.password.is_some(),
             secret: settings.secret,
             subject_author: settings.subject.map(|subject| subject.user),
         }))

@@ -10,6 +10,8 @@
 //! | `text_searches.rs` | runs full-text searches outside the task of their room |
 //! | `private_copies.rs` | stores private messages in the accounts of their receivers |
 //! | `bot_copies.rs` | stores the messages that address a bot in its inbox |
+//! | `subscriptions.rs` | the subscriptions of users who get messages without joining (MucSub) |
+//! | `subscriber_copies.rs` | stores a room's messages in the accounts of its subscribers, and delivers them |
 //! | `publisher.rs` | sends the events of a room to the nodes of its occupants |
 //! | `foreign.rs` | PURE: turns them into stanzas for users of other servers and of components |
 //! | `other_servers.rs` | commits those stanzas to the outboxes, and tells rooms of lost servers |
@@ -44,6 +46,9 @@ pub mod purge;
 mod room;
 mod search;
 mod stored;
+mod subscriber_copies;
+#[doc(hidden)]
+pub mod subscriptions;
 mod text_searches;
 
 use std::sync::Arc;
@@ -133,6 +138,7 @@ impl Module for Rooms {
                 Interest::iq_get(ns::DISCO_INFO, At::ROOM_SERVICE),
                 Interest::iq_get(ns::DISCO_ITEMS, At::ROOM_SERVICE),
                 Interest::iq_get(ns::PING, At::ROOM_SERVICE),
+                Interest::iq_get(subscriptions::MUCSUB, At::ROOM_SERVICE),
             ]
         }
     }
@@ -164,7 +170,9 @@ impl Module for Rooms {
         let (Some(query), Some(service)) = (packet.stanza.payload(), packet.stanza.to()) else {
             return Outcome::Pass;
         };
-        if query.attr("node").is_some() {
+        if query.has_ns(subscriptions::MUCSUB) {
+            subscriptions::list_for_sender(packet, view.node)
+        } else if query.attr("node").is_some() {
             Outcome::refuse(packet, StanzaCondition::ItemNotFound)
         } else if query.has_ns(ns::DISCO_ITEMS) {
             match read_page_request(query, service) {
@@ -192,6 +200,7 @@ fn describe_service(has_archives: bool) -> Element {
         ns::VCARD,
         SEARCH,
         OLDER_SEARCH,
+        subscriptions::MUCSUB,
     ];
     let identities = vec![Identity::new("conference", "text").named(SERVICE_NAME)];
     let features = features

@@ -31,6 +31,7 @@ pub use super::options::{Options, PREFIX};
 use super::room::Settings;
 pub use super::room::{Erasure, Hat, Member};
 use super::stored::{self, Interruption};
+use super::subscriptions::Subscriber;
 
 /// The name of the option with the password. Its value is never shown.
 pub const PASSWORD_OPTION: &str = "roomsecret";
@@ -154,6 +155,11 @@ pub enum Change {
     /// An update of one member of an existing room, which also reserves a nickname. An empty one ends the reservation. Since
     /// version 6.
     UpdateWithNick(Update, String),
+    /// Subscribes local users (MucSub), all or none. Those without a membership get one that ends with the subscription. Since
+    /// version 9.
+    Subscribe(Vec<Subscriber>),
+    /// Ends the subscription of a user, if there is one. Since version 9.
+    Unsubscribe(BareJid),
 }
 
 /// Changes that a room makes completely or not at all.
@@ -186,6 +192,8 @@ impl Change {
             Change::Destroy { .. } => "destroyed",
             Change::Moderate { .. } => "messages removed",
             Change::Erase(_) => "user erased",
+            Change::Subscribe(_) => "subscribed",
+            Change::Unsubscribe(_) => "unsubscribed",
         }
     }
 
@@ -205,7 +213,14 @@ impl Change {
             }
             Change::Kick { reason, .. } | Change::Destroy { reason, .. } => check_reason(reason.as_deref()),
             Change::Moderate { reason, .. } => check_reason(reason.as_deref()),
-            Change::Erase(_) => Ok(()),
+            Change::Erase(_) | Change::Unsubscribe(_) => Ok(()),
+            Change::Subscribe(subscribers) => {
+                if subscribers.len() > MAX_UPDATED_AFFILIATIONS {
+                    let text = format!("one request can subscribe at most {MAX_UPDATED_AFFILIATIONS} users");
+                    return Err(RoomError::Invalid(text));
+                }
+                subscribers.iter().try_for_each(|subscriber| check_text("the nickname", &subscriber.nick))
+            }
             Change::UpdateWithNick(update, nick) => {
                 check_text("the nickname", nick)?;
                 Change::Update(update.clone()).check()
@@ -230,6 +245,9 @@ impl Change {
                 let members = update.affiliations.iter().filter(|(_, new)| **new >= Affiliation::Member);
                 members.map(|(user, _)| user).filter(|user| node.serves(user.domain().as_str())).collect()
             }
+            Change::Subscribe(_) => {
+                self.new_members().into_iter().filter(|user| node.serves(user.domain().as_str())).collect()
+            }
             _ => Vec::new(),
         }
     }
@@ -239,6 +257,7 @@ impl Change {
         match self {
             Change::Create { owner, .. } => vec![owner],
             Change::Affiliate { user, affiliation, .. } if *affiliation >= Affiliation::Member => vec![user],
+            Change::Subscribe(subscribers) => subscribers.iter().map(|subscriber| &subscriber.user).collect(),
             Change::Update(update) | Change::UpdateWithNick(update, _) => {
                 let members = update.affiliations.iter().filter(|(_, new)| **new >= Affiliation::Member);
                 members.map(|(user, _)| user).collect()
@@ -506,13 +525,12 @@ pub async fn members(
     limit: usize,
 ) -> Result<Listed<Member>, RoomError> {
     let rows = ReadRoomRows::new(room, RoomPart::Affiliations);
-    read_part(node, rows, after, limit, wire::decode).await
+    read_part(node, rows, after, limit, Member::from_row).await
 }
 
 /// As [`members`], with all pages.
 pub async fn all_members(node: &NodeContext, room: &BareJid) -> Result<Vec<Member>, RoomError> {
-    let rows = node.storage.list(ReadRoomRows::new(room, RoomPart::Affiliations)).await?;
-    rows.iter().map(|row| Ok(wire::decode(&row.value)?)).collect()
+    Ok(stored::members(node, room).await?)
 }
 
 /// Up to `limit` occupants of a room, sorted by nickname.
@@ -602,6 +620,11 @@ pub async fn change(
     {
         return Err(RoomError::OlderNode);
     }
+    if matches!(change, Change::Subscribe(_) | Change::Unsubscribe(_))
+        && !node.links.supports(ProtocolFeature::RoomSubscriptions)
+    {
+        return Err(RoomError::OlderNode);
+    }
     try_join_all(change.needed_accounts(node).into_iter().map(|user| check_account(node, user))).await?;
     if let Err(text) = requests::ask(node, room, Request::Operator(wire::encode(change)?.into())).await {
         return Err(match read_refusal(&text) {
@@ -611,7 +634,9 @@ pub async fn change(
         });
     }
     let (user, affiliation) = match change {
-        Change::Create { owner: user, .. } | Change::SetHats { user, .. } => (Some(user.as_str()), None),
+        Change::Create { owner: user, .. } | Change::SetHats { user, .. } | Change::Unsubscribe(user) => {
+            (Some(user.as_str()), None)
+        }
         Change::Affiliate { user, affiliation, .. } => (Some(user.as_str()), Some(affiliation.name())),
         Change::Kick { nick, .. } => (Some(nick.as_str()), None),
         Change::Configure(_)
@@ -619,11 +644,16 @@ pub async fn change(
         | Change::Update(_)
         | Change::UpdateWithNick(..)
         | Change::Moderate { .. }
+        | Change::Subscribe(_)
         | Change::Erase(_) => (None, None),
     };
     let log = |change: &str, user: Option<&str>, affiliation: Option<&str>| {
         tracing::info!(jid = %room, change, user, affiliation, "room changed by {role}");
     };
+    if let Change::Subscribe(subscribers) = change {
+        subscribers.iter().for_each(|subscriber| log(change.result(), Some(subscriber.user.as_str()), None));
+        return Ok(());
+    }
     let (Change::Update(update) | Change::UpdateWithNick(update, _)) = change else {
         log(change.result(), user, affiliation);
         return Ok(());

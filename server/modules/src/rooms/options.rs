@@ -29,6 +29,8 @@ const PRIVATE_MESSAGES: [(&str, Option<Role>); 4] = [
     ("none", None),
 ];
 
+/// The field that permits subscriptions, without the prefix. Apps know it by this very name, as on ejabberd.
+pub(super) const SUBSCRIPTIONS_OPTION: &str = "allow_subscription";
 /// The field with the maximum number of occupants, without the prefix.
 pub(super) const MAX_OCCUPANTS_OPTION: &str = "maxusers";
 /// Its value if only the limit of the server applies (§10.1.3).
@@ -73,6 +75,9 @@ pub struct Options {
     pub max_occupants: Option<usize>,
     /// Maximum number of earlier messages for new occupants.
     pub max_history: Option<usize>,
+    /// Whether users can subscribe (MucSub).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allows_subscriptions: bool,
     #[serde(skip_serializing_if = "NickRules::is_default")]
     pub(super) nick_rules: NickRules,
 }
@@ -96,6 +101,7 @@ impl Default for Options {
             broadcast_roles: ROLES.into(),
             max_occupants: None,
             max_history: None,
+            allows_subscriptions: false,
             nick_rules: NickRules::default(),
         }
     }
@@ -114,6 +120,7 @@ impl Options {
             is_non_anonymous: rooms.default_non_anonymous,
             is_archived: rooms.default_archived,
             participants_change_subject: rooms.default_change_subject,
+            allows_subscriptions: rooms.default_subscriptions,
             ..Options::default()
         }
     }
@@ -182,6 +189,11 @@ impl Options {
                 "Maximum number of history messages for new occupants",
                 &number(self.max_history),
             ))
+            .with(flag(
+                SUBSCRIPTIONS_OPTION,
+                "Users can subscribe without joining",
+                self.allows_subscriptions,
+            ))
     }
 
     /// §16.5.3 registers this field as a list, and libraries that know the registry discard a form with another type.
@@ -248,6 +260,7 @@ impl Options {
                         ROLES.into_iter().filter(|role| text.contains(role.name())).collect();
                 }
                 MAX_OCCUPANTS_OPTION => new.max_occupants = number()?.filter(|most| *most > 0),
+                SUBSCRIPTIONS_OPTION => new.allows_subscriptions = flag,
                 "historylength" => new.max_history = number()?,
                 _ => {}
             }

@@ -21,8 +21,9 @@ use althing_storage::{
 };
 
 use super::foreign::{Delivery, Outbound};
-use super::room::Room;
+use super::room::{FanOut, Room};
 use super::stored::{self, Interruption};
+use super::subscriber_copies;
 
 /// The rooms of this node that have users of other servers, each with their domains.
 #[derive(Default)]
@@ -92,6 +93,7 @@ impl Outboxes {
         commit: CommitRoom,
         tombstone: Option<RoomTombstone>,
         deliveries: Vec<Delivery>,
+        fan_out: Vec<FanOut>,
     ) -> Result<Vec<Delivery>, Interruption> {
         // Before the commit, so that no loss is missed that these stanzas reveal.
         self.register(room);
@@ -99,7 +101,7 @@ impl Outboxes {
         let (stored, routed): (Vec<_>, Vec<_>) = deliveries.into_iter().partition(|it| {
             !it.is_oversized && it.to.first().is_some_and(|to| node.is_remote(to)) && servers::is_active(node)
         });
-        if stored.is_empty() && self.overflows.is_empty() {
+        if stored.is_empty() && self.overflows.is_empty() && fan_out.is_empty() {
             stored::commit(node, commit, tombstone).await?;
             return Ok(routed);
         }
@@ -117,7 +119,10 @@ impl Outboxes {
             stamp: node.now(),
             limits,
         };
-        let results = node.storage.run(command).await?.ok_or(Interruption::Outdated)?;
+        let results = match fan_out.is_empty() {
+            true => node.storage.run(command).await?.ok_or(Interruption::Outdated)?,
+            false => Box::pin(subscriber_copies::commit(node, command, fan_out)).await?,
+        };
         for (pair, result) in pairs.into_iter().zip(results) {
             if let Some(number) = result.last {
                 sending::announce_stored(node, &pair, number);

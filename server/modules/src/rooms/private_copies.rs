@@ -20,6 +20,7 @@ use althing_storage::{
 };
 
 use super::room::{PrivateCopy, Room, tombstone_of};
+use super::subscriber_copies::{Deliveries, most_available};
 use crate::archive::corrections::{Version, versions_of};
 use crate::archive::retraction::{retraction_mark, store_tombstones};
 
@@ -39,7 +40,10 @@ pub(super) async fn store(
     node.routing().in_flight.begin_announcement();
     // Each message has its place in the order of the store when the call returns.
     let storing = copies.iter().map(|copy| {
-        let sessions = sessions_of(node, &copy.clients);
+        let sessions = match copy.clients.is_empty() {
+            true => most_available(node, &copy.account),
+            false => sessions_of(node, &copy.clients),
+        };
         let message = command(node, copy, sessions.clone());
         let is_durable = needs_durable_commit(node, &copy.message, Some(&copy.account), false);
         let options = StoreOptions { handled: None, is_durable, shares: node.config().offline.shares() };
@@ -53,10 +57,14 @@ pub(super) async fn store(
         match result {
             Ok((outcomes, sessions)) => {
                 if let [OwnerOutcome::At(number)] = outcomes[..] {
-                    // A session can have ended while the message was being stored.
-                    let has_sessions =
-                        sessions_of(node, &copy.clients).iter().any(|it| sessions.contains(it));
-                    announce(node, copy, number, has_sessions);
+                    if copy.clients.is_empty() {
+                        deliver_to_subscriber(node, copy, number, &sessions);
+                    } else {
+                        // A session can have ended while the message was being stored.
+                        let has_sessions =
+                            sessions_of(node, &copy.clients).iter().any(|it| sessions.contains(it));
+                        announce(node, copy, number, has_sessions);
+                    }
                     retract_earlier(node, jid, copy).await?;
                 }
             }
@@ -106,6 +114,27 @@ fn command(node: &NodeContext, copy: &PrivateCopy, sessions: Vec<DeliverySession
         owners: vec![owner],
         name: None,
     }
+}
+
+fn deliver_to_subscriber(
+    node: &Arc<NodeContext>,
+    copy: &PrivateCopy,
+    number: u64,
+    sessions: &[DeliverySession],
+) {
+    let entry = Entry {
+        account: copy.account.clone(),
+        number: Some(number),
+        id: copy.id,
+        way: CopyDirection::Received,
+        message: Some(copy.message.clone()),
+        owed: sessions.iter().map(|session| session.bind).collect(),
+        is_pending: true,
+    };
+    let mut deliveries = Deliveries::default();
+    deliveries.add(node, entry);
+    deliveries.finish(node);
+    node.modules.modules().for_each(|module| module.on_delivered(node, &copy.account, &copy.message));
 }
 
 /// Tells the sessions of the account the number of the message, so that they see no gap before the next one.

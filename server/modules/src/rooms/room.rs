@@ -24,6 +24,8 @@
 //! | `remote.rs` | occupants on other servers: limits, pings and errors (§18.1.2) |
 //! | `mentions.rs` | the absent members that a message mentions (XEP-0372) |
 //! | `followers.rs` | the members that a members-only room notifies of each text (XEP-0357) |
+//! | `subscribers.rs` | the members who get messages without joining (MucSub) |
+//! | `fan_out.rs` | the events for these subscribers |
 //! | `conversations.rs` | the members who list the room as a conversation, and its activity (XEP-0437) |
 //! | `import.rs` | the rows of a room from another server |
 //! | `journal.rs` | the stored events of the last minutes |
@@ -36,6 +38,7 @@ mod commands;
 mod conversations;
 mod erasure;
 mod event_log;
+mod fan_out;
 mod followers;
 mod forwarding;
 mod import;
@@ -54,6 +57,7 @@ mod remote;
 mod retraction;
 mod rights;
 mod staff;
+mod subscribers;
 mod visibility;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -85,6 +89,7 @@ pub(super) use authors::author_id;
 pub(super) use bots::BotCopy;
 pub(super) use commands::needs_commands;
 pub use erasure::Erasure;
+pub(super) use fan_out::{FanOut, Purpose};
 pub use import::{ImportedRoom, RoomImportError};
 pub(super) use invitations::invitees;
 use journal::Journal;
@@ -101,6 +106,8 @@ pub(super) use remote::MAX_OUTBOX_EVENT_BYTES;
 use remote::{OutboxLoad, RemoteClients};
 pub(super) use retraction::{Retracted, retracted_id, tombstone_of};
 pub use rights::{Hat, Member};
+pub(super) use subscribers::subscribed_user;
+use subscribers::subscription_request;
 
 /// A step takes no further request when it has this many bytes of stored events, bytes of all events, changed rows, reads or
 /// mentions.
@@ -140,6 +147,8 @@ pub(super) struct Facts {
     pub(super) has_older_node: bool,
     /// Whether all nodes know the rows of followers.
     pub(super) stores_followers: bool,
+    /// Whether all nodes know subscriptions.
+    pub(super) stores_subscriptions: bool,
     /// Whether all nodes know the rules for nicknames among the options.
     pub(super) stores_nick_rules: bool,
     /// The size of the largest message that the store accepts, in bytes.
@@ -182,6 +191,8 @@ pub(super) struct Found {
     pub(super) evicted: Vec<Jid>,
     /// The room's commands, if the stanza [needs them](needs_commands).
     pub(super) commands: Commands,
+    /// Whether its [`subscribed_user`] has an account.
+    pub(super) has_account: bool,
 }
 
 impl Incoming<'_> {
@@ -219,6 +230,8 @@ pub(super) struct Step {
     pub(super) mentions: Vec<Mention>,
     /// The messages that alert followers.
     pub(super) texts: Vec<Text>,
+    /// The events for subscribers, which the commit stores.
+    pub(super) fan_out: Vec<FanOut>,
     /// The commands to start.
     pub(super) commands: Vec<(Command, CommandCall)>,
 }
@@ -233,6 +246,7 @@ struct Draft {
     has_private_messages: bool,
     private_copies: Vec<PrivateCopy>,
     bot_copies: Vec<BotCopy>,
+    fan_out: fan_out::FanOutDraft,
     changed_members: BTreeSet<BareJid>,
     changed_occupants: BTreeSet<String>,
     events: Vec<Event>,
@@ -268,6 +282,8 @@ pub(super) struct Room {
     /// The tombstone of the destroyed room with this address.
     tombstone: Option<RoomTombstone>,
     members: BTreeMap<BareJid, Member>,
+    /// The members who have a subscription.
+    subscribers: BTreeSet<BareJid>,
     /// The members who do not have the room among their conversations. `None` while a node runs an older release.
     unlisted: Option<BTreeSet<BareJid>>,
     activity: conversations::Activity,
@@ -315,6 +331,7 @@ impl Room {
             listing: None,
             tombstone: rows.tombstone,
             members: BTreeMap::new(),
+            subscribers: BTreeSet::new(),
             unlisted: None,
             activity: conversations::Activity::default(),
             reserved: HashMap::new(),
@@ -422,6 +439,9 @@ impl Room {
             (Kind::Message(_), Some(_)) if incoming.is_repeated && !self.facts.has_older_node => Ok(()),
             (Kind::Iq(IqType::Result | IqType::Error), _) => return self.forward_answer(incoming),
             (Kind::Iq(_), Some(nick)) => self.forward_request(incoming, nick),
+            (Kind::Iq(_), None) if subscription_request(incoming.stanza).is_some() => {
+                self.receive_subscription_request(incoming)
+            }
             _ if !self.exists_for(&incoming.sender) => Err(self.absence()),
             (Kind::Iq(_), None) => self.receive_request(incoming),
             (Kind::Message(_), Some(nick)) => self.forward_private_message(incoming, nick),
@@ -446,7 +466,7 @@ impl Room {
             _ if is_post => self.check_speaker(stanza.element(), self.author(sender)?.1),
             (_, Some(nick)) => self.private_parties(incoming, nick).map(drop),
             (Kind::Message(MessageType::Groupchat), None) => {
-                self.check_speaker(stanza.element(), self.sending_occupant(sender)?.role)
+                self.check_speaker(stanza.element(), self.speaker(sender)?.1)
             }
             _ if stanza.element().has_child("x", ns::DATA_FORMS) => Ok(()),
             _ => self.check_invitation_sender(incoming),
@@ -492,7 +512,8 @@ impl Room {
     }
 
     fn broadcast(&mut self, stanza: impl Into<SharedStanza>) {
-        if !self.occupants.is_empty() {
+        // With only subscribers, the stored event still commits the step and recognizes a message that is sent again.
+        if !self.occupants.is_empty() || !self.subscribers.is_empty() {
             self.emit(Event::Broadcast { stanza: stanza.into(), for_moderators: None, except: Vec::new() });
         }
     }
@@ -531,7 +552,7 @@ impl Room {
         let (limits, now) = (&self.facts.config.rooms, self.facts.uptime);
         self.is_moderator(sender)
             || matches!(stanza.kind(), Kind::Message(_))
-                && self.nicks.contains_key(&sender.jid)
+                && (self.nicks.contains_key(&sender.jid) || self.is_subscriber(&sender.user))
                 && self.rates.has_credit(sender.user.clone(), Cost::of(stanza, *bytes), limits, now)
     }
 
@@ -558,13 +579,14 @@ impl Room {
             || draft.reads.len() >= STEP_READS
             || draft.mentions.len() + draft.bot_copies.len() >= STEP_MENTIONS
             || draft.outbox_load.is_full()
+            || draft.fan_out.is_full()
     }
 
     /// Does the work that earlier requests have left, until it is done or the step is full.
     pub(super) fn continue_work(&mut self) {
         while !self.is_step_full() {
             if let Some(tombstone) = self.retracted.pop_front() {
-                self.store_tombstone(tombstone);
+                self.store_retraction(tombstone);
                 continue;
             }
             match self.reviews.pop_front() {
@@ -631,6 +653,7 @@ impl Room {
             messages: draft.messages,
             mentions: draft.mentions,
             texts: draft.texts,
+            fan_out: draft.fan_out.events,
             commands: draft.commands,
         })
     }
@@ -654,7 +677,7 @@ impl Room {
         changes.extend(followers.into_iter().map(|(user, nick)| RoomChange::Follower(user, nick)));
         for user in std::mem::take(&mut draft.changed_members) {
             let member = self.members.get(&user);
-            let value = member.map(wire::encode).transpose()?.map(Into::into);
+            let value = member.map(Member::to_row).transpose()?.map(Into::into);
             changes.push(RoomChange::Affiliation {
                 user,
                 value,

@@ -17,7 +17,9 @@ use althing_proto::stanza::{Kind, StanzaCondition};
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::{ArchiveQuery, GetAccount, MAX_PAGE, RoomMessage, StorageError};
 
-use super::room::{Crowding, Found, Incoming, Retracted, Room, author_id, invitees, retracted_id};
+use super::room::{
+    Crowding, Found, Incoming, Retracted, Room, author_id, invitees, retracted_id, subscribed_user,
+};
 use super::stored;
 use crate::archive::corrections::{Version, versions_of};
 
@@ -38,6 +40,9 @@ pub(super) async fn find(
     if let Some(crowding) = room.crowding(incoming) {
         let evicted = find_evicted(node, &incoming.sender.jid, crowding).await?;
         return Ok(Found { evicted, ..Found::default() });
+    }
+    if let Some(user) = subscribed_user(incoming) {
+        return Ok(Found { has_account: has_account(node, &user).await?, ..Found::default() });
     }
     let (id, invitees) = (retracted_id(incoming.stanza), invitees(incoming.stanza));
     if id.is_none() && invitees.is_empty() || !room.deserves_search(incoming) {

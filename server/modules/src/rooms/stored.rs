@@ -21,7 +21,7 @@ use althing_storage::{
     ReadRoomArchive, ReadRoomRows, RoomChange, RoomMessage, RoomPart, RoomTombstone, StorageError,
 };
 
-use super::room::{MAX_HISTORY_BYTES, Read, Rows, Settings, Wanted, fits_history};
+use super::room::{MAX_HISTORY_BYTES, Member, Read, Rows, Settings, Wanted, fits_history};
 use crate::archive::search::ArchiveOf;
 use crate::archive::{described, results, scheduler};
 
@@ -60,7 +60,7 @@ pub(super) async fn load(node: &NodeContext, room: &BareJid) -> Result<Rows, Int
     };
     let (settings, members, occupants, events, messages) = try_join5(
         settings(node, room),
-        decoded(node, room, RoomPart::Affiliations),
+        members(node, room),
         decoded(node, room, RoomPart::Occupants),
         // A search from the first number would walk over all deleted rows.
         decoded(node, room, RoomPart::EventsAfter(head.expired_events)),
@@ -152,6 +152,12 @@ pub(super) async fn read_pages(
 pub(super) async fn settings(node: &NodeContext, room: &BareJid) -> Result<Option<Settings>, Interruption> {
     let rows = node.storage.list(ReadRoomRows::new(room, RoomPart::Settings)).await?;
     Ok(rows.first().map(|row| serde_json::from_slice(&row.value)).transpose()?)
+}
+
+/// The affiliations of a room, including bans.
+pub(super) async fn members(node: &NodeContext, room: &BareJid) -> Result<Vec<Member>, Interruption> {
+    let rows = node.storage.list(ReadRoomRows::new(room, RoomPart::Affiliations)).await?;
+    Ok(rows.iter().map(|row| Member::from_row(&row.value)).collect::<Result<_, _>>()?)
 }
 
 /// The members who do not have the room among their conversations.

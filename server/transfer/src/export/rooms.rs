@@ -79,7 +79,7 @@ impl Export<'_, '_> {
             // The row has the request by which an owner has set the vCard.
             stored(&row.value)?.children().try_for_each(|vcard| self.out.element(vcard))?;
         }
-        for Member { user, affiliation, nick, reason, hats } in self.store.room_members(room)? {
+        for Member { user, affiliation, nick, reason, hats, .. } in self.store.room_members(room)? {
             let hats = hats.iter().map(|hat| {
                 Element::builder("hat", EXTENSION)
                     .set(name!("uri"), &hat.uri)

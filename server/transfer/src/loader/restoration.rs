@@ -220,8 +220,16 @@ impl<'a> Loader<'a> {
                 return Ok(());
             }
             Some(_) if is_banned => "this room has banned the user",
-            Some(_) => {
-                self.add_member(origin, room, member.clone());
+            Some(here) => {
+                let mut member = member.clone();
+                // The user may not know today's password.
+                if let Some(ended) = member.subscription.take_if(|_| here.has_password) {
+                    self.report.warn_of(Some(room), "no subscription, because this room has a password");
+                    if ended.owns_membership {
+                        return Ok(());
+                    }
+                }
+                self.add_member(origin, room, member);
                 return Ok(());
             }
         };
@@ -231,19 +239,29 @@ impl<'a> Loader<'a> {
 
     /// The nickname is a separate change, because someone else may have taken it.
     fn add_member(&mut self, origin: &Origin, room: &BareJid, member: Member) {
-        let Member { user, affiliation, nick, reason, hats } = member;
+        let subscribe = member.subscriber().map(|subscriber| Change::Subscribe(vec![subscriber]));
+        let Member { user, affiliation, nick, reason, hats, subscription } = member;
         let update =
             Update { affiliations: [(user.clone(), affiliation)].into(), reason, ..Update::default() };
         let mut send = |change: Change| self.store.server.perform(Action::ChangeRoom { room, change });
-        if let Err(error) = send(Change::Update(update.clone())) {
+        // A membership that comes only from subscribing has to end with the subscription again.
+        let (first, subscribe) = match subscribe {
+            Some(subscribe) if subscription.is_some_and(|it| it.owns_membership) => (subscribe, None),
+            subscribe => (Change::Update(update.clone()), subscribe),
+        };
+        let nick = nick.filter(|_| subscribe.is_none() && matches!(first, Change::Update(_)));
+        if let Err(error) = send(first) {
             self.report.skip_of(Some(room), origin, 1, &format!("a membership was not restored: {error}"));
             return;
         }
         let nick = nick.map(|nick| Change::UpdateWithNick(update, nick));
         let hats = (!hats.is_empty()).then_some(Change::SetHats { user, hats });
-        for change in nick.into_iter().chain(hats) {
+        for change in nick.into_iter().chain(subscribe).chain(hats) {
             if let Err(error) = send(change) {
-                self.report.warn_of(Some(room), &format!("a nickname or hat was not restored: {error}"));
+                self.report.warn_of(
+                    Some(room),
+                    &format!("a nickname, subscription or hat was not restored: {error}"),
+                );
             }
         }
         self.report.count(Kind::RoomMemberships, Effect::New);

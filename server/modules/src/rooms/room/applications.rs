@@ -93,7 +93,11 @@ impl Room {
         };
         if visitor.role == Role::Visitor {
             let (nick, actor) = (visitor.nick().to_owned(), self.nicks.get(&sender.jid).cloned());
-            self.set_role(&nick, Role::Participant, &Cause { actor: actor.as_deref(), ..Cause::default() });
+            self.impose_role(
+                &nick,
+                Role::Participant,
+                &Cause { actor: actor.as_deref(), ..Cause::default() },
+            );
         }
         Ok(())
     }

@@ -34,7 +34,7 @@ impl Room {
 
     /// Makes a member whom an operator or application has just added a follower.
     pub(super) fn record_added_follower(&mut self, user: &BareJid) {
-        if self.has_followers() && self.is_local_member(user) {
+        if self.has_followers() && self.is_local_member(user) && !self.is_subscribed_to_messages(user) {
             let nick = self.members.get(user).and_then(|member| member.nick.clone());
             let nick = nick.or_else(|| user.node().map(|name| name.as_str().to_owned()));
             self.draft.followers.entry(user.clone()).or_insert(nick);
@@ -46,6 +46,13 @@ impl Room {
         let is_stored = self.facts.stores_followers && self.is_local_member(user);
         if is_stored && !self.occupants.values().any(|occupant| occupant.user == *user) {
             self.draft.followers.insert(user.clone(), None);
+        }
+    }
+
+    /// A subscriber follows the room only while it is an occupant. Otherwise its events alert it.
+    pub(super) fn end_subscribed_follower(&mut self, user: &BareJid) {
+        if self.is_subscribed_to_messages(user) {
+            self.end_follower(user);
         }
     }
 

@@ -153,7 +153,7 @@ impl Room {
             limit_size("a query to an occupant", incoming.bytes, MAX_QUERY_BYTES)?;
         } else {
             // Such a request can ring a phone or offer a file, so it is a way to write privately.
-            self.check_private_sender(asker)?;
+            self.check_private_sender(asker.role)?;
             limit_size("a request to an occupant", incoming.bytes, MAX_MESSAGE_BYTES)?;
         }
         let (target, id) = (self.occupant_named(nick)?, stanza.id().unwrap_or_default());

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use althing_cluster::wire;
 use althing_proto::form::{Field, Form};
 use althing_proto::jid::BareJid;
 use althing_proto::muc::Affiliation;
@@ -18,9 +17,11 @@ use althing_storage::{AccountId, MAX_DOCUMENT_BYTES, RoomChange, RoomData, impor
 
 use super::lifecycle::{Phase, Settings};
 use super::messages::{MAX_SUBJECT_BYTES, Subject};
+use super::rights::UNAPPROVED;
 use super::{Hat, Member, filtered};
 use crate::pubsub::import::UnusedOption;
 use crate::rooms::options::PREFIX;
+use crate::rooms::subscriptions::Subscription;
 
 /// Number of affiliations in one entry of an import.
 const MEMBERS_PER_ENTRY: usize = 50;
@@ -40,6 +41,12 @@ pub enum RoomImportError {
     /// The vCard exceeds the limit of documents.
     #[error("the vCard is larger than 1 MiB")]
     LargeVcard,
+    /// A subscriber is banned.
+    #[error("the subscriber is banned from the room")]
+    BannedSubscriber,
+    /// The nickname of a subscriber is no resourcepart, or another member has reserved it.
+    #[error("the nickname of the subscriber is not valid, or belongs to another member")]
+    SubscriberNick,
 }
 
 /// A persistent room.
@@ -57,7 +64,7 @@ pub struct ImportedRoom {
 }
 
 fn row(member: &Member) -> anyhow::Result<RoomChange> {
-    let (user, value) = (member.user.clone(), Some(wire::encode(member)?.into()));
+    let (user, value) = (member.user.clone(), Some(member.to_row()?.into()));
     Ok(RoomChange::Affiliation { user, value, outlasts_account: member.is_banned() })
 }
 
@@ -162,6 +169,34 @@ impl ImportedRoom {
         address.map(|_| self.members.len()).map_err(|_| RoomImportError::ReservedNick)
     }
 
+    /// Adds the subscription of a local user, after the affiliations. A user without one gets a membership that ends with the
+    /// subscription. Returns the number of all affiliations.
+    pub fn subscribe(
+        &mut self,
+        user: BareJid,
+        nick: &str,
+        mut subscription: Subscription,
+    ) -> Result<usize, RoomImportError> {
+        let domain = BareJid::from_parts(None, user.domain());
+        if self.members.get(&user).or_else(|| self.members.get(&domain)).is_some_and(Member::is_banned) {
+            return Err(RoomImportError::BannedSubscriber);
+        }
+        let address = self.jid.with_resource_str(nick).map_err(|_| RoomImportError::SubscriberNick)?;
+        let nick = Some(address.resource().as_str().to_owned());
+        if self.members.values().any(|other| other.nick == nick && other.user != user) {
+            return Err(RoomImportError::SubscriberNick);
+        }
+        subscription.owns_membership |= !self.members.contains_key(&user);
+        let reason = (!self.settings.options.is_members_only).then(|| UNAPPROVED.to_owned());
+        let new = Member { reason, ..Member::new(user.clone(), Affiliation::Member) };
+        let member = self.members.entry(user).or_insert(new);
+        subscription.owns_nick |= member.nick.is_none();
+        member.nick = nick;
+        member.subscription = Some(subscription);
+        self.settings.options.allows_subscriptions = true;
+        Ok(self.members.len())
+    }
+
     /// Leaves out the affiliation of a user whose account was deleted here, unless it is a ban. The digest still has it.
     pub fn leave_out(&mut self, user: BareJid) {
         self.deleted.insert(user);
@@ -236,7 +271,10 @@ impl ImportedRoom {
     /// The digest of the affiliations.
     pub fn members_digest(&self) -> u64 {
         let parts = self.members.values().flat_map(|member| {
+            let nodes = member.subscription.iter().flat_map(|it| &it.nodes).map(|node| node.uri());
             [member.user.as_str(), member.affiliation.name(), member.nick.as_deref().unwrap_or_default()]
+                .into_iter()
+                .chain(nodes)
         });
         import_digest(&parts.map(str::as_bytes).collect::<Vec<_>>())
     }
@@ -246,8 +284,7 @@ impl ImportedRoom {
         &self,
         stored: impl Iterator<Item = &'a [u8]>,
     ) -> anyhow::Result<Vec<RoomChange>> {
-        let stored =
-            stored.map(|row| wire::decode::<Member>(row).map(|member| (member.user.clone(), member)));
+        let stored = stored.map(|row| Member::from_row(row).map(|member| (member.user.clone(), member)));
         let mut stored = stored.collect::<Result<BTreeMap<_, _>, _>>()?;
         let mut changes = Vec::new();
         for member in self.stored_members() {
@@ -255,6 +292,7 @@ impl ImportedRoom {
                 here.is_banned()
                     || here.affiliation == member.affiliation
                         && (member.nick.is_none() || here.nick == member.nick)
+                        && here.subscriber() == member.subscriber()
             };
             if !stored.remove(&member.user).is_some_and(is_same) {
                 changes.push(row(member)?);

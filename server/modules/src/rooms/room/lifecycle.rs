@@ -264,7 +264,7 @@ impl Room {
     ///
     /// The first configuration is a change too. Conversations reads a room's features again only after this notice; without it,
     /// it takes a new private group for a public channel, and does not encrypt.
-    fn configure(&mut self, options: Options) {
+    pub(super) fn configure(&mut self, options: Options) {
         let was_logged = self.is_logged();
         self.settings.phase = Phase::Open;
         let old = std::mem::replace(&mut self.settings.options, options);
@@ -283,6 +283,7 @@ impl Room {
         self.limit_archive();
         self.review_all();
         self.review_registrations();
+        self.review_subscriptions(&old);
     }
 
     pub(super) fn announce_change(&mut self, codes: &[Status]) {
@@ -320,7 +321,7 @@ impl Room {
                 Phase::Absent => false,
                 Phase::Locked(_) | Phase::Destroyed(_) => true,
                 Phase::Open => {
-                    !self.settings.options.is_persistent
+                    !self.settings.options.is_persistent && self.subscribers.is_empty()
                         || self.settings.needs_members() && self.members.values().all(Member::is_banned)
                 }
             }
@@ -380,11 +381,13 @@ impl Room {
                     self.record_added_follower(&change.user);
                 }
             }
+            Change::Subscribe(subscribers) => self.subscribe_for_operator(subscribers)?,
+            Change::Unsubscribe(user) => self.end_subscription(&user),
             Change::SetHats { user, hats } => self.set_hats(&user, hats)?,
             Change::Kick { nick, reason } => {
-                self.occupant_named(&nick)?;
+                self.user_named(&nick)?;
                 let reason = check_reason(reason)?;
-                self.set_role(
+                self.impose_role(
                     &nick,
                     Role::None,
                     &Cause { reason: reason.as_deref(), ..Cause::default().with(Status::Kicked) },
@@ -402,7 +405,9 @@ impl Room {
     /// Refuses options that would end the room at once.
     fn check_persistence(&self, options: &Options) -> Handled {
         require(
-            options.is_persistent || !self.occupants.is_empty(),
+            options.is_persistent
+                || !self.occupants.is_empty()
+                || options.allows_subscriptions && !self.subscribers.is_empty(),
             StanzaCondition::NotAcceptable,
             "a room without occupants has to be persistent",
         )

@@ -77,6 +77,7 @@ impl Room {
             }
         }
         members.retain(|member| !self.occupants.values().any(|occupant| occupant.user == *member));
+        members.retain(|member| !self.is_subscribed_to_messages(member));
         if self.notifies_followers() {
             members.retain(|member| self.is_remote(&member.clone().into()));
         }

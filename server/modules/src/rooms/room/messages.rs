@@ -61,7 +61,7 @@ pub(crate) fn fits_history(message: &RoomMessage) -> bool {
 }
 
 /// The subject of a message that changes the subject of the room (§8.1).
-fn new_subject(message: &Element) -> Option<&Element> {
+pub(super) fn new_subject(message: &Element) -> Option<&Element> {
     let has = |name| message.has_child(name, ns::CLIENT);
     message.get_child("subject", ns::CLIENT).filter(|_| !has("body") && !has("thread"))
 }
@@ -121,8 +121,7 @@ impl Room {
         if self.is_sent_again(incoming) {
             return Ok(());
         }
-        let occupant = self.sending_occupant(&incoming.sender)?;
-        let (address, role) = (Jid::from(occupant.address.clone()), occupant.role);
+        let (address, role) = self.speaker(&incoming.sender)?;
         // First, since a message that is refused can have caused a search as well.
         self.limit_rate(incoming)?;
         if !self.receive_command(incoming, &address, role)? {
@@ -152,6 +151,7 @@ impl Room {
         self.check_speaker(incoming.stanza.element(), role)?;
         let element = self.reflected_message(incoming)?;
         self.limit_copies(incoming)?;
+        self.limit_fan_out(incoming)?;
         self.check_disk()?;
         let mut has_lost_subject = false;
         if let Some(subject) = new_subject(&element) {
@@ -251,6 +251,7 @@ impl Room {
         let message = Stanza::from_parts(Kind::Message(MessageType::Groupchat), Some(from), None, element);
         let shared = SharedStanza::from(message.clone());
         self.broadcast(shared.clone());
+        self.record_events(&message, id, author.map(|author| &author.user));
         if let Some(author) = author {
             self.record_mentions(&message, author);
             self.record_text(&message, &author.user, is_stored.then_some(self.head.messages.end));

@@ -296,6 +296,7 @@ impl Room {
     fn dismiss(&mut self, mut occupant: Occupant, cause: &Cause<'_>) {
         occupant.role = Role::None;
         self.may_show_more |= occupant.is_shown;
+        self.end_subscribed_follower(&occupant.user);
         let presence = self.own_presence(&occupant, cause);
         for client in occupant.clients() {
             self.emit(Event::Direct {

@@ -206,7 +206,7 @@ impl Room {
     }
 
     /// §7.2.5 to §7.2.10, without the limits.
-    fn check_admission(&self, sender: &Sender, request: &Element, nick: &str) -> Handled {
+    pub(super) fn check_admission(&self, sender: &Sender, request: &Element, nick: &str) -> Handled {
         if !self.exists_for(sender) {
             return Err(self.absence());
         }

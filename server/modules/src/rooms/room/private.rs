@@ -9,12 +9,11 @@ use althing_base::rules::room_events::{Event, Notice};
 use althing_base::rules::shared_stanza::SharedStanza;
 use althing_engine::core::message_entry::stanza_id;
 use althing_proto::jid::{BareJid, Jid};
-use althing_proto::muc;
+use althing_proto::muc::{self, Role};
 use althing_proto::stanza::{Kind, MessageType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::{MAX_LARGE_MESSAGE_BYTES, MAX_MESSAGE_BYTES};
 
-use super::occupants::Occupant;
 use super::remote::MAX_FEDERATED_BYTES;
 use super::{Handled, Incoming, MAX_ANSWER_BYTES, Room, bad_request, limit_size, require};
 
@@ -25,7 +24,7 @@ pub(super) const MAX_STORED_BYTES: usize = MAX_LARGE_MESSAGE_BYTES;
 pub(crate) struct PrivateCopy {
     pub(crate) id: StanzaId,
     pub(crate) account: BareJid,
-    /// The clients that get the event.
+    /// The clients that get the event. A subscriber has none, and gets the copy like any message to its account.
     pub(crate) clients: Vec<Jid>,
     /// The message, to one of them.
     pub(crate) message: Stanza,
@@ -37,24 +36,19 @@ pub(crate) struct PrivateCopy {
 }
 
 impl Room {
-    pub(super) fn check_private_sender(&self, sender: &Occupant) -> Handled {
-        let is_allowed =
-            self.settings.options.private_messages_from.is_some_and(|least| sender.role >= least);
+    pub(super) fn check_private_sender(&self, role: Role) -> Handled {
+        let is_allowed = self.settings.options.private_messages_from.is_some_and(|least| role >= least);
         require(is_allowed, StanzaCondition::Forbidden, "you cannot send private messages in this room")
     }
 
-    /// The author and the recipient of a private message, if it is permitted.
-    pub(super) fn private_parties(
-        &self,
-        incoming: &Incoming<'_>,
-        nick: &str,
-    ) -> Handled<(&Occupant, &Occupant)> {
+    /// The author's address in the room and the recipient of a private message, if it is permitted.
+    pub(super) fn private_parties(&self, incoming: &Incoming<'_>, nick: &str) -> Handled<(Jid, &BareJid)> {
         if incoming.stanza.kind() == Kind::Message(MessageType::Groupchat) {
             return Err(bad_request("a private message cannot have the type groupchat"));
         }
-        let author = self.sending_occupant(&incoming.sender)?;
-        self.check_private_sender(author)?;
-        Ok((author, self.occupant_named(nick)?))
+        let (author, role) = self.speaker(&incoming.sender)?;
+        self.check_private_sender(role)?;
+        Ok((author, self.user_named(nick)?))
     }
 
     pub(super) fn forward_private_message(&mut self, incoming: &Incoming<'_>, nick: &str) -> Handled {
@@ -63,11 +57,13 @@ impl Room {
         }
         let (kind, (author, receiver)) = (incoming.stanza.kind(), self.private_parties(incoming, nick)?);
         require(
-            !self.facts.bots.contains(&receiver.user),
+            !self.facts.bots.contains(receiver),
             StanzaCondition::NotAcceptable,
             "a bot gets no private messages in a room: mention it, or chat with it directly",
         )?;
-        let (account, clients) = (receiver.user.clone(), Vec::from_iter(receiver.clients().cloned()));
+        let account = receiver.clone();
+        let clients = self.occupants.get(nick).into_iter().flat_map(|occupant| occupant.clients());
+        let clients = Vec::from_iter(clients.cloned());
         let mut element = self.reflected_message(incoming)?;
         // Each client has its own event, and all of them have to fit into a task for another node.
         let limit = (MAX_ANSWER_BYTES / clients.len().max(1)).max(MAX_MESSAGE_BYTES);
@@ -75,11 +71,18 @@ impl Room {
         let limit = if is_remote { limit.min(MAX_FEDERATED_BYTES) } else { limit };
         limit_size("a private message to this occupant", incoming.bytes, limit)?;
         element.append_child(muc::user_element([], &[]));
-        let message = Stanza::from_parts(kind, Some(author.address.clone().into()), None, element);
+        let message = Stanza::from_parts(kind, Some(author), None, element);
         self.limit_rate(incoming)?;
 
-        let copy = clients.last().map(|client| message.with_to(client.clone()));
-        let copy = copy.and_then(|copy| Some((self.storage_policy(&copy, &account)?, copy)));
+        let copy = message.with_to(clients.last().cloned().unwrap_or_else(|| account.clone().into()));
+        let policy = self.storage_policy(&copy, &account).filter(|it| it.is_pending || !clients.is_empty());
+        if clients.is_empty() {
+            // The step needs an event to be committed, and to recognize the message if it is sent again.
+            let notice = Notice::Stanzas(Vec::new());
+            self.emit(Event::Direct { to: incoming.sender.jid.clone(), notice, is_stored: true });
+            self.draft.routed.extend(policy.is_none().then(|| copy.clone()));
+        }
+        let copy = policy.map(|policy| (policy, copy));
         let id = self.private_id(incoming);
         let published = SharedStanza::from(match copy {
             Some(_) => message.with_child(stanza_id(&account, id)),

@@ -19,6 +19,7 @@ use crate::archive::query;
 use crate::archive::query::Query;
 use crate::archive::search::FULL_TEXT;
 use crate::archive::{EXTENDED, TOMBSTONES};
+use crate::rooms::subscriptions::MUCSUB;
 
 /// The `FORM_TYPE` of the information about a room.
 const ROOM_INFO: &str = "http://jabber.org/protocol/muc#roominfo";
@@ -149,7 +150,7 @@ impl Room {
         }
     }
 
-    /// Whether the sender is in the room, or could enter it without a password.
+    /// Whether the sender is in the room, has subscribed, or could enter it without a password.
     pub(in crate::rooms) fn can_read(&self, sender: &Sender) -> bool {
         let options = &self.settings.options;
         let least = match (&options.password, options.is_members_only) {
@@ -157,7 +158,9 @@ impl Room {
             (None, true) => Affiliation::Member,
             (None, false) => Affiliation::None,
         };
-        self.nicks.contains_key(&sender.jid) || self.affiliation(&sender.user) >= least
+        self.nicks.contains_key(&sender.jid)
+            || self.is_subscriber(&sender.user)
+            || self.affiliation(&sender.user) >= least
     }
 
     fn wanted_from_store(&self, sender: &Sender, payload: &Element, is_get: bool) -> Handled<Option<Wanted>> {
@@ -267,7 +270,13 @@ impl Room {
         }
         Info {
             identities: vec![Identity::new("conference", "text").named(self.name())],
-            features: FEATURES.into_iter().chain(kind).chain(archive).map(str::to_owned).collect(),
+            features: FEATURES
+                .into_iter()
+                .chain(kind)
+                .chain(archive)
+                .chain(self.offers_subscriptions().then_some(MUCSUB))
+                .map(str::to_owned)
+                .collect(),
             forms: vec![form],
         }
     }

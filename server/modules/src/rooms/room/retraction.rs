@@ -170,11 +170,19 @@ impl Room {
             self.history.retain(|other| other.number() != message.number());
             // The first one is committed with the retraction, however full the step is.
             match message.number() == retracted.message.number() {
-                true => self.store_tombstone(tombstone),
+                true => self.store_retraction(tombstone),
                 false => self.retracted.push_back(tombstone),
             }
         }
         has_lost_subject
+    }
+
+    /// Replaces a retracted message in the archive, and in the accounts of subscribers.
+    pub(super) fn store_retraction(&mut self, tombstone: RoomMessage) {
+        if self.head.messages.contains(&tombstone.number()) {
+            self.record_retracted_events(&tombstone);
+        }
+        self.store_tombstone(tombstone);
     }
 
     pub(super) fn store_tombstone(&mut self, tombstone: RoomMessage) {

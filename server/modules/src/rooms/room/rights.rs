@@ -15,6 +15,7 @@ use althing_proto::xml::{Element, name};
 use super::occupants::{Cause, Occupant, Review};
 use super::{Handled, Room, Sender, bad_request, limit_size, require, text_element};
 use crate::rooms::operator::OccupantDetails;
+use crate::rooms::subscriptions::{Subscriber, Subscription};
 
 /// Maximum number of changes in one request.
 pub(super) const MAX_ITEMS: usize = 100;
@@ -40,6 +41,9 @@ pub struct Member {
     pub reason: Option<String>,
     /// The titles that the others see.
     pub hats: Vec<Hat>,
+    /// The user's subscription (MucSub). In [the row](Self::from_row) it follows the other fields, if there is one.
+    #[serde(skip)]
+    pub subscription: Option<Subscription>,
 }
 
 /// A title of a user in a room (XEP-0317).
@@ -53,7 +57,31 @@ pub struct Hat {
 
 impl Member {
     pub(super) fn new(user: BareJid, affiliation: Affiliation) -> Self {
-        Member { user, affiliation, nick: None, reason: None, hats: Vec::new() }
+        Member { user, affiliation, nick: None, reason: None, hats: Vec::new(), subscription: None }
+    }
+
+    /// Reads the row of an affiliation.
+    ///
+    /// # Errors
+    /// The row is damaged.
+    pub fn from_row(row: &[u8]) -> Result<Self, WireError> {
+        let (member, rest) = wire::decode_first::<Member>(row)?;
+        let subscription = (!rest.is_empty()).then(|| wire::decode(rest)).transpose()?;
+        Ok(Member { subscription, ..member })
+    }
+
+    pub(super) fn to_row(&self) -> Result<Vec<u8>, WireError> {
+        match &self.subscription {
+            Some(subscription) => wire::encode(&(self, subscription)),
+            None => wire::encode(self),
+        }
+    }
+
+    /// The member as a subscriber, if it is one.
+    #[must_use]
+    pub fn subscriber(&self) -> Option<Subscriber> {
+        let nodes = self.subscription.as_ref()?.nodes.clone();
+        Some(Subscriber { user: self.user.clone(), nick: self.nick.clone()?, nodes })
     }
 
     pub(super) fn is_banned(&self) -> bool {
@@ -209,6 +237,7 @@ impl Room {
             {
                 Role::Visitor
             }
+            Affiliation::Member if self.subscription_of(user).is_some_and(|it| it.is_muted) => Role::Visitor,
             Affiliation::Member | Affiliation::None => Role::Participant,
         }
     }
@@ -216,6 +245,7 @@ impl Room {
     pub(super) fn take_member(&mut self, user: &BareJid) -> Option<Member> {
         self.remember_affiliation(user);
         let member = self.members.remove(user)?;
+        self.subscribers.remove(user);
         member.nick.iter().for_each(|nick| drop(self.reserved.remove(nick)));
         self.draft.changed_members.insert(user.clone());
         Some(member)
@@ -224,6 +254,7 @@ impl Room {
     pub(super) fn put_member(&mut self, member: Member) {
         self.remember_affiliation(&member.user);
         self.reserved.extend(member.nick.clone().map(|nick| (nick, member.user.clone())));
+        self.subscribers.extend(member.subscription.is_some().then(|| member.user.clone()));
         self.draft.changed_members.insert(member.user.clone());
         self.members.insert(member.user.clone(), member);
     }
@@ -286,8 +317,8 @@ impl Room {
             }
         }
         // §17.4. A role was checked against the old affiliation, so a new admin could lose its voice.
-        let mut targets = roles.iter().filter_map(|change| self.occupants.get(&change.nick));
-        if targets.any(|target| affiliations.iter().any(|change| change.user == target.user)) {
+        let mut targets = roles.iter().filter_map(|change| self.user_named(&change.nick).ok());
+        if targets.any(|target| affiliations.iter().any(|change| change.user == *target)) {
             return Err(bad_request(
                 "a request can change either the role or the affiliation of a user, not both",
             ));
@@ -299,15 +330,26 @@ impl Room {
         }
         for RoleChange { nick, role, reason } in roles {
             let cause = Cause { actor: actor.as_deref(), reason: reason.as_deref(), ..Cause::default() };
-            self.set_role(&nick, role, &if role == Role::None { cause.with(Status::Kicked) } else { cause });
+            self.impose_role(
+                &nick,
+                role,
+                &if role == Role::None { cause.with(Status::Kicked) } else { cause },
+            );
         }
         Ok(())
     }
 
     fn read_role_change(&self, sender: &Sender, item: &Element, role: Role) -> Handled<RoleChange> {
         let nick = item.attr("nick").ok_or_else(|| bad_request("a role change requires a nickname"))?;
-        let target = self.occupant_named(nick)?;
-        let (own, other) = (self.authority(sender), self.affiliation(&target.user));
+        let target = self.user_named(nick)?;
+        let current = match self.occupants.get(nick) {
+            Some(occupant) => occupant.role,
+            None => self.check_role_of_absent(target, role).map(|()| self.default_role(target))?,
+        };
+        // A membership that comes only from subscribing must not put a user above a moderator without one.
+        let is_only_subscriber = self.subscription_of(target).is_some_and(|it| it.owns_membership);
+        let other = if is_only_subscriber { Affiliation::None } else { self.affiliation(target) };
+        let own = self.authority(sender);
         let is_allowed = match role {
             // §8.2.
             Role::None => other <= own,
@@ -323,8 +365,7 @@ impl Room {
             "the affiliation of this occupant is too high for that",
         )?;
         // §9.6, §9.7.
-        let is_allowed =
-            own >= Affiliation::Admin || role != Role::Moderator && target.role != Role::Moderator;
+        let is_allowed = own >= Affiliation::Admin || role != Role::Moderator && current != Role::Moderator;
         require(is_allowed, StanzaCondition::Forbidden, "only admins can appoint and remove moderators")?;
         Ok(RoleChange { nick: nick.to_owned(), role, reason: reason_in(item)? })
     }
@@ -345,7 +386,7 @@ impl Room {
             (Some(jid), nick) => {
                 (Jid::new(jid).map_err(|_| StanzaCondition::JidMalformed)?.into_bare(), nick)
             }
-            (None, Some(nick)) => (self.occupant_named(nick)?.user.clone(), None),
+            (None, Some(nick)) => (self.user_named(nick)?.clone(), None),
             (None, None) => return Err(bad_request("an affiliation change requires an address")),
         };
         let is_separated = self.facts.config.separates(self.jid.domain().as_str(), user.domain().as_str());
@@ -442,6 +483,12 @@ impl Room {
         if *affiliation >= Affiliation::Member {
             member.nick = nick.clone().or(old.nick).filter(|nick| !nick.is_empty());
             member.hats = old.hats;
+            // The membership no longer depends on the subscription, which in turn needs a nickname.
+            member.subscription = old.subscription.filter(|_| member.nick.is_some()).map(|it| Subscription {
+                owns_membership: false,
+                owns_nick: it.owns_nick && nick.is_none(),
+                ..it
+            });
         }
         if *affiliation != Affiliation::None {
             self.put_member(member.clone());
@@ -517,7 +564,7 @@ impl Room {
     }
 
     /// The nicknames of a user in the room, each with its role.
-    fn roles_of(&self, user: &BareJid) -> Vec<(String, Role)> {
+    pub(super) fn roles_of(&self, user: &BareJid) -> Vec<(String, Role)> {
         let own = self.occupants.values().filter(|occupant| occupant.user == *user);
         own.map(|occupant| (occupant.nick().to_owned(), occupant.role)).collect()
     }

@@ -9,7 +9,7 @@ use althing_proto::stanza::{StanzaCondition, StanzaError};
 
 use super::rights::{AffiliationChange, MAX_ITEMS};
 use super::{Handled, Room};
-use crate::rooms::options::logging_field;
+use crate::rooms::options::{PREFIX, SUBSCRIPTIONS_OPTION, logging_field};
 
 const OWNERS: &str = "muc#roomconfig_roomowners";
 const ADMINS: &str = "muc#roomconfig_roomadmins";
@@ -35,6 +35,11 @@ impl Room {
         let lists =
             [field(ADMINS, "Admins", Affiliation::Admin), field(OWNERS, "Owners", Affiliation::Owner)];
         let mut form = self.settings.options.form().with(logging_field());
+        let subscriptions = Some(format!("{PREFIX}{SUBSCRIPTIONS_OPTION}"));
+        form.fields.retain(|field| self.facts.stores_subscriptions || field.var != subscriptions);
+        for field in form.fields.iter_mut().filter(|field| field.var == subscriptions) {
+            field.var = Some(SUBSCRIPTIONS_OPTION.to_owned());
+        }
         if self.facts.stores_nick_rules {
             form.fields.extend(self.settings.options.nick_rules.fields());
         }

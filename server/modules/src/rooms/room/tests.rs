@@ -49,6 +49,7 @@ fn facts(node: &NodeContext, now: Timestamp) -> Facts {
         is_disk_full: false,
         is_creator_at_limit: false,
         has_older_node: false,
+        stores_subscriptions: true,
         stores_followers: true,
         stores_nick_rules: true,
         max_message_bytes: node.storage.max_message_bytes(),

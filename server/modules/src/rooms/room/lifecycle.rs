@@ -249,8 +249,12 @@ impl Room {
             (FormKind::Cancel, Phase::Locked(_)) => self.destroy(Destruction::default()),
             (FormKind::Cancel, _) => {}
             _ => {
-                let (options, changes) =
-                    (self.settings.options.changed_by(&form)?, self.staff_changes(&form)?);
+                let mut options = self.settings.options.changed_by(&form)?;
+                if !self.facts.stores_nick_rules {
+                    // The form does not offer them yet, and an older node would lose them.
+                    options.nick_rules = self.settings.options.nick_rules;
+                }
+                let changes = self.staff_changes(&form)?;
                 // Before the options, so that new admins stay in a room that becomes members-only.
                 let actor = self.nicks.get(&sender.jid).cloned();
                 self.change_affiliations(&changes, actor.as_deref())?;

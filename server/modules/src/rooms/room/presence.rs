@@ -85,6 +85,13 @@ impl Room {
         let is_same_session = self.session_of(&sender.jid) == sender.session;
         self.limit_rate(incoming)?;
         if !is_same_nick {
+            // §7.6: the condition for a room whose nicknames are locked down.
+            require(
+                !self.settings.options.nick_rules.forbids_change,
+                StanzaCondition::NotAcceptable,
+                "nicknames cannot be changed in this room",
+            )?;
+            self.check_reserved_nick(address.resource().as_str(), sender)?;
             self.check_nick(address.resource().as_str(), &sender.user)?;
             // The other clients keep the old nickname, so the room gets a further occupant.
             if self.occupant_named(&old_nick)?.devices.len() > 1 {
@@ -226,7 +233,19 @@ impl Room {
                 .is_some_and(|given| hash(&given.text()) == hash(password));
             require(is_right, StanzaCondition::NotAuthorized, "the room password is missing or wrong")?;
         }
+        self.check_reserved_nick(nick, sender)?;
         self.check_nick_owner(nick, &sender.user)
+    }
+
+    /// Refuses another nickname than the reserved one, if the room enforces that (§7.2.2).
+    fn check_reserved_nick(&self, nick: &str, sender: &Sender) -> Handled {
+        let is_allowed = !self.settings.options.nick_rules.enforces_reserved
+            || self.reserved_nick(sender).is_none_or(|reserved| reserved == nick);
+        require(
+            is_allowed,
+            StanzaCondition::NotAcceptable,
+            "you must use your reserved nickname in this room",
+        )
     }
 
     /// `None` unless the stanza is a request to join that would fail only because its nickname or the room is full. Remote users

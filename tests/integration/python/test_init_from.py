@@ -4,9 +4,7 @@ tests/interop/moving/stock.py replaces real servers.
 """
 
 import json
-import shlex
 import stat
-import subprocess
 import tomllib
 
 import pytest
@@ -14,8 +12,7 @@ import pytest
 from harness.bosh import BoshClient
 from harness.client import Client
 from harness.endpoint import Account
-from harness.node import Node, binary
-from harness.wait import TIMEOUT_S
+from harness.node import Node
 
 SECRET = "a secret of the gateway"
 EJABBERD = """
@@ -128,18 +125,6 @@ def test_json_lists_what_was_not_carried_over(tmp_path):
     result = json.loads(init(node, "ejabberd.yml", ADMIN + "sql_password: hush-hush\n", "--json", *own))
     assert (result["domains"], result["admins"]) == (["a.test"], ["ann@a.test"])
     assert "sql_password (ejabberd.yml:5)" in [note["option"] for note in result["untranslated"]]
-
-
-def test_the_printed_steps_disable_a_blocked_user(tmp_path):
-    node, user = Node(tmp_path), Account("-$(bob);@a.test", "secret")
-    text = LOGIN % "{deny: {user: ['-$(Bob);', eve@remote.test]}, allow: all}"
-    printed = init(node, "a.yml", text, "--certificate", node.certificate, "--key", node.key)
-    [step] = [shlex.split(line, comments=True) for line in printed.splitlines() if "# blocked in" in line]
-    add = [binary(), "user", "add", "--password-stdin", *step[3:]]
-    subprocess.run(add, input=user.password, text=True, check=True, timeout=TIMEOUT_S)
-    subprocess.run([binary(), *step[1:]], check=True, timeout=TIMEOUT_S)
-    assert [(row["jid"], row["disabled"]) for row in node.rows("user", "list", "--long")] == [(user.jid, True)]
-    assert tomllib.loads(node.config_file.read_text())["registration"]["reserved_names"] == ["-$(Bob);"]
 
 
 def test_an_included_file_of_erlang_terms_is_named(tmp_path):
@@ -257,7 +242,11 @@ CASES = {
     ),
     "uploads of ejabberd": (WEB, {"listen.web_tls": ["10.0.0.1:5443"]}, "now also accepts logins"),
     "public BOSH": (WEB.replace("/upload:", "/bosh: mod_bosh, /upload:"), {"listen.web_tls": ["0.0.0.0:5443"]}, ""),
-    "blocked on one host": (WEB + "host_config: {b.test: {acl: {blocked: {user: bob}}}}", {}, "from logging in"),
+    "blocked on one host": (
+        WEB + "host_config: {b.test: {acl: {blocked: {user: Bob}}}}",
+        {"auth.blocked_accounts": ["bob@b.test"]},
+        "all but bob",
+    ),
     "logins for staff": (LOGIN % "{allow: {user: ann}}", {"registration.enabled": False}, "CAN LOG IN"),
     "guests from a LAN": (
         LOGIN % "{allow: {ip: 10.0.0.0/8}}" + "auth_method: anonymous",
@@ -327,7 +316,11 @@ CASES = {
     ),
     "archive in SQL": (SMALL + "modules: {mod_mam: {db_type: sql}}", {}, "althing import SQL-DUMP"),
     "Prosody in SQL": ("storage = 'sql' sql = { driver = 'MySQL' }" + HOST, {}, "althing import SQL-DUMP"),
-    "host without c2s": (HOST + "modules_disabled = { 'c2s' }", {}, "mod_c2s is disabled on a.test"),
+    "host without c2s": (
+        HOST + "modules_disabled = { 'c2s' }",
+        {"auth.blocked_accounts": ["*@a.test"]},
+        "mod_c2s is disabled on a.test",
+    ),
     "nobody may configure": (ADMIN + "access_rules: {configure: {deny: all}}", {"xmpp.admins": []}, "names no admin"),
     "undefined configure": (ADMIN, {"xmpp.admins": ["ann@a.test"]}, "no rule `configure`"),
     "unread code": (

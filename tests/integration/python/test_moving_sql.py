@@ -120,7 +120,8 @@ def test_a_later_import_keeps_passwords_and_locks_and_removes_nothing_after_dama
         source,
         "UPDATE users SET password = 'stolen' WHERE username = 'alice'; DELETE FROM spool WHERE seq = 1;"
         "UPDATE rosterusers SET subscription = '?' WHERE username = 'alice';"
-        "INSERT INTO private_storage (username, data) VALUES ('typed', '<banned xmlns=''jabber:ejabberd:banned''/>');",
+        "INSERT INTO private_storage (username, data) VALUES"
+        " ('typed', '<banned xmlns=''jabber:ejabberd:banned''><reason>spam</reason></banned>');",
     )
     report = report_of(stopped, source, code=3)
     assert effects(report) == {"waiting_messages removed": 1}

@@ -220,6 +220,8 @@ def test_a_vcard_stays_private_and_a_banned_account_stays_locked(stopped, tmp_pa
         "<user name='anna' password='secret-1'><pubsub xmlns='http://jabber.org/protocol/pubsub'>"
         f"<items node='urn:xmpp:vcard4'>{vcard}</items></pubsub></user>"
         "<user name='spammer' password='secret-2'>"
+        "<query xmlns='jabber:iq:private'><banned xmlns='jabber:ejabberd:banned'><reason/></banned></query></user>"
+        "<user name='pardoned' password='secret-3'>"
         "<query xmlns='jabber:iq:private'><banned xmlns='jabber:ejabberd:banned'/></query></user>"
     )
     report_of(stopped, write(tmp_path / "users.xml", users(text)))

@@ -52,11 +52,7 @@ impl<'a> Access<'a> {
 
     fn of_rule(rule: &'a Node, scope: &Scope<'a>, host: Option<&str>) -> Self {
         let (mut access, mut seen, mut count) = (Access::default(), HashSet::new(), 0);
-        let steps = rule.items().iter().flat_map(|item| match item.as_text() {
-            Some(_) => std::slice::from_ref(item),
-            None => item.children(),
-        });
-        for step in steps {
+        for step in steps(rule) {
             let name = if std::ptr::eq(step, rule) { "" } else { step.name.as_str() };
             let (verdict, patterns) = match (name, step.as_text()) {
                 (verdict @ ("allow" | "deny"), _) => (verdict, condition(step, scope)),
@@ -88,6 +84,61 @@ impl<'a> Access<'a> {
     }
 }
 
+/// The numbers of a rule such as `{5000: admin, 100: all}`. `None` stands for no limit.
+#[derive(Debug, Default)]
+pub(super) struct Amounts {
+    /// The number for users whom no condition singles out.
+    pub(super) common: Option<u64>,
+    /// The numbers for the others.
+    pub(super) exceptions: Vec<Option<u64>>,
+}
+
+impl Amounts {
+    /// Evaluates `option`, which is a shaper rule or its name, for the users of `host`. Without it, the rule is `default`.
+    pub(super) fn of<'a>(option: Option<&'a Node>, default: &str, scope: &Scope<'a>, host: &str) -> Self {
+        let named = |name: &str| {
+            // Before 16.06, they were among the access rules.
+            let sections = [scope.all("shaper_rules"), scope.all("access")].concat();
+            sections.iter().find_map(|rules| rules.get(name))
+        };
+        let rule = match option {
+            Some(option) => option.settle().as_text().and_then(named).or(Some(option)),
+            None => named(default),
+        };
+        let mut amounts = Amounts::default();
+        for step in rule.into_iter().flat_map(|rule| steps(rule.settle())) {
+            let name =
+                if rule.is_some_and(|rule| std::ptr::eq(step, rule)) { "" } else { step.name.as_str() };
+            let (amount, patterns) = match name {
+                "" => (step.as_text().unwrap_or_default(), vec![ALL]),
+                _ if name == "infinity" || name.parse::<u64>().is_ok() => (name, condition(step, scope)),
+                _ => (step.as_text().unwrap_or_default(), acl(name, scope)),
+            };
+            if patterns.iter().any(|pattern| pattern.matches_all(Some(host))) {
+                amounts.common = amount.parse().ok();
+                break;
+            }
+            if patterns.iter().any(|pattern| pattern.may_match_on(host)) {
+                amounts.exceptions.push(amount.parse().ok());
+            }
+        }
+        amounts
+    }
+
+    /// The strictest limit of any user.
+    pub(super) fn lowest(&self) -> Option<u64> {
+        self.exceptions.iter().chain([&self.common]).flatten().min().copied()
+    }
+}
+
+/// The steps of a rule, which is a map, a list or a single value.
+fn steps(rule: &Node) -> impl Iterator<Item = &Node> {
+    rule.items().iter().flat_map(|item| match item.as_text() {
+        Some(_) => std::slice::from_ref(item),
+        None => item.children(),
+    })
+}
+
 /// The definition of a rule.
 pub(super) fn rule<'a>(name: &str, scope: &Scope<'a>) -> Option<&'a Node> {
     let sections = [scope.all("access_rules"), scope.all("access")].concat();
@@ -97,7 +148,11 @@ pub(super) fn rule<'a>(name: &str, scope: &Scope<'a>) -> Option<&'a Node> {
 /// The alternatives of a step's condition.
 fn condition<'a>(step: &'a Node, scope: &Scope<'a>) -> Vec<Pattern<'a>> {
     let of_term = |term: &'a Node| match term.as_text() {
-        Some(name) if matches!(term.name.as_str(), "" | "acl" | "allow" | "deny") => acl(name, scope),
+        Some(name)
+            if std::ptr::eq(term, step) || matches!(term.name.as_str(), "" | "acl" | "allow" | "deny") =>
+        {
+            acl(name, scope)
+        }
         _ if term.name == "acl" => vec![OTHER],
         _ => patterns(term),
     };
@@ -171,6 +226,16 @@ impl Pattern<'_> {
     pub(super) fn may_match(&self, account: &BareJid) -> bool {
         let host = account.domain().as_str();
         self.may_match_on(host) && self.account(host).is_none_or(|named| named == *account)
+    }
+
+    /// The entry of a filter rule's `from` that matches the same senders, if the rule is for `host`.
+    pub(super) fn sender(&self, host: &str) -> Option<String> {
+        match self.kind {
+            "server" => domain(self.value),
+            _ => {
+                self.account(host).map(|account| account.to_string()).filter(|account| !account.contains('*'))
+            }
+        }
     }
 
     /// The entries of `registration.reserved_names` that match the same accounts.

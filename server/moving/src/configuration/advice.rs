@@ -3,7 +3,8 @@
 pub(super) const CODE: &str = "This is Lua code, which is never run. Replace it with plain values in a copy, and repeat the command with --replace.";
 pub(super) const INVALID: &str = "The value cannot be used. Set the corresponding key yourself.";
 pub(super) const NEEDS_TLS: &str = "Althing requires TLS. Clients that connect without it must turn it on.";
-pub(super) const OPEN_LOGIN: &str = "Althing does not apply this, so the users whom it kept from logging in CAN LOG IN. Use `althing user disable` or `althing ban`.";
+pub(super) const OPEN_LOGIN: &str = "Althing does not apply this, so the users whom it kept from logging in CAN LOG IN. Add them to auth.blocked_accounts.";
+pub(super) const STRANGERS: &str = "filters.rules now refuses them. Users of gateways, and private messages from remote rooms, also count as strangers: see docs/developers/filters.md.";
 pub(super) const CLOSED_DIALBACK: &str =
     "Dialback is off, so all remote servers need valid certificates. See federation.dialback.";
 pub(super) const CLOSED_PROXY: &str =
@@ -40,7 +41,6 @@ const BY_WORD: &[(&str, &str)] = &[
         "Althing has no public room logs. Occupants read the archive with their clients.",
     ),
     ("muc_log log_all_rooms assume_mam_usage", "See [archive] and rooms.default_archived."),
-    ("access_max_user_messages", "Set offline.messages if users need more than its default."),
     ("access_admin admins_as", "The accounts in xmpp.admins can administer all rooms."),
     (
         "versioning send_pings resend_on_timeout show_os force_node_config omemo_all_access plugin_paths plugin_server use_libevent",
@@ -55,10 +55,11 @@ const BY_WORD: &[(&str, &str)] = &[
     ("captcha", "Althing has no CAPTCHA. Invitations and the limits in [registration] protect against bots."),
     ("regist", "See [registration] and [invitations]."),
     (
-        "firewall block_strangers spam antispam filter rtbl",
+        "firewall spam antispam filter rtbl",
         "See docs/operators/spam.md, [filters] and moderation.block_lists.",
     ),
-    ("privilege delegation", "Grant the component `privileges` in components.external."),
+    ("delegation", "Althing has no namespace delegation."),
+    ("privilege", "Grant the component `privileges` in components.external."),
     ("welcome motd", "See the bundled plug-ins in docs/operators/plugins.md, and `althing announce`."),
     ("groups", "Create shared roster groups with `althing group`."),
     ("conversejs", "Set web.chat = true for the built-in web chat."),

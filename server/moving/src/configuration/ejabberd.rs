@@ -1,15 +1,17 @@
 //! The meaning of `ejabberd.yml`. Defaults are those of ejabberd 23.01.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use althing_proto::jid::BareJid;
+use althing_proto::room_options;
 
-use super::access::{self, Access, Pattern};
-use super::translation::{Translation, domain};
+use super::access::{self, Access, Amounts, Pattern};
+use super::policy::{Rule, Topic};
+use super::translation::{Translation, domain, integer};
 use super::tree::{Budget, Node, Scope, Unreadable, Value};
-use super::{Loader, advice, yaml};
+use super::{Loader, advice, obstacles, yaml};
 
 /// Modules whose function is always present.
 const BUILT_IN: &str = "mod_adhoc mod_admin_extra mod_announce mod_avatar mod_blocking mod_bosh mod_caps mod_carboncopy \
@@ -34,16 +36,10 @@ const HANDLERS: [(&str, &[&str]); 5] = [
     ("mod_http_upload", &[]),
 ];
 
-/// The flags of `default_room_options`, with their keys and defaults.
-const ROOM_FLAGS: [(&str, &str, bool); 7] = [
-    ("persistent", "rooms.default_persistent", false),
-    ("public", "rooms.default_public", true),
-    ("members_only", "rooms.default_members_only", false),
-    ("mam", "rooms.default_archived", false),
-    ("allow_user_invites", "rooms.default_members_invite", false),
-    ("allow_change_subj", "rooms.default_change_subject", true),
-    ("allow_subscription", "rooms.default_subscriptions", false),
-];
+/// The default of `mod_http_upload`'s `max_size`.
+const DEFAULT_FILE_BYTES: u64 = 100 << 20;
+/// The default of `offline.messages`.
+const OFFLINE_MESSAGES: u64 = 1_000;
 
 pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Result<Translation, Unreadable> {
     let (mut out, file) = (Translation::new("ejabberd"), loader.place(path));
@@ -54,6 +50,7 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
         .map(|one| (one.name.clone(), one.clone()))
         .collect();
     expand(&mut root, &macros, &mut loader.budget, 0)?;
+    out.find_obstacles(&root);
 
     let unread: String = out.notes.iter().map(|note| format!("; {} was not found", note.subject)).collect();
     let required = |name| {
@@ -89,11 +86,18 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
         required("modules")?;
     }
     for listener in listeners.items() {
-        add_listener(listener, &scopes, &mut out);
+        add_listener(listener, &mut out);
     }
+    let is_for_clients = |listener: &&Node| {
+        Scope(vec![*listener]).peek("module").and_then(Node::as_text) == Some("ejabberd_c2s")
+    };
+    let login_rules: Vec<Option<&Node>> =
+        listeners.items().iter().filter(is_for_clients).map(|listener| listener.get("access")).collect();
     add_admins(&global, None, &mut out);
     for host in &scopes {
         add_admins(&host.scope, Some(&host.name), &mut out);
+        host.restrict_logins(&login_rules, &mut out);
+        host.accounts(loader, &mut out);
         host.translate(&mut out);
     }
     for name in ["certfiles", "c2s_certfile", "s2s_certfile", "domain_certfile"] {
@@ -208,7 +212,7 @@ fn expand(
     }
 }
 
-fn add_listener<'a>(listener: &'a Node, domains: &[Host<'a>], out: &mut Translation) {
+fn add_listener(listener: &Node, out: &mut Translation) {
     let options = Scope(vec![listener]);
     let (module, port) = (options.text("module").unwrap_or_default(), options.parse::<u16>("port"));
     let name = format!("{module} on port {} ({})", port.unwrap_or_default(), listener.place);
@@ -228,8 +232,9 @@ fn add_listener<'a>(listener: &'a Node, domains: &[Host<'a>], out: &mut Translat
             if !(has_tls | options.flag("starttls_required", false) | options.flag("starttls", false)) {
                 out.note_on(&name, advice::NEEDS_TLS);
             }
-            if let Some(rule) = options.get("access") {
-                domains.iter().for_each(|host| host.restrict_logins(rule, out));
+            if let Some(option) = options.get("tls_verify").filter(|option| option.flag() == Some(true)) {
+                out.add_obstacle(&option.name, &option.place, obstacles::CERTIFICATES);
+                out.note(option, "Althing does not ask clients for a certificate.");
             }
             // Lower limits than Althing's would only reject stanzas that work here.
             if let Some(bytes) = options.parse::<i64>("max_stanza_size").filter(|bytes| *bytes > 262_144) {
@@ -319,6 +324,11 @@ fn add_admins(scope: &Scope<'_>, host: Option<&str>, out: &mut Translation) {
     }
 }
 
+/// A number, or 0 for `infinity`.
+fn limit(option: &Node) -> Option<u64> {
+    option.convert(|text| if text == "infinity" { Some(0) } else { text.parse().ok() })
+}
+
 /// A virtual host.
 struct Host<'a> {
     name: String,
@@ -343,16 +353,31 @@ impl<'a> Host<'a> {
         for name in BUILT_IN.split(' ') {
             self.module(name);
         }
+        // These modules have rules of their own about who can reach whom.
+        let filters =
+            ["mod_filter", "mod_isolation"].into_iter().filter(|name| self.modules.peek(name).is_some());
+        out.unknown_names.extend(filters.map(str::to_owned));
         self.registration(out);
+        self.strangers(out);
+        self.offline(out);
         self.federation(out);
         self.rooms(out);
         self.upload(out);
         let archive = self.module("mod_mam");
         out.set("archive.enabled", archive.is_some());
         if let Some(archive) = archive {
-            out.set("archive.default", archive.text("default").unwrap_or("never"));
+            let mode = archive.text("default").unwrap_or("never");
+            out.set("archive.default", mode);
+            let on_request = archive.peek("request_activates_archiving");
+            match on_request.filter(|option| option.as_text() == Some("true") && mode != "never") {
+                Some(option) => out.record_lost(&self.name, Topic::ArchivedChats, option),
+                None => out.record(&self.name, Topic::ArchivedChats, Rule::archiving(mode)),
+            }
+            out.record(&self.name, Topic::ChatRetention, Rule::Open);
+            if self.module("mod_muc").is_some() {
+                out.record(&self.name, Topic::RoomRetention, Rule::Open);
+            }
         }
-        out.set("offline.enabled", self.module("mod_offline").is_some());
         out.set("search.enabled", self.module("mod_vcard").is_some_and(|vcard| vcard.flag("search", false)));
         if let Some(pubsub) = self.service("mod_pubsub", "pubsub", "pubsub.service", out) {
             out.set_creators("pubsub.creators", self.access(&pubsub, "access_createnode").is_unrestricted());
@@ -389,6 +414,7 @@ impl<'a> Host<'a> {
         let names = module.get("hosts").or_else(|| module.get("host"));
         for name in names.into_iter().flat_map(Node::items) {
             let address = name.convert(|text| domain(&self.with_host(text)));
+            address.iter().for_each(|address| out.check_service_address(address, &name.place));
             if !out.set_service(&self.name, service, address.as_ref().unwrap_or(&default)) {
                 out.note(name, "A domain has only one address for this service, the first one.");
             }
@@ -396,39 +422,142 @@ impl<'a> Host<'a> {
         Some(module)
     }
 
-    /// Althing has no rules for logins. Named users can be disabled, and nobody else may get an account that `rule` would refuse.
-    fn restrict_logins(&self, rule: &'a Node, out: &mut Translation) {
-        let mut access = Access::of(Some(rule), &self.scope, Some(&self.name));
-        access.denied.retain(|pattern| pattern.may_match_on(&self.name));
-        if !access.is_unrestricted() {
-            out.note(rule, advice::OPEN_LOGIN);
+    /// Applies the `access` of each client listener. A user whom one of them refuses is blocked on all.
+    fn restrict_logins(&self, rules: &[Option<&'a Node>], out: &mut Translation) {
+        let mut accesses: Vec<Access<'a>> =
+            rules.iter().map(|rule| Access::of(*rule, &self.scope, Some(&self.name))).collect();
+        if !rules.is_empty() && accesses.iter().all(|access| !access.is_open && access.allowed.is_empty()) {
+            out.restricts_logins = true;
+            out.block_logins("*", &self.name);
+            return out.record(&self.name, Topic::Logins, Rule::Off);
         }
-        out.restricts_logins |= !access.is_open;
-        for pattern in &access.denied {
-            out.blocked.extend(pattern.account(&self.name).map(|account| account.to_string()));
-            match pattern.names() {
-                Some(names) => out.set("registration.reserved_names", names),
-                None => out.restricts_logins = true,
+        let mut blocked = BTreeSet::new();
+        let mut lost = None;
+        for (rule, access) in rules.iter().zip(&mut accesses) {
+            access.denied.retain(|pattern| pattern.may_match_on(&self.name));
+            let mut is_applied = access.is_open;
+            for pattern in &access.denied {
+                out.blocked.extend(pattern.account(&self.name).map(|account| account.to_string()));
+                let Some(names) = pattern.names() else {
+                    is_applied = false;
+                    continue;
+                };
+                blocked.extend(names.iter().filter_map(|name| out.block_logins(name, &self.name)));
+                out.set("registration.reserved_names", names);
+            }
+            let Some(rule) = *rule else { continue };
+            if !is_applied {
+                // Nobody may get a new account that the rule would refuse.
+                out.restricts_logins = true;
+                out.note(rule, advice::OPEN_LOGIN);
+                lost = Some(rule);
+            } else if !access.denied.is_empty() && !access.allowed.is_empty() {
+                out.note(
+                    rule,
+                    "auth.blocked_accounts has its denials, but not the exceptions to them. Check it.",
+                );
+            }
+        }
+        match lost {
+            Some(rule) => out.record_lost(&self.name, Topic::Logins, rule),
+            None => out.record(&self.name, Topic::Logins, Rule::except(blocked)),
+        }
+    }
+
+    /// The entries of `auth_method`, with `password` for those that use ejabberd's own accounts.
+    fn login_methods(&self) -> BTreeSet<&'a str> {
+        let methods = self.scope.get("auth_method").map_or(vec!["mnesia"], Node::texts);
+        let is_own = |method: &str| ["mnesia", "internal", "sql", "odbc"].contains(&method);
+        methods.into_iter().map(|method| if is_own(method) { "password" } else { method }).collect()
+    }
+
+    fn accounts(&self, loader: &Loader<'_>, out: &mut Translation) {
+        let methods = self.login_methods();
+        out.record(&self.name, Topic::LoginMethods, Rule::only(methods.iter().copied()));
+        let Some(option) = self.scope.get("auth_method") else { return };
+        for method in &methods {
+            match *method {
+                "password" => {}
+                "anonymous" if methods.len() == 1 => out.add("auth.anonymous_hosts", self.name.as_str()),
+                "anonymous" => out.note(
+                    option,
+                    "To keep anonymous logins beside accounts, add the domain to auth.anonymous_hosts.",
+                ),
+                "jwt" if self.tokens(methods.contains("password"), loader, out) => {}
+                _ => out.note(option, advice::EXTERNAL_ACCOUNTS),
             }
         }
     }
 
-    fn registration(&self, out: &mut Translation) {
-        let methods = self.scope.get("auth_method");
-        let methods_named = methods.map_or(vec!["mnesia"], Node::texts);
-        let is_own = |method: &&str| ["mnesia", "internal", "sql", "odbc"].contains(method);
-        if let Some(option) = methods.filter(|_| methods_named.iter().any(|method| !is_own(method))) {
-            match methods_named == ["anonymous"] {
-                true => out.add("auth.anonymous_hosts", self.name.as_str()),
-                false if methods_named.contains(&"anonymous") => {
-                    out.note(
-                        option,
-                        "To keep anonymous logins beside accounts, add the domain to auth.anonymous_hosts.",
-                    );
-                }
-                false => out.note(option, advice::EXTERNAL_ACCOUNTS),
+    /// Translates `jwt_key`. Returns `false` if there is no readable key.
+    fn tokens(&self, has_passwords: bool, loader: &Loader<'_>, out: &mut Translation) -> bool {
+        let Some(option) = self.scope.get("jwt_key") else { return false };
+        let Some(file) = option.text() else { return false };
+        let key = match loader.files.read(&loader.directory.join(file)) {
+            Ok(key) => key,
+            Err(error) => {
+                let advice = format!(
+                    "It cannot be read, so tokens do not work: {error}. Supply it, and repeat the command with --replace."
+                );
+                out.note(option, &advice);
+                return false;
             }
+        };
+        out.add_token_source(&self.name, &key, self.scope.text("jwt_jid_field").unwrap_or("jid"));
+        if has_passwords {
+            // That rule may deny passwords to the administrators too.
+            if self.scope.peek("jwt_auth_only_rule").is_none() {
+                out.set("sources.local_accounts", out.admins_on(&self.name));
+            }
+            let advice = "While the domain is in sources.jwt, PASSWORDS DO NOT WORK, except for the accounts in sources.local_accounts.";
+            out.note_on(&format!("auth_method of {}", self.name), advice);
         }
+        true
+    }
+
+    fn strangers(&self, out: &mut Translation) {
+        let Some(module) = self.module("mod_block_strangers") else { return };
+        let access =
+            module.get("access").map(|rule| Access::of(Some(rule), &self.scope, None)).unwrap_or_default();
+        let allows_local_users = module.flag("allow_local_users", true);
+        // The note of `refuse_strangers` covers it.
+        module.get("allow_transports");
+        if !module.flag("drop", true) || access.is_unrestricted() {
+            return;
+        }
+        let senders: Option<Vec<String>> =
+            access.allowed.iter().map(|pattern| pattern.sender(&self.name)).collect();
+        let senders = senders.filter(|_| access.denied.is_empty());
+        if let Some(rule) = module.get("access").filter(|_| senders.is_none()) {
+            out.note(rule, "Its senders are refused like other strangers. Add them to filters.rules.");
+        }
+        let mut exceptions = BTreeSet::from_iter(senders.unwrap_or_default());
+        if allows_local_users {
+            exceptions.extend(out.domains.iter().cloned());
+        }
+        out.record(&self.name, Topic::Strangers, Rule::only(&exceptions));
+        out.refuse_strangers(&self.name, exceptions);
+    }
+
+    fn offline(&self, out: &mut Translation) {
+        let module = self.module("mod_offline");
+        out.set("offline.enabled", module.is_some());
+        let Some(module) = module else { return };
+        let option = module.get("access_max_user_messages");
+        let quota = Amounts::of(option, "max_user_offline_messages", &self.scope, &self.name);
+        out.record(&self.name, Topic::OfflineRetention, Rule::Open);
+        out.record(&self.name, Topic::OfflineQuota, quota.lowest().map_or(Rule::Open, Rule::Limit));
+        match quota.common {
+            Some(count) if count >= OFFLINE_MESSAGES => out.set("offline.messages", integer(count)),
+            Some(_) => out.note_on(
+                "offline.messages",
+                "The old quota was lower. This one also counts the unacknowledged messages of online users, so it keeps its default.",
+            ),
+            None => {}
+        }
+    }
+
+    fn registration(&self, out: &mut Translation) {
         let module = self.module("mod_register");
         out.set("registration.password_change", module.is_some());
         let may_remove =
@@ -453,8 +582,14 @@ impl<'a> Host<'a> {
                 .get("allow_modules")
                 .filter(|allowed| !allowed.texts().iter().any(|name| ["all", "mod_register"].contains(name))),
         ];
-        let is_open = access.is_open && methods_named.iter().all(is_own);
-        out.set("registration.enabled", is_open && restrictions.iter().all(Option::is_none));
+        let has_own_accounts = self.login_methods().iter().all(|method| *method == "password");
+        let restriction = restrictions.iter().flatten().next();
+        out.set("registration.enabled", access.is_open && has_own_accounts && restriction.is_none());
+        match restriction {
+            _ if !access.is_open && access.allowed.is_empty() => {}
+            Some(option) => out.record_lost(&self.name, Topic::Registration, option),
+            None => out.record(&self.name, Topic::Registration, Rule::Open),
+        }
         restrictions.into_iter().flatten().for_each(|option| out.note(option, advice::CLOSED_REGISTRATION));
         names.into_iter().flatten().flatten().for_each(|name| out.add("registration.reserved_names", name));
     }
@@ -488,6 +623,15 @@ impl<'a> Host<'a> {
                 "Only its `server` entries are in federation.allow. Add the domains that the others match.",
             );
         }
+        let is_partial = denied.is_none() || !access.is_open && allowed.len() < access.allowed.len();
+        match policy.or(rule.filter(|_| is_partial)) {
+            _ if !is_listening || !access.is_open && access.allowed.is_empty() => {}
+            Some(option) => out.record_lost(&self.name, Topic::Federation, option),
+            None => {
+                let rule = Rule::federation(&allowed, denied.as_deref().unwrap_or_default());
+                out.record(&self.name, Topic::Federation, rule);
+            }
+        }
         out.restrict_federation(allowed, denied.unwrap_or_default());
     }
 
@@ -517,55 +661,85 @@ impl<'a> Host<'a> {
         out.set("compatibility.api_room_defaults", true);
         out.set_creators("rooms.creators", self.access(&module, "access_create").is_unrestricted());
         for name in ["access", "access_persistent", "access_mam"] {
-            let access = self.access(&module, name);
-            module
-                .get(name)
-                .filter(|_| !access.is_unrestricted())
-                .into_iter()
-                .for_each(|rule| out.note(rule, advice::about(name)));
+            if let Some(rule) = module.get(name).filter(|_| !self.access(&module, name).is_unrestricted()) {
+                out.note(rule, advice::about(name));
+                out.record_lost(&self.name, Topic::RoomAccess, rule);
+            }
         }
         if !Access::of(module.get("access"), &self.scope, None).is_open {
             out.set("rooms.remote_domains", 0);
         }
         module.parse::<i64>("history_size").into_iter().for_each(|count| out.set("rooms.history", count));
-        let defaults = Scope(module.get("default_room_options").into_iter().collect());
-        for (name, key, default) in ROOM_FLAGS {
-            out.set(key, defaults.flag(name, default));
+        self.room_defaults(module.get("default_room_options"), out);
+    }
+
+    fn room_defaults(&self, section: Option<&Node>, out: &mut Translation) {
+        let options: Vec<&Node> =
+            section.into_iter().flat_map(|section| section.settle().entries()).collect();
+        let values: Vec<String> = options.iter().map(|option| option.texts().join(",")).collect();
+        let pairs: Vec<(&str, &str)> = options
+            .iter()
+            .zip(&values)
+            .map(|(option, value)| (option.name.as_str(), value.as_str()))
+            .collect();
+        let defaults = room_options::ejabberd_defaults(&pairs);
+        for (key, value) in defaults.settings {
+            out.set(key, value);
         }
-        out.set("rooms.default_non_anonymous", !defaults.flag("anonymous", true));
-        // With `members_by_default`, everybody has voice even in a moderated room.
-        out.set(
-            "rooms.default_moderated",
-            defaults.flag("moderated", true) & !defaults.flag("members_by_default", true),
-        );
+        for problem in defaults.problems {
+            let Some(option) = options.iter().find(|option| option.name == problem.option) else { continue };
+            out.note(option, &format!("New rooms do not get it: {problem}."));
+            if problem.is_restriction() {
+                out.record_lost(&self.name, Topic::RoomOptions, option);
+            }
+        }
     }
 
     fn upload(&self, out: &mut Translation) {
         let Some(module) = self.service("mod_http_upload", "upload", "upload.enabled", out) else { return };
-        let access = self.access(&module, "access");
-        module
-            .get("access")
-            .filter(|_| !access.is_unrestricted())
-            .into_iter()
-            .for_each(|rule| out.note(rule, advice::about("access")));
-        // ejabberd's slots have no headers, so its apps may ignore them.
-        out.set("compatibility.upload_signature_in_url", true);
+        out.record(&self.name, Topic::UploadAccess, Rule::Open);
+        if let Some(rule) = module.get("access").filter(|_| !self.access(&module, "access").is_unrestricted())
+        {
+            out.note(rule, advice::about("access"));
+            out.record_lost(&self.name, Topic::UploadAccess, rule);
+        }
         let put = module.get("put_url");
         let option = module.get("get_url").or(put);
         let url = option.and_then(Node::text).unwrap_or("https://@HOST@:5443/upload");
         out.set_upload_url(&self.with_host(url), option.unwrap_or(module.0[0]));
-        let unlimited_or = |unlimited: i64| {
-            move |text: &str| if text == "infinity" { Some(unlimited) } else { text.parse().ok() }
-        };
-        if let Some(bytes) =
-            module.get("max_size").and_then(|size| size.convert(unlimited_or(1_000_000_000_000)))
-        {
-            out.set("upload.max_file_bytes", bytes);
+        let size = module.get("max_size").map_or(Some(DEFAULT_FILE_BYTES), limit);
+        out.record(&self.name, Topic::FileSize, size.map_or(Rule::Unknown, Rule::limit));
+        if let Some(bytes) = size {
+            out.set("upload.max_file_bytes", if bytes == 0 { 1_000_000_000_000 } else { integer(bytes) });
         }
-        let days = self
-            .module("mod_http_upload_quota")
-            .and_then(|quota| quota.get("max_days")?.convert(unlimited_or(0)));
-        out.set("upload.expiry_days", days.unwrap_or(0));
+        self.upload_quota(out);
+    }
+
+    fn upload_quota(&self, out: &mut Translation) {
+        let module = self.module("mod_http_upload_quota");
+        let days = module.as_ref().and_then(|module| module.get("max_days")).map_or(Some(0), limit);
+        out.record(&self.name, Topic::FileRetention, days.map_or(Rule::Unknown, Rule::days));
+        out.set("upload.expiry_days", integer(days.unwrap_or(0)));
+
+        let Some(module) = module else { return out.record(&self.name, Topic::UploadQuota, Rule::Open) };
+        let quota = |option, default| Amounts::of(module.get(option), default, &self.scope, &self.name);
+        let soft = quota("access_soft_quota", "soft_upload_quota");
+        let hard = quota("access_hard_quota", "hard_upload_quota");
+        // If only one of them is set, ejabberd uses it for both.
+        let mebibytes = if hard.lowest().is_some() { hard } else { soft };
+        let bytes = |mebibytes: u64| mebibytes.saturating_mul(1 << 20);
+        out.record(&self.name, Topic::UploadQuota, Rule::limit(mebibytes.lowest().map_or(0, bytes)));
+        if let Some(common) = mebibytes.common {
+            out.set("upload.max_bytes_per_user", integer(bytes(common)));
+            let advice = "At this quota, Althing refuses new files, whereas ejabberd deleted the oldest.";
+            out.note_on("upload.max_bytes_per_user", advice);
+        }
+        if !mebibytes.exceptions.is_empty() {
+            out.note_on(
+                "upload.max_bytes_per_user",
+                "All users have the same quota, without the old exceptions.",
+            );
+        }
     }
 
     /// With a secret, the services are those of a separate TURN server. Without one, they are ejabberd's own.

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use super::tree::{Budget, Node, Place, Unreadable, Value};
+use super::tree::{Budget, Node, Place, Reach, Unreadable, Value};
 
 /// The binary operators, from the lowest precedence to the highest (§3.4.8). The first group is never evaluated.
 const OPERATORS: [&[&str]; 5] = [
@@ -16,6 +16,24 @@ const OPERATORS: [&[&str]; 5] = [
     &["^"],
 ];
 const LONG_SYMBOLS: [&str; 10] = ["...", "..", "<=", ">=", "~=", "==", "<<", ">>", "//", "::"];
+/// With one of these, code can set an option that it does not name, or move later options to another section.
+const INDIRECT: [&str; 15] = [
+    "_G",
+    "_ENV",
+    "getfenv",
+    "setfenv",
+    "rawset",
+    "load",
+    "loadfile",
+    "loadstring",
+    "dofile",
+    "Include",
+    "include",
+    "VirtualHost",
+    "Host",
+    "Component",
+    "component",
+];
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Statement {
@@ -24,9 +42,9 @@ pub(super) enum Statement {
     /// Sets an option to `nil`.
     Unset(String),
     /// Calls a global function, such as `Component "name" "muc"`. The node has its name, and its arguments as children.
-    Call(Node),
+    Call(Node, Reach),
     /// Anything else.
-    Code(Place),
+    Code(Place, Reach),
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -160,13 +178,15 @@ impl<'a> Parser<'a> {
     }
 
     fn statement(&mut self) -> Result<(), Unreadable> {
+        let first = self.at;
         let (place, is_local) = (self.place(), self.accept("local"));
         if self.accept(";") {
             return Ok(());
         }
         if matches!(self.word(0), "if" | "for" | "while" | "do" | "repeat" | "function") {
-            self.found.push(Statement::Code(place));
-            return self.skip_block(0);
+            self.skip_block(0)?;
+            self.found.push(Statement::Code(place, self.reach_since(first)));
+            return Ok(());
         }
         let name = self.name()?;
         let code = Node::new(place.clone(), Value::Code);
@@ -177,6 +197,13 @@ impl<'a> Parser<'a> {
                 return Ok(());
             }
             let value = Node { name: name.to_owned(), place, ..self.expression(0, 0)? };
+            // A function in a variable can be called later, by a statement that names none of its options.
+            if self.tokens[first..self.at]
+                .iter()
+                .any(|(token, _)| matches!(token, Token::Word(word) if word == "function"))
+            {
+                self.found.push(Statement::Code(value.place.clone(), self.reach_since(first)));
+            }
             match is_local || self.locals.contains_key(name) {
                 true => drop(self.locals.insert(name, value)),
                 false => self.found.push(Statement::Set(value)),
@@ -194,10 +221,27 @@ impl<'a> Parser<'a> {
                 return Err(self.expected("`=`"));
             }
             let call = Node { name: name.to_owned(), ..Node::new(place.clone(), Value::Table(arguments)) };
-            self.found.push(if is_more { Statement::Code(place) } else { Statement::Call(call) });
+            let reach = self.reach_since(first);
+            self.found.push(if is_more {
+                Statement::Code(place, reach)
+            } else {
+                Statement::Call(call, reach)
+            });
             self.locals.remove(name);
         }
         Ok(())
+    }
+
+    /// The options that the tokens from `first` to the position can set.
+    fn reach_since(&self, first: usize) -> Reach {
+        let mut names = Vec::new();
+        for (token, _) in &self.tokens[first..self.at] {
+            match token {
+                Token::Word(word) if INDIRECT.contains(&word.as_str()) => return Reach::Anything,
+                Token::Word(name) | Token::Text(name) => names.push(name.clone()),
+            }
+        }
+        Reach::Named(names)
     }
 
     /// Skips the rest of an assignment to a field or to several variables. Returns whether there is one.
@@ -224,10 +268,8 @@ impl<'a> Parser<'a> {
                     if has_section {
                         // The options after the block belong to an unknown host.
                         let host = Value::Table(vec![Node::new(start.clone(), Value::Code)]);
-                        self.found.push(Statement::Call(Node {
-                            name: "VirtualHost".to_owned(),
-                            ..Node::new(start, host)
-                        }));
+                        let call = Node { name: "VirtualHost".to_owned(), ..Node::new(start, host) };
+                        self.found.push(Statement::Call(call, Reach::Anything));
                     }
                     if word == "until" {
                         self.expression(0, depth + 1)?;

@@ -6,6 +6,8 @@
 //! | `tree.rs`        | their common result |
 //! | `ejabberd.rs`, `access.rs`, `prosody.rs` | the meaning of the options |
 //! | `translation.rs` | the resulting settings |
+//! | `policy.rs`      | the old server's rules, for comparison with those settings |
+//! | `obstacles.rs`   | signs of apps that cannot switch |
 //! | `advice.rs`      | what to do about all other options |
 //!
 //! If an option cannot be expressed, the result is the more restrictive setting, and the one that keeps data longer.
@@ -14,6 +16,8 @@ mod access;
 mod advice;
 mod ejabberd;
 mod lua;
+mod obstacles;
+mod policy;
 mod prosody;
 #[cfg(test)]
 mod tests;
@@ -24,9 +28,11 @@ mod yaml;
 use std::io;
 use std::path::{Path, PathBuf};
 
+#[doc(hidden)]
+pub use policy::{Change, Policy, Rule, Topic};
 pub use translation::{Note, Translation};
 pub use tree::Unreadable;
-use tree::{Budget, Place};
+use tree::{Budget, Place, Reach};
 
 /// Maximum size of one file.
 pub const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -110,7 +116,7 @@ impl Loader<'_> {
         let mut report = |path: &Path, error: io::Error| {
             let advice =
                 format!("It cannot be read: {error}. Supply it, and repeat the command with --replace.");
-            out.note_gap(from, &path.to_string_lossy(), &advice);
+            out.note_gap(from, &path.to_string_lossy(), &advice, Reach::Anything);
         };
         let paths = self.files.find(pattern).unwrap_or_else(|error| {
             report(pattern, error);

@@ -1,15 +1,19 @@
 //! The meaning of `prosody.cfg.lua`. Defaults are those of Prosody 0.12.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
+use althing_proto::room_options;
+
 use super::lua::{self, Statement};
-use super::translation::{Translation, domain};
-use super::tree::{Node, Scope, Unreadable, Usage, Value};
+use super::policy::{DAY_S, Rule, Topic};
+use super::translation::{Translation, domain, integer};
+use super::tree::{Node, Reach, Scope, Unreadable, Usage, Value};
 use super::{Loader, advice};
 
 /// Modules whose function is always present, or follows from the options that are translated here.
-const KNOWN: &str = "admin_adhoc admin_shell admin_telnet announce auth_internal_hashed block_registrations blocklist bookmarks \
+const KNOWN: &str = "admin_adhoc admin_shell admin_telnet announce auth_internal_hashed block_registrations block_strangers blocklist bookmarks \
     bookmarks2 bosh c2s carbons cloud_notify csi csi_battery_saver csi_simple dialback disco http http_altconnect http_file_share \
     http_upload http_upload_external blocking invites invites_adhoc invites_register iq lastactivity limits mam message muc muc_mam muc_moderation offline pep pep_simple ping \
     posix presence privacy private proxy65 register register_ibr register_limits roster s2s s2s_blacklist s2s_whitelist sasl2 \
@@ -19,18 +23,8 @@ const KNOWN: &str = "admin_adhoc admin_shell admin_telnet announce auth_internal
 /// If the name of an option contains one of these, an unknown value could hide a restriction.
 const RESTRICTING: [&str; 6] = ["modules_", "regist", "s2s_", "authentication", "interfaces", "enabled"];
 
-/// The defaults of new rooms: the option after `muc_room_default_`, and the key. All are off in Prosody.
-const ROOM_FLAGS: [(&str, &str); 7] = [
-    ("persistent", "rooms.default_persistent"),
-    ("public", "rooms.default_public"),
-    ("members_only", "rooms.default_members_only"),
-    ("moderated", "rooms.default_moderated"),
-    ("public_jids", "rooms.default_non_anonymous"),
-    ("allow_member_invites", "rooms.default_members_invite"),
-    ("change_subject", "rooms.default_change_subject"),
-];
-
-const DAY_S: f64 = 86_400.0;
+/// The default of each retention, in seconds.
+const WEEK_S: u64 = 7 * DAY_S;
 
 /// The global options, or those of a host or a component.
 struct Section {
@@ -60,8 +54,9 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
     for section in &sections {
         for option in section.options.children() {
             if option.has_code() && RESTRICTING.iter().any(|word| option.name.contains(word)) {
-                out.note_gap(&option.settle().place, &option.name, advice::CODE);
+                out.note_gap(&option.settle().place, &option.name, advice::CODE, Reach::Named(Vec::new()));
             }
+            out.unknown_names.extend(option.has_code().then(|| option.name.clone()));
         }
     }
     for section in &sections[1..] {
@@ -89,6 +84,9 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
             ),
         });
     }
+    for section in sections.iter().filter(|section| section.options.usage.get() != Usage::Settled) {
+        out.find_obstacles(&section.options);
+    }
     let server = Scope(vec![global]);
     add_admins(global, None, &mut out);
     for host in &hosts {
@@ -99,8 +97,7 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
         add_component(section, scope, &hosts, &mut out);
     }
     // Althing has one archive for users and rooms.
-    let has_user_archive = hosts.iter().any(|host| host.has("mam"));
-    if has_user_archive || out.settings.contains_key("archive.retention_days") {
+    if !out.retentions.is_empty() {
         out.set("archive.enabled", true);
         out.settings.entry("archive.default".to_owned()).or_insert("never".into());
     }
@@ -129,8 +126,8 @@ fn load(
 ) -> Result<(), Unreadable> {
     let mut current = 0;
     for statement in lua::parse(text, &loader.place(path), &mut loader.budget)? {
-        let call = match statement {
-            Statement::Call(call) => call,
+        let (call, reach) = match statement {
+            Statement::Call(call, reach) => (call, reach),
             Statement::Set(option) => {
                 sections[current]
                     .options_mut()
@@ -146,8 +143,8 @@ fn load(
                     .for_each(|all| all.retain(|option| option.name != name));
                 continue;
             }
-            Statement::Code(place) => {
-                out.note_gap(&place, "statement", advice::CODE);
+            Statement::Code(place, reach) => {
+                out.note_gap(&place, "statement", advice::CODE, reach);
                 continue;
             }
         };
@@ -164,7 +161,7 @@ fn load(
                 if call.has_code() && !rest.iter().any(|argument| matches!(argument.value, Value::Table(_)))
                     || name.has_code()
                 {
-                    out.note_gap(&call.place, kind, advice::CODE);
+                    out.note_gap(&call.place, kind, advice::CODE, Reach::Anything);
                     name.value = Value::Code;
                 }
                 let known = sections
@@ -182,7 +179,7 @@ fn load(
                     current = 0;
                 }
             }
-            (name, _) => out.note_gap(&call.place, name, advice::CODE),
+            (name, _) => out.note_gap(&call.place, name, advice::CODE, reach),
         }
     }
     Ok(())
@@ -203,6 +200,8 @@ fn modules<'a>(scope: &Scope<'a>, out: &mut Translation) -> Vec<&'a str> {
     for item in items {
         if let Some(name) = item.as_text().filter(|name| loaded.contains(name) && !is_known(name)) {
             out.note_on(&format!("mod_{name} ({})", item.place), advice::about(name));
+            // These modules have rules of their own about who can do what.
+            out.unknown_names.extend(["firewall", "isolate_host"].contains(&name).then(|| name.to_owned()));
         }
     }
     loaded
@@ -282,25 +281,38 @@ fn listen_for_web(server: &Scope<'_>, out: &mut Translation) {
     listen(server, "http", Some(5280), true, "listen.web", out);
 }
 
-/// A retention period in days, rounded up; 0 for "never", and for a value that cannot be read.
-fn retention_days(scope: &Scope<'_>, option: &str, default: i64) -> i64 {
-    let Some(option) = scope.get(option) else { return default };
-    let days = option.convert(|text| {
+/// A retention in seconds, or 0 for "never". Returns `None` for a value that cannot be read.
+fn retention(scope: &Scope<'_>, option: &str, default: u64) -> Option<u64> {
+    const DAY: f64 = DAY_S as f64;
+    let Some(option) = scope.get(option) else { return Some(default) };
+    let seconds = option.convert(|text| {
         let unit = text.trim_start_matches(|letter: char| letter.is_ascii_digit() || "-.".contains(letter));
-        let unit_days = match unit.trim().to_ascii_lowercase().as_str() {
+        let count = || text[..text.len() - unit.len()].parse::<f64>().ok();
+        let unit_seconds = match unit.trim().to_ascii_lowercase().as_str() {
             "never" | "false" => return Some(0.0),
-            "" | "s" | "seconds" => 1.0 / DAY_S,
-            "h" | "hour" | "hours" => 1.0 / 24.0,
-            "d" | "day" | "days" => 1.0,
-            "w" | "week" | "weeks" => 7.0,
-            "m" | "month" | "months" => 31.0,
-            "y" | "year" | "years" => 365.25,
+            "" | "s" | "seconds" => 1.0,
+            "h" | "hour" | "hours" => DAY / 24.0,
+            "d" | "day" | "days" => DAY,
+            "w" | "week" | "weeks" => 7.0 * DAY,
+            "m" | "month" | "months" => 31.0 * DAY,
+            "y" | "year" | "years" => return Some((count()? * 365.25).ceil() * DAY),
             _ => return None,
         };
-        Some(text[..text.len() - unit.len()].parse::<f64>().ok()? * unit_days)
-    });
-    // The margin keeps a whole number of days, given in seconds, from being rounded up.
-    days.filter(|days| (0.0..=36_500.0).contains(days)).map_or(0, |days| (days - 1e-9).ceil() as i64)
+        Some(count()? * unit_seconds)
+    })?;
+    Some(if (0.0..=36_500.0 * DAY).contains(&seconds) { seconds.ceil() as u64 } else { 0 })
+}
+
+/// Records a retention of `host`. Returns it in days, rounded up; an unknown one is forever.
+fn record_retention(host: &str, topic: Topic, seconds: Option<u64>, out: &mut Translation) -> i64 {
+    out.record(host, topic, seconds.map_or(Rule::Unknown, Rule::limit));
+    integer(seconds.unwrap_or(0).div_ceil(DAY_S))
+}
+
+/// A number of bytes. Returns `None` for a value that cannot be read.
+fn bytes(scope: &Scope<'_>, option: &str, default: u64) -> Option<u64> {
+    let parse = |text: &str| Some(text.parse::<f64>().ok().filter(|bytes| *bytes >= 1.0)? as u64);
+    scope.get(option).map_or(Some(default), |option| option.convert(parse))
 }
 
 /// A virtual host.
@@ -319,7 +331,10 @@ impl Host<'_> {
         let scope = &self.scope;
         if !self.has("c2s") {
             out.restricts_logins = true;
-            out.note_on(&format!("mod_c2s is disabled on {}", self.name), advice::OPEN_LOGIN);
+            out.block_logins("*", &self.name);
+            out.record(&self.name, Topic::Logins, Rule::Off);
+            let advice = "auth.blocked_accounts keeps all its accounts from logging in.";
+            out.note_on(&format!("mod_c2s is disabled on {}", self.name), advice);
         }
         listen(server, "c2s", Some(5222), false, "listen.c2s", out);
         listen(server, "c2s_direct_tls", None, false, "listen.c2s_tls", out);
@@ -340,15 +355,24 @@ impl Host<'_> {
         self.registration(out);
         self.federation(server, out);
         out.set("offline.enabled", self.has("offline"));
-        let days = retention_days(scope, "archive_expires_after", 7);
+        if self.has("offline") {
+            out.record(&self.name, Topic::OfflineRetention, Rule::Open);
+        }
+        if self.has("block_strangers") {
+            out.record(&self.name, Topic::Strangers, Rule::Off);
+            out.refuse_strangers(&self.name, BTreeSet::new());
+        }
+        let seconds = retention(scope, "archive_expires_after", WEEK_S);
         if self.has("mam") {
-            out.set("archive.retention_days", days);
+            let days = record_retention(&self.name, Topic::ChatRetention, seconds, out);
+            out.keep_archives(&self.name, days);
             let policy = match scope.text("default_archive_policy") {
                 Some("false" | "never") => "never",
                 Some("roster") => "roster",
                 _ => "always",
             };
             out.set("archive.default", policy);
+            out.record(&self.name, Topic::ArchivedChats, Rule::archiving(policy));
         }
         for role in scope.get("contact_info").into_iter().flat_map(Node::entries) {
             if out.add_contacts(&role.name, role.texts()) {
@@ -356,9 +380,11 @@ impl Host<'_> {
             }
         }
         if self.has("http_file_share") {
+            limit_uploads(&self.name, "http_file_share", scope, out);
             add_upload(&self.name, scope, out);
         }
-        if self.has("http_upload") || self.has("http_upload_external") {
+        for module in ["http_upload", "http_upload_external"].into_iter().filter(|module| self.has(module)) {
+            limit_uploads(&self.name, module, scope, out);
             replace_upload("mod_http_upload", server, out);
         }
         if self.has("proxy65") {
@@ -391,6 +417,8 @@ impl Host<'_> {
         let method = scope.get("authentication");
         let has_accounts =
             method.is_none_or(|method| method.text().is_some_and(|name| name.starts_with("internal")));
+        let name = if has_accounts { Some("password") } else { method.and_then(Node::as_text) };
+        out.record(&self.name, Topic::LoginMethods, name.map_or(Rule::Unknown, |name| Rule::only([name])));
         match method.filter(|_| !has_accounts) {
             Some(method) if method.as_text() == Some("anonymous") => {
                 return out.add("auth.anonymous_hosts", self.name.as_str());
@@ -410,6 +438,7 @@ impl Host<'_> {
             && has_accounts
             && !needs_invitation
             && (self.has("register") || self.has("register_ibr"));
+        out.record(&self.name, Topic::Registration, Rule::registration(is_open, has_invitations));
 
         if self.has("block_registrations") {
             let default = "abuse admin administrator hostmaster info news noc owner postmaster register root security service support \
@@ -435,6 +464,7 @@ impl Host<'_> {
             for option in only.into_iter().chain(lists).flatten() {
                 is_open = false;
                 out.note(option, advice::CLOSED_REGISTRATION);
+                out.record_lost(&self.name, Topic::Registration, option);
             }
             let is_guard = |name: &&&str| {
                 !is_known(name) && ["register", "captcha"].iter().any(|word| name.contains(word))
@@ -442,6 +472,11 @@ impl Host<'_> {
             for module in self.modules.iter().filter(is_guard) {
                 is_open = false;
                 out.note_on(&format!("mod_{module}"), advice::CLOSED_REGISTRATION);
+                out.record(
+                    &self.name,
+                    Topic::Registration,
+                    Rule::Other(format!("restricted by mod_{module}")),
+                );
             }
         }
         out.set("registration.enabled", is_open);
@@ -466,7 +501,15 @@ impl Host<'_> {
         let is_listening =
             ["federation.listen", "federation.listen_tls"].iter().any(|key| !out.listeners(key).is_empty());
         let is_closed = scope.flag("disallow_s2s", false) || allowed.as_ref().is_some_and(Vec::is_empty);
-        out.set("federation.enabled", is_listening && self.has("s2s") && !is_closed);
+        let is_enabled = is_listening && self.has("s2s") && !is_closed;
+        out.set("federation.enabled", is_enabled);
+        if is_enabled {
+            let rule = Rule::federation(
+                allowed.as_deref().unwrap_or_default(),
+                denied.as_deref().unwrap_or_default(),
+            );
+            out.record(&self.name, Topic::Federation, rule);
+        }
         let secure_domains = scope.get("s2s_secure_domains").filter(|domains| !domains.items().is_empty());
         match !scope.flag("s2s_secure_auth", false) && self.has("dialback") {
             true => out.set_dialback(secure_domains),
@@ -479,6 +522,7 @@ impl Host<'_> {
 fn add_component(section: &Section, scope: &Scope<'_>, hosts: &[Host<'_>], out: &mut Translation) {
     let (name, own) = (&section.name, Scope(vec![&section.options]));
     let Some(address) = name.convert(domain) else { return out.note(name, advice::INVALID) };
+    out.check_service_address(&address, &name.place);
     let server = Scope(scope.0[1..].to_vec());
     let modules = modules(&own, out);
     let is_parent = |host: &&Host<'_>| address.split_once('.').is_some_and(|(_, parent)| parent == host.name);
@@ -515,16 +559,17 @@ fn add_component(section: &Section, scope: &Scope<'_>, hosts: &[Host<'_>], out: 
         }
     };
     // The data of a service that is left out can still be imported, so its retention counts.
-    if module == "muc" && modules.iter().any(|name| ["mam_muc", "muc_log"].contains(name)) {
+    if module == "muc" {
+        let seconds = retention(scope, "muc_log_expires_after", WEEK_S);
         // These older modules keep everything.
-        out.set("archive.retention_days", 0);
-    } else if module == "muc" {
-        let days = retention_days(scope, "muc_log_expires_after", 7);
-        if modules.contains(&"muc_mam") {
-            out.set("archive.retention_days", days);
+        let keeps_all = modules.iter().any(|name| ["mam_muc", "muc_log"].contains(name));
+        if keeps_all || modules.contains(&"muc_mam") {
+            let seconds = if keeps_all { Some(0) } else { seconds };
+            let days = record_retention(&host.name, Topic::RoomRetention, seconds, out);
+            out.keep_archives(&host.name, days);
         }
-    } else if module == "http_file_share" {
-        out.set("upload.expiry_days", retention_days(scope, "http_file_share_expires_after", 7));
+    } else if service == "upload" {
+        limit_uploads(&host.name, module, scope, out);
     }
     if !out.set_service(&host.name, service, &address) {
         section.options.settle();
@@ -543,8 +588,16 @@ fn add_component(section: &Section, scope: &Scope<'_>, hosts: &[Host<'_>], out: 
                     .is_none_or(|option| matches!(option.text(), Some("false" | "local"))),
             );
             out.set("compatibility.unlocked_rooms", !scope.flag("muc_room_locking", true));
-            for (option, key) in ROOM_FLAGS {
+            for (option, key) in room_options::prosody_defaults() {
                 out.set(key, scope.flag(&format!("muc_room_default_{option}"), false));
+            }
+            for name in ["muc_room_allow_public", "muc_room_allow_persistent"] {
+                if let Some(option) = scope.peek(name).filter(|option| option.as_text() != Some("true")) {
+                    out.record_lost(&host.name, Topic::RoomAccess, option);
+                }
+            }
+            if let Some(option) = scope.peek("muc_room_default_presence_broadcast") {
+                out.record_lost(&host.name, Topic::RoomOptions, option);
             }
             let is_archived = scope.flag("muc_log_by_default", true) | scope.flag("muc_log_all_rooms", false);
             out.set("rooms.default_archived", is_archived && modules.contains(&"muc_mam"));
@@ -558,12 +611,61 @@ fn add_component(section: &Section, scope: &Scope<'_>, hosts: &[Host<'_>], out: 
     }
 }
 
+/// Translates the expiry, the file size and the quotas that one of the three upload modules has for the users of `host`.
+fn limit_uploads(host: &str, module: &str, scope: &Scope<'_>, out: &mut Translation) {
+    let (seconds, size_option, default_size) = match module {
+        "http_file_share" => (
+            retention(scope, "http_file_share_expires_after", WEEK_S),
+            "http_file_share_size_limit",
+            10 << 20,
+        ),
+        "http_upload" => {
+            (retention(scope, "http_upload_expire_after", 0), "http_upload_file_size_limit", 1 << 20)
+        }
+        // Another program stores these files.
+        _ => (None, "http_upload_external_file_size_limit", 100 << 20),
+    };
+    let days = record_retention(host, Topic::FileRetention, seconds, out);
+    out.set("upload.expiry_days", days);
+    let size = bytes(scope, size_option, default_size);
+    out.record(host, Topic::FileSize, size.map_or(Rule::Unknown, Rule::Limit));
+    out.set("upload.max_file_bytes", integer(size.unwrap_or(default_size)));
+
+    let quota = match module {
+        "http_file_share" => {
+            let default = size.unwrap_or(default_size).saturating_mul(10);
+            let daily = bytes(scope, "http_file_share_daily_quota", default);
+            out.daily_upload_bytes = out.daily_upload_bytes.max(daily);
+            daily.map(Rule::Daily)
+        }
+        "http_upload" => {
+            let total = bytes(scope, "http_upload_quota", 0);
+            if let Some(total) = total.filter(|total| *total > 0) {
+                out.set("upload.max_bytes_per_user", integer(total));
+            }
+            total.map(Rule::limit)
+        }
+        _ => None,
+    };
+    out.record(host, Topic::UploadQuota, quota.unwrap_or(Rule::Unknown));
+
+    out.record(host, Topic::UploadAccess, Rule::Open);
+    for name in ["access", "allowed_file_types"] {
+        if let Some(option) =
+            scope.peek(&format!("{module}_{name}")).filter(|option| !option.items().is_empty())
+        {
+            out.record_lost(host, Topic::UploadAccess, option);
+        }
+    }
+    if let Some(option) = scope.peek(&format!("{module}_global_quota")) {
+        let total = option.as_text().and_then(|text| text.parse().ok());
+        out.record(host, Topic::TotalUploads, total.map_or(Rule::Unknown, Rule::Limit));
+    }
+}
+
 /// Enables uploads in place of a module whose files are not imported.
 fn replace_upload(subject: &str, server: &Scope<'_>, out: &mut Translation) {
     out.set("upload.enabled", true);
-    out.set("upload.expiry_days", 0);
-    // Unlike those of `mod_http_file_share`, these modules' slots have no headers.
-    out.set("compatibility.upload_signature_in_url", true);
     listen_for_web(server, out);
     out.note_on(subject, "`althing import` does not copy this module's files. For old links, keep serving them with a web server.");
 }
@@ -572,8 +674,6 @@ fn replace_upload(subject: &str, server: &Scope<'_>, out: &mut Translation) {
 fn add_upload(name: &str, scope: &Scope<'_>, out: &mut Translation) {
     listen_for_web(&Scope(scope.0[1..].to_vec()), out);
     out.set("upload.enabled", true);
-    out.set("upload.expiry_days", retention_days(scope, "http_file_share_expires_after", 7));
-    out.set("upload.max_file_bytes", scope.parse::<i64>("http_file_share_size_limit").unwrap_or(10 << 20));
     let host = scope.text("http_host").unwrap_or(name);
     let path = scope.get("http_paths").and_then(|paths| paths.get("file_share"));
     let external = scope.get("http_external_url");

@@ -9,7 +9,8 @@ use toml::{Table, Value};
 use althing_proto::jid::{self, BareJid};
 
 use super::advice;
-use super::tree::{self, Node, Place, Unreadable, Usage};
+use super::policy::{Change, Policy, Rule, Topic};
+use super::tree::{self, Node, Place, Reach, Unreadable, Usage};
 
 /// The settings of a server without any module or listener. Both servers keep data until an option limits it.
 const BASE: &str = r#"
@@ -37,12 +38,24 @@ const TRUE_WINS: [&str; 7] = [
     "rooms.default_moderated",
     "upload.enabled",
 ];
-/// Retention periods, in which 0 means forever.
-const RETENTIONS: [&str; 2] = ["archive.retention_days", "upload.expiry_days"];
 /// If domains differ in one of these numbers, the lower one wins. For other numbers, the higher one does.
 const LOWER_WINS: [&str; 2] = ["registration.per_ip_burst", "registration.per_ip_per_hour"];
 const GAP_CLOSES: &str =
     "It is off, because the parts that could not be read may restrict it. Check them, and turn it on.";
+const GAP_KEEPS: &str = "The old retention is NOT APPLIED, and the data is kept forever, because the parts that could not be read may extend it. Check them, and set this key.";
+/// The rules of a domain that has no module.
+const BASE_POLICY: [(Topic, Rule); 10] = [
+    (Topic::Registration, Rule::Off),
+    (Topic::Logins, Rule::Open),
+    (Topic::Federation, Rule::Off),
+    (Topic::Strangers, Rule::Open),
+    (Topic::ArchivedChats, Rule::Off),
+    (Topic::ChatRetention, Rule::Off),
+    (Topic::RoomRetention, Rule::Off),
+    (Topic::OfflineRetention, Rule::Off),
+    (Topic::FileRetention, Rule::Off),
+    (Topic::UploadAccess, Rule::Off),
+];
 const LOGIN_RULE_CLOSES: &str =
     "It is off, because Althing cannot apply the old restriction on who may log in.";
 /// The minimum length of a component's secret.
@@ -56,6 +69,14 @@ pub struct Note {
     pub subject: String,
     /// Advice for the operator.
     pub advice: String,
+}
+
+impl Note {
+    pub(super) fn new(subject: &str, advice: &str) -> Note {
+        // The notes become comments in the file.
+        let clean = |text: &str| text.replace(char::is_control, " ");
+        Note { subject: clean(subject), advice: clean(advice) }
+    }
 }
 
 /// The result of a translation.
@@ -73,8 +94,14 @@ pub struct Translation {
     pub secrets: BTreeMap<String, Option<String>>,
     /// The options that were not carried over.
     pub notes: Vec<Note>,
-    /// The accounts that could not log in. They must be disabled after the import.
+    /// The accounts that a rule against logins names. `auth.blocked_accounts` has them.
     pub blocked: BTreeSet<String>,
+    /// The old server's rules by domain.
+    #[doc(hidden)]
+    pub policies: BTreeMap<String, Policy>,
+    /// Signs of apps that cannot switch.
+    #[doc(hidden)]
+    pub obstacles: Vec<Note>,
     /// Whether some of the data is in an SQL database outside the old server's folder.
     pub has_database: bool,
     /// Whether logins had a restriction that new accounts and guests would escape.
@@ -85,6 +112,18 @@ pub struct Translation {
     hosts: BTreeMap<String, Table>,
     /// Whether a part of the configuration is unknown.
     has_gaps: bool,
+    /// Whether such a part can set any option.
+    has_open_gap: bool,
+    /// The names of options and modules whose value or effect is unknown.
+    pub(super) unknown_names: BTreeSet<String>,
+    /// The retention of each domain's archives, in days.
+    pub(super) retentions: BTreeMap<String, i64>,
+    /// The bytes that a user could upload in a day.
+    pub(super) daily_upload_bytes: Option<u64>,
+    /// The entries of `auth.blocked_accounts`.
+    blocked_patterns: BTreeSet<String>,
+    /// The domains that refuse strangers, by the senders that they accept anyway.
+    stranger_rules: BTreeMap<BTreeSet<String>, Vec<String>>,
 }
 
 impl Translation {
@@ -94,9 +133,7 @@ impl Translation {
 
     /// Adds a note, unless it exists.
     pub fn note_on(&mut self, subject: &str, advice: &str) {
-        // The notes become comments in the file.
-        let clean = |text: &str| text.replace(char::is_control, " ");
-        let note = Note { subject: clean(subject), advice: clean(advice) };
+        let note = Note::new(subject, advice);
         if !self.notes.contains(&note) {
             self.notes.push(note);
         }
@@ -109,8 +146,12 @@ impl Translation {
     }
 
     /// Reports a part that cannot be read, and that could contain restrictions.
-    pub(super) fn note_gap(&mut self, place: &Place, name: &str, advice: &str) {
+    pub(super) fn note_gap(&mut self, place: &Place, name: &str, advice: &str, reach: Reach) {
         self.has_gaps = true;
+        match reach {
+            Reach::Anything => self.has_open_gap = true,
+            Reach::Named(names) => self.unknown_names.extend(names),
+        }
         self.note_on(&format!("{name} ({place})"), advice);
     }
 
@@ -146,6 +187,76 @@ impl Translation {
         Ok(domain)
     }
 
+    /// Records a rule of the old server. If a domain has several for a topic, such as those of two services, the strictest counts.
+    pub(super) fn record(&mut self, host: &str, topic: Topic, rule: Rule) {
+        let known = self.policies.entry(host.to_owned()).or_default().entry(topic).or_insert(Rule::Open);
+        if *known != Rule::Unknown && (rule == Rule::Unknown || rule.change_to(known) != Change::Stricter) {
+            *known = rule;
+        }
+    }
+
+    /// Records a restriction that no setting expresses.
+    pub(super) fn record_lost(&mut self, host: &str, topic: Topic, option: &Node) {
+        self.record(host, topic, Rule::Other(format!("restricted by {}", option.name)));
+    }
+
+    /// Keeps the archives of `host` for `days`; 0 is forever. Its users and rooms share one retention, so the longer one wins.
+    pub(super) fn keep_archives(&mut self, host: &str, days: i64) {
+        let known = self.retentions.entry(host.to_owned()).or_insert(days);
+        if *known != days {
+            *known = longer(*known, days);
+            let advice =
+                "A domain's chats and rooms have one retention, so the longer one applies. Check it.";
+            self.note_on("archive.retention_days", advice);
+        }
+    }
+
+    /// Keeps the accounts of `host` that match `name` from logging in. Returns the prepared name, unless no account can have it.
+    pub(super) fn block_logins(&mut self, name: &str, host: &str) -> Option<String> {
+        let address = if name.contains('@') { name.to_owned() } else { format!("{name}@{host}") };
+        let pattern = BareJid::new(&address).ok().filter(|pattern| pattern.domain().as_str() == host)?;
+        let name = pattern.node()?.to_string();
+        self.blocked_patterns.insert(pattern.to_string());
+        Some(name)
+    }
+
+    /// Refuses messages to the users of `host` from senders who are neither in their roster nor among `exceptions`.
+    pub(super) fn refuse_strangers(&mut self, host: &str, exceptions: BTreeSet<String>) {
+        self.stranger_rules.entry(exceptions).or_default().push(host.to_owned());
+        self.note_on("messages from strangers", advice::STRANGERS);
+    }
+
+    /// Has `host` accept tokens that are signed with `key`, and that have the user's address in `claim`.
+    pub(super) fn add_token_source(&mut self, host: &str, key: &str, claim: &str) {
+        let file = self.add_secret("jwt", key.trim_end());
+        let advice = "This is a copy of jwt_key. Tokens with an `aud` claim also need `audience` in sources.jwt: see docs/operators/directories.md.";
+        self.note_on(&file, advice);
+        self.add("sources.tokens_without_issuer", host);
+        self.add(
+            "sources.jwt",
+            table([("domain", host.into()), ("keys_file", file.into()), ("user_claim", claim.into())]),
+        );
+    }
+
+    /// Returns the name of a file with this secret, such as `turn1.secret`.
+    fn add_secret(&mut self, prefix: &str, secret: &str) -> String {
+        let is_same =
+            |file: &String| self.secrets.get(file).is_none_or(|known| known.as_deref() == Some(secret));
+        let mut files = (1..=self.secrets.len() + 1).map(|number| format!("{prefix}{number}.secret"));
+        let file = files.find(is_same).unwrap_or_default();
+        self.secrets.insert(file.clone(), Some(secret.to_owned()));
+        file
+    }
+
+    /// The administrators whose accounts are on `host`.
+    pub(super) fn admins_on(&self, host: &str) -> Vec<Value> {
+        let lists =
+            [self.settings.get("xmpp.admins"), self.hosts.get(host).and_then(|host| host.get("admins"))];
+        let admins = lists.into_iter().flatten().filter_map(Value::as_array).flatten();
+        let suffix = format!("@{host}");
+        admins.filter(|admin| admin.as_str().is_some_and(|admin| admin.ends_with(&suffix))).cloned().collect()
+    }
+
     /// Sets a key. Lists are merged; of other values that differ between domains, the safer one wins.
     pub(super) fn set(&mut self, key: &str, value: impl Into<Value>) {
         let new = value.into();
@@ -164,7 +275,9 @@ impl Translation {
             }
             (old, new) if *old == new => return,
             (Value::Boolean(old), _) => *old = TRUE_WINS.contains(&key),
-            (Value::Integer(old), Value::Integer(0)) if RETENTIONS.contains(&key) => *old = 0,
+            (Value::Integer(old), Value::Integer(new)) if key == "upload.expiry_days" => {
+                *old = longer(*old, new)
+            }
             (Value::Integer(old), Value::Integer(new)) if LOWER_WINS.contains(&key) => *old = new.min(*old),
             (Value::Integer(old), Value::Integer(new)) if *old != 0 => *old = new.max(*old),
             (old, new) if new.as_str() == Some("admins") => *old = new,
@@ -304,12 +417,7 @@ impl Translation {
             ("transport", transport.into()),
         ]);
         if kind.starts_with("turn") {
-            let is_same =
-                |file: &String| self.secrets.get(file).is_none_or(|known| known.as_deref() == Some(secret));
-            let mut files = (1..=self.secrets.len() + 1).map(|number| format!("turn{number}.secret"));
-            let file = files.find(is_same).unwrap_or_default();
-            self.secrets.insert(file.clone(), Some(secret.to_owned()));
-            service.insert("secret_file".to_owned(), file.into());
+            service.insert("secret_file".to_owned(), self.add_secret("turn", secret).into());
         }
         self.add("services.external", service);
     }
@@ -349,7 +457,13 @@ impl Translation {
         if self.has_gaps {
             self.turn_off("federation.enabled", GAP_CLOSES);
             self.note_on("[listen]", "The parts that could not be read may restrict addresses and ports. Check all listeners before the first start.");
-            self.settings.retain(|key, _| !RETENTIONS.contains(&key.as_str()));
+        }
+        self.finish_retentions();
+        self.finish_upload_quota();
+        self.finish_stranger_rules();
+        self.finish_policies();
+        if !self.blocked_patterns.is_empty() {
+            self.set("auth.blocked_accounts", Vec::from_iter(self.blocked_patterns.clone()));
         }
         // Packages define `localhost`, and the first domain is the default.
         self.domains.sort_by_key(|domain| domain == "localhost");
@@ -366,18 +480,92 @@ impl Translation {
                 self.add("xmpp.hosts", host);
             }
         }
-        if self.settings.get("upload.enabled") == Some(&true.into()) {
-            self.note_on(
-                "upload.max_bytes_per_user",
-                "Users have no storage quota. Set one if strangers can get accounts.",
-            );
-        }
         self.finish_listeners();
         for (section, keys) in BASE.parse::<Table>().unwrap_or_default() {
             for (key, value) in keys.as_table().into_iter().flatten() {
                 self.settings.entry(format!("{section}.{key}")).or_insert_with(|| value.clone());
             }
         }
+    }
+
+    /// Whether a part that could not be read can decide `topic`.
+    fn is_unknown(&self, topic: Topic) -> bool {
+        let decides = |name: &String| topic.deciding_names().iter().any(|part| name.contains(part));
+        self.has_open_gap || self.unknown_names.iter().any(decides)
+    }
+
+    /// A deletion cannot be undone, so a retention that unread parts can extend is left to the operator.
+    fn finish_retentions(&mut self) {
+        if self.is_unknown(Topic::FileRetention)
+            && self.settings.remove("upload.expiry_days").is_some_and(|days| days != 0.into())
+        {
+            self.note_on("upload.expiry_days", GAP_KEEPS);
+        }
+        let retentions = std::mem::take(&mut self.retentions);
+        let Some(longest) = retentions.values().copied().reduce(longer) else { return };
+        let is_unknown = self.is_unknown(Topic::ChatRetention) || self.is_unknown(Topic::RoomRetention);
+        if is_unknown && retentions.values().any(|days| *days != 0) {
+            return self.note_on("archive.retention_days", GAP_KEEPS);
+        }
+        self.set("archive.retention_days", longest);
+        for (host, days) in retentions.into_iter().filter(|(_, days)| *days != longest) {
+            self.hosts.entry(host).or_default().insert("retention_days".to_owned(), days.into());
+        }
+    }
+
+    /// Althing has no daily quota. The nearest limit is the most that a user could accumulate until the files expired.
+    fn finish_upload_quota(&mut self) {
+        const KEY: &str = "upload.max_bytes_per_user";
+        let days = self.settings.get("upload.expiry_days").and_then(Value::as_integer).unwrap_or(0);
+        if let Some(bytes) = self.daily_upload_bytes.filter(|_| days > 0) {
+            self.set(KEY, integer(bytes).saturating_mul(days));
+            self.note_on(
+                KEY,
+                "Althing has no daily quota. This is the old one, multiplied by upload.expiry_days.",
+            );
+        }
+        if self.settings.get("upload.enabled") == Some(&true.into()) && !self.settings.contains_key(KEY) {
+            self.note_on(KEY, "Users have no storage quota. Set one if strangers can get accounts.");
+        }
+    }
+
+    fn finish_stranger_rules(&mut self) {
+        for (index, (exceptions, hosts)) in std::mem::take(&mut self.stranger_rules).into_iter().enumerate() {
+            let rule = |name: &str, action: &str| {
+                table([
+                    ("name", format!("{name}-{}", index + 1).into()),
+                    ("to", hosts.clone().into()),
+                    ("kinds", vec!["chat", "invitation"].into()),
+                    ("action", action.into()),
+                ])
+            };
+            if !exceptions.is_empty() {
+                let mut pass = rule("accepted-strangers", "pass");
+                pass.insert("from".to_owned(), Vec::from_iter(exceptions).into());
+                self.add("filters.rules", pass);
+            }
+            let mut refusal = rule("strangers", "refuse");
+            refusal.insert("relation".to_owned(), "stranger".into());
+            refusal.insert("reason".to_owned(), "This user accepts messages only from contacts.".into());
+            self.add("filters.rules", refusal);
+        }
+    }
+
+    fn finish_policies(&mut self) {
+        let mut policies = std::mem::take(&mut self.policies);
+        let topics = policies.values().flat_map(Policy::keys).copied();
+        let topics: BTreeSet<Topic> = topics.chain(BASE_POLICY.map(|(topic, _)| topic)).collect();
+        let unknown: Vec<Topic> = topics.into_iter().filter(|topic| self.is_unknown(*topic)).collect();
+        for domain in &self.domains {
+            let policy = policies.entry(domain.clone()).or_default();
+            for (topic, rule) in BASE_POLICY {
+                policy.entry(topic).or_insert(rule);
+            }
+            for (_, rule) in policy.iter_mut().filter(|(topic, _)| unknown.contains(topic)) {
+                *rule = Rule::Unknown;
+            }
+        }
+        self.policies = policies;
     }
 
     fn turn_off(&mut self, key: &str, reason: &str) {
@@ -463,6 +651,16 @@ impl Translation {
         self.set("listen.http", free(5280));
         self.add("listen.api", free(5285));
     }
+}
+
+/// The longer of two retentions, of which 0 is forever.
+fn longer(one: i64, other: i64) -> i64 {
+    if one == 0 || other == 0 { 0 } else { one.max(other) }
+}
+
+/// A number for a setting. It is later moved into the range of its key.
+pub(super) fn integer(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
 }
 
 fn table<const N: usize>(entries: [(&str, Value); N]) -> Table {

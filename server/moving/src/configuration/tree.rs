@@ -44,6 +44,14 @@ impl fmt::Display for Place {
     }
 }
 
+/// The options that an unreadable part of a configuration can set.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Reach {
+    Anything,
+    /// Only those among these words.
+    Named(Vec<String>),
+}
+
 /// The memory that values have used so far.
 #[derive(Debug, Default)]
 pub(super) struct Budget(usize);
@@ -191,6 +199,11 @@ impl<'a> Scope<'a> {
 
     pub(super) fn get(&self, name: &str) -> Option<&'a Node> {
         self.all(name).first().copied()
+    }
+
+    /// As [`Self::get`], but the option is still reported as one that was not carried over.
+    pub(super) fn peek(&self, name: &str) -> Option<&'a Node> {
+        self.0.iter().find_map(|section| section.entries().filter(|entry| entry.name == name).last())
     }
 
     pub(super) fn text(&self, name: &str) -> Option<&'a str> {

@@ -1,5 +1,6 @@
 //! `althing init`: sets up a new server: its configuration, its data directory and its administrator.
 
+mod comparison;
 mod next_steps;
 mod plan;
 mod previous;
@@ -26,6 +27,7 @@ use super::node_user::{NodeUser, create_dir, create_shared_dir, directory_of, sh
 use super::restore::{Verified, parse_at};
 use super::user::read_password;
 use super::{ConfigFile, calls, check_config};
+use comparison::Comparison;
 use plan::Plan;
 use previous::Previous;
 use recovery::Recovery;
@@ -39,7 +41,7 @@ pub(super) struct InitArgs {
     /// The domain in user addresses: example.org for alice@example.org
     #[arg(required_unless_present_any = ["restore", "from"])]
     domain: Option<String>,
-    /// Translate this ejabberd.yml or prosody.cfg.lua, and list what cannot be carried over. Its certificates are kept, unless
+    /// Translate this ejabberd.yml or prosody.cfg.lua, compare both servers' rules, and list what cannot be carried over. Its certificates are kept, unless
     /// --certificate or --accept-terms is given
     #[arg(long, value_name = "FILE", conflicts_with_all = ["domain", "restore"])]
     from: Option<PathBuf>,
@@ -154,6 +156,10 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
     })?;
     let warnings = check_config::check(usable)?;
     check_config::check_as_node_user(usable)?;
+    let comparison = previous.as_ref().map(|previous| Comparison::new(previous.translation(), &config));
+    if let Some((previous, comparison)) = previous.as_ref().zip(comparison.as_ref()) {
+        format.comment(format_args!("{}\n", (comparison.text() + &previous.obstacles()).trim_end()))?;
+    }
     if config.acme.enabled && !args.accept_terms {
         ask_for_terms(&config.acme.directory).map_err(|error| Previous::explain(previous.as_ref(), error))?;
     }
@@ -212,7 +218,9 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
         "admins": config.xmpp.admins,
         "ports": next_steps::port_numbers(&config),
         "dns_records": previous.is_none().then(|| next_steps::records_as_json(&plan, &config)),
-        "untranslated": previous.as_ref().map(Previous::notes_as_json),
+        "untranslated": previous.as_ref().map(|previous| previous::to_json(&previous.translation().notes)),
+        "comparison": comparison.as_ref().map(Comparison::to_json),
+        "obstacles": previous.as_ref().map(|previous| previous::to_json(&previous.translation().obstacles)),
         "blocked": previous.as_ref().map(|previous| &previous.translation().blocked),
         "settings": recovery,
         "calls": calls.map(|calls| calls.to_json(matches!(restarted, Ok(true)))),

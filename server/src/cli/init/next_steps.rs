@@ -55,7 +55,7 @@ pub(super) fn after_translation(
     file: &Path,
     is_replaced: bool,
 ) -> String {
-    let Translation { server: unit, blocked, has_database, .. } = previous.translation();
+    let Translation { server: unit, has_database, .. } = previous.translation();
     let option = config_option(file);
     let (export, source) = match *unit {
         "ejabberd" => {
@@ -67,11 +67,6 @@ pub(super) fn after_translation(
     if *has_database {
         imports.push(format!("althing import SQL-DUMP{option}    # {unit} also uses SQL; run this first if that has the passwords"));
     }
-    // An address can contain shell syntax.
-    let blocked = blocked.iter().map(|user| user.replace('\'', r"'\''"));
-    imports.extend(
-        blocked.map(|user| format!("althing user disable{option} -- '{user}'    # blocked in {unit}")),
-    );
     let mut commands = commands(config, file, is_replaced);
     // The users have accounts, so nobody needs an invitation.
     commands.retain(|command| !command.starts_with("althing invite"));

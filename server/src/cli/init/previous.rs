@@ -15,7 +15,8 @@ use althing_base::rules::wildcard;
 use althing_base::runtime::clock;
 use althing_base::tls::certificate::{self, TlsError, read_chain, read_key, read_pair};
 use althing_base::tls::trust::fingerprint;
-use althing_moving::configuration::{self, Files, MAX_FILE_BYTES, Translation};
+use althing_engine::auth::sources::AccountSources;
+use althing_moving::configuration::{self, Files, MAX_FILE_BYTES, Note, Translation};
 use althing_proto::time::Timestamp;
 
 use super::{Draft, InitArgs};
@@ -238,7 +239,11 @@ impl Previous {
         // Each round removes a setting or closes it, so this ends.
         loop {
             fs::write(&draft.path, self.text(template.clone())?)?;
-            let Err(error) = Config::load(&draft.path) else { return Ok(()) };
+            let error = match Config::load(&draft.path) {
+                Ok(config) if self.remove_unusable_sources(&config) => continue,
+                Ok(_) => return Ok(()),
+                Err(error) => error,
+            };
             let settings = &mut self.translation.settings;
             let is_optional = |key: &str| {
                 settings.contains_key(key) && !key.starts_with("xmpp.") && !key.ends_with(".enabled")
@@ -263,6 +268,18 @@ impl Previous {
             }
             self.translation.note_on(&problem.key, &advice);
         }
+    }
+
+    /// ejabberd accepts keys that are too weak here. Returns whether the settings have changed.
+    fn remove_unusable_sources(&mut self, config: &Config) -> bool {
+        if !self.translation.settings.contains_key("sources.jwt") {
+            return false;
+        }
+        let Err(error) = AccountSources::load(config) else { return false };
+        self.translation.settings.retain(|key, _| !key.starts_with("sources."));
+        let advice = format!("It is left out, so tokens do not work, and imported passwords do: {error:#}.");
+        self.translation.note_on("sources.jwt", &advice);
+        true
     }
 
     /// Names the certificates where they are, so that renewals apply. Copies those that the node's user cannot read.
@@ -360,30 +377,20 @@ impl Previous {
 
     /// What was not carried over, grouped by what to do.
     pub(super) fn notes(&self) -> String {
-        let mut groups: Vec<(&str, String)> = Vec::new();
-        for note in &self.translation.notes {
-            let line = format!("  {}\n", note.subject);
-            match groups.iter_mut().find(|(advice, _)| *advice == note.advice) {
-                Some((_, subjects)) => *subjects += &line,
-                None => groups.push((&note.advice, line)),
-            }
-        }
-        let groups: String =
-            groups.iter().map(|(advice, subjects)| format!("\n{subjects}      {advice}\n")).collect();
-        if groups.is_empty() {
-            "All options were carried over.\n".to_owned()
-        } else {
-            format!("Not carried over, or to be checked:\n{groups}")
+        match grouped(&self.translation.notes).as_str() {
+            "" => "All options were carried over.\n".to_owned(),
+            groups => format!("Not carried over, or to be checked:\n{groups}"),
         }
     }
 
-    /// The options that were not carried over, for `--json`.
-    pub(super) fn notes_as_json(&self) -> serde_json::Value {
-        self.translation
-            .notes
-            .iter()
-            .map(|note| json!({ "option": note.subject, "advice": note.advice }))
-            .collect()
+    /// The apps that cannot switch, or nothing.
+    pub(super) fn obstacles(&self) -> String {
+        match grouped(&self.translation.obstacles).as_str() {
+            "" => String::new(),
+            groups => format!(
+                "Some of your apps may not work with Althing (see docs/operators/moving.md):\n{groups}"
+            ),
+        }
     }
 
     pub(super) fn translation(&self) -> &Translation {
@@ -393,6 +400,24 @@ impl Previous {
     pub(super) fn keep_files(&mut self) {
         self.created.clear();
     }
+}
+
+/// Lists the subjects that have the same advice together.
+fn grouped(notes: &[Note]) -> String {
+    let mut groups: Vec<(&str, String)> = Vec::new();
+    for note in notes {
+        let line = format!("  {}\n", note.subject);
+        match groups.iter_mut().find(|(advice, _)| *advice == note.advice) {
+            Some((_, subjects)) => *subjects += &line,
+            None => groups.push((&note.advice, line)),
+        }
+    }
+    groups.iter().map(|(advice, subjects)| format!("\n{subjects}      {advice}\n")).collect()
+}
+
+/// Notes for `--json`.
+pub(super) fn to_json(notes: &[Note]) -> serde_json::Value {
+    notes.iter().map(|note| json!({ "option": note.subject, "advice": note.advice })).collect()
 }
 
 impl Drop for Previous {

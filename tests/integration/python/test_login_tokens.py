@@ -251,7 +251,9 @@ def test_a_chat_token_uploads_files(nodes, api):
     assert Request(nodes[1], "data", headers, "PUT", f"{url.path}?{url.query}").response().status == 201
 
 
-@pytest.mark.parametrize("way", ["capabilities", "resumption", "subscription"])
+@pytest.mark.parametrize(
+    "way", ["capabilities", "resumption", "subscription", pytest.param("normal subscription", marks=pytest.mark.slow)]
+)
 def test_a_chat_token_is_not_notified_of_private_nodes(nodes, api, way):
     account, names = create(api), ["urn:example:secrets", "http://jabber.org/protocol/nick"]
     owner, chat = online(nodes[1], account), token(api, account, access="chat")
@@ -264,7 +266,12 @@ def test_a_chat_token_is_not_notified_of_private_nodes(nodes, api, way):
         return client.wait_for("{*}event").find(".//{*}items").get("node")
 
     publish_all()
-    if way == "subscription":
+    if way == "normal subscription":
+        field = "<field var='pubsub#notification_type'><value>normal</value></field>"
+        for name in names:
+            change = f"<configure node='{name}'><x xmlns='jabber:x:data' type='submit'>{field}</x></configure>"
+            assert outcome(owner.ask("set", f"<pubsub xmlns='{PUBSUB}#owner'>{change}</pubsub>")) == "result"
+    if way.endswith("subscription"):
         for name in names:
             request = f"<pubsub xmlns='{PUBSUB}'><subscribe node='{name}' jid='{account.jid}'/></pubsub>"
             assert outcome(owner.ask("set", request)) == "result"

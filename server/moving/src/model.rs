@@ -190,6 +190,24 @@ pub struct UploadedFile {
     pub path: PathBuf,
 }
 
+/// A user's subscription to the current room (MucSub).
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RoomSubscription {
+    /// The address of the user.
+    pub jid: String,
+    /// The user's nickname in the room.
+    pub nick: String,
+    /// The nodes, such as `urn:xmpp:mucsub:nodes:messages`.
+    pub nodes: Vec<String>,
+    /// Whether the user is a member only because of the subscription.
+    pub owns_membership: bool,
+    /// Whether the nickname is reserved only because of the subscription.
+    pub owns_nick: bool,
+    /// Whether a moderator has revoked the user's voice.
+    pub is_muted: bool,
+}
+
 /// A field of a configuration form. Flags are `1` or `0`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting {
@@ -219,6 +237,11 @@ pub trait Sink {
     /// Takes a value that the plug-in with this name has stored for the current account. `json` is valid JSON.
     #[doc(hidden)]
     fn plugin_value(&mut self, _origin: &Origin, _plugin: &str, _key: &str, _json: String) {}
+
+    /// Takes a subscription to the current room, after the user's [`Record::RoomAffiliation`]. A user without one becomes a
+    /// member until the subscription ends.
+    #[doc(hidden)]
+    fn room_subscription(&mut self, _origin: &Origin, _subscription: RoomSubscription) {}
 
     /// Reports `count` pieces of valid data that have no place in this server, and that users may miss. `reason` is the same for all
     /// data of its kind, such as "hats are not imported", because the report counts by it.

@@ -20,7 +20,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 
 use althing_base::runtime::clock;
 use althing_cluster::wire;
-use althing_moving::model::{Coverage, Origin, Record, Setting, Sink, Stopped};
+use althing_moving::model::{Coverage, Origin, Record, RoomSubscription, Setting, Sink, Stopped};
 use althing_proto::jid::{BareJid, DomainPart, NodePart};
 use althing_proto::sasl::{Credentials, Hash, Secret};
 use althing_proto::time::Timestamp;
@@ -428,6 +428,7 @@ impl<'a> Loader<'a> {
         };
         let draft = match config {
             Some(config) => {
+                let config = self.supported_room_config(origin, config)?;
                 let stored = if exists {
                     self.store.list(ReadRoomRows::new(&jid, RoomPart::Settings))?
                 } else {
@@ -859,6 +860,12 @@ impl Sink for Loader<'_> {
     fn plugin_value(&mut self, origin: &Origin, plugin: &str, key: &str, json: String) {
         if self.failure.is_none() {
             self.failure = self.add_plugin_value(origin, plugin, key, json).err();
+        }
+    }
+
+    fn room_subscription(&mut self, origin: &Origin, subscription: RoomSubscription) {
+        if self.failure.is_none() {
+            self.failure = self.add_room_subscription(origin, subscription).err();
         }
     }
 

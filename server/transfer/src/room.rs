@@ -2,8 +2,9 @@
 
 use std::collections::HashSet;
 
+use althing_modules::rooms::subscriptions::{Node, Subscription};
 use althing_modules::rooms::{ImportedRoom, RoomImportError};
-use althing_moving::model::{Record, Setting};
+use althing_moving::model::{Record, RoomSubscription, Setting};
 use althing_proto::jid::BareJid;
 use althing_proto::muc::Affiliation;
 use althing_proto::time::Timestamp;
@@ -14,6 +15,8 @@ use crate::messages::{Message, SameTime, Unusable, address};
 
 /// Maximum number of affiliations: the highest value of `rooms.affiliations`.
 const MAX_AFFILIATIONS: usize = 100_000;
+/// Maximum number of subscribers: the highest value of `rooms.subscribers`.
+const MAX_SUBSCRIBERS: usize = 10_000;
 /// Maximum size of the reason and the hats of one member, in bytes.
 const MAX_DETAILS_BYTES: usize = 16 << 10;
 
@@ -26,6 +29,7 @@ pub(super) struct Room {
     /// Whether all but the messages was returned.
     is_begun: bool,
     affiliated: HashSet<BareJid>,
+    subscribers: usize,
     messages: u64,
     last_stamp: Timestamp,
     same_time: SameTime,
@@ -55,6 +59,7 @@ impl Room {
             recreates,
             is_begun: false,
             affiliated: HashSet::new(),
+            subscribers: 0,
             messages: 0,
             last_stamp,
             same_time,
@@ -132,6 +137,26 @@ impl Room {
             _ => return Err("this data does not belong to a room".into()),
         }
         Ok(None)
+    }
+
+    /// Takes the subscription of a local user.
+    pub(super) fn subscribe(&mut self, user: BareJid, read: RoomSubscription) -> Result<(), Unusable> {
+        if self.is_begun {
+            return Err("this data of a room comes after its messages".into());
+        }
+        if self.subscribers >= MAX_SUBSCRIBERS || self.affiliated.len() >= MAX_AFFILIATIONS {
+            return Err(Unusable::Skipped(format!(
+                "a room can have at most {MAX_SUBSCRIBERS} subscribers and {MAX_AFFILIATIONS} affiliations"
+            )));
+        }
+        let mut subscription = Subscription::new(Node::parse_all(read.nodes.iter().map(String::as_str)));
+        subscription.owns_membership = read.owns_membership;
+        subscription.owns_nick = read.owns_nick;
+        subscription.is_muted = read.is_muted;
+        self.rows.subscribe(user.clone(), &read.nick, subscription)?;
+        self.affiliated.insert(user);
+        self.subscribers += 1;
+        Ok(())
     }
 
     /// All data but the messages, the first time that this is called.

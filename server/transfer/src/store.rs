@@ -133,6 +133,11 @@ impl Store {
         Ok(*self.has_added_node_options.insert(is_supported))
     }
 
+    /// Whether all nodes know room subscriptions. They have no query to try, but the same protocol version as holds.
+    pub(super) fn has_room_subscriptions(&mut self) -> anyhow::Result<bool> {
+        self.has_holds()
+    }
+
     /// SCIM's hold and groups. Claimed groups are left out, like the grant that keeps them current.
     pub(super) fn provisioned(&mut self, user: &BareJid) -> anyhow::Result<Provisioned> {
         if !self.has_holds()? {

@@ -13,7 +13,7 @@ use althing_storage::{
 
 use super::elements::{attribute, setting, time};
 use super::output::{Outcome, Output};
-use crate::model::{DomainSettings, EmbeddedFile, Record, Setting};
+use crate::model::{DomainSettings, EmbeddedFile, Record, RoomSubscription, Setting};
 
 /// The namespace of the elements.
 pub(super) const NAMESPACE: &str = "urn:althing:export:0";
@@ -169,7 +169,17 @@ pub(super) fn read_member(item: &Element, out: &mut Output<'_>) -> Outcome {
         hats.push((attribute(hat, "uri")?, text(hat, "title").unwrap_or_default()));
     }
     out.put(Record::RoomAffiliation { jid: jid.clone(), affiliation, nick: text(item, "nick") })?;
-    out.put(Record::MemberDetails { jid, reason, hats })
+    out.put(Record::MemberDetails { jid: jid.clone(), reason, hats })?;
+    let Some(subscription) = item.get_child("subscription", NAMESPACE) else { return Ok(()) };
+    let events = subscription.children().filter(|child| child.is("event", NAMESPACE));
+    out.subscribe(RoomSubscription {
+        jid,
+        nick: attribute(item, "nick")?,
+        nodes: events.map(|event| attribute(event, "node")).collect::<Outcome<_>>()?,
+        owns_membership: flag(subscription, "owns-membership"),
+        owns_nick: flag(subscription, "owns-nick"),
+        is_muted: flag(subscription, "muted"),
+    })
 }
 
 pub(super) fn service_node(node: &Element) -> Outcome<Record> {

@@ -26,7 +26,7 @@ use super::Options;
 use super::elements::{self, Contact, EncodedKeys, RoomConfig, into_client, text_element};
 use super::index::{Entry, Index, normal_address, normal_host};
 use super::output::{Outcome, Output};
-use crate::model::{Coverage, OpenError, Position, Record, Setting, Sink, Source, Stopped};
+use crate::model::{Coverage, OpenError, Position, Record, RoomSubscription, Setting, Sink, Source, Stopped};
 
 /// The tables that are imported.
 const TABLES: &[&str] = &[
@@ -404,12 +404,20 @@ impl Reader<'_> {
     }
 }
 
-/// The nickname of each subscriber of a room (MucSub), by normalized bare address.
-type Subscribers = BTreeMap<String, Option<String>>;
+/// The subscriptions to a room (MucSub), by normalized bare address.
+type Subscribers = BTreeMap<String, RoomSubscription>;
 
-fn add_subscriber(subscribers: &mut Subscribers, jid: &str, nick: Option<&str>) {
-    let bare = jid.split_once('/').map_or(jid, |(bare, _)| bare);
-    subscribers.insert(normal_address(bare), nick.map(str::to_owned));
+fn add_subscriber(subscribers: &mut Subscribers, jid: &str, nick: Option<&str>, nodes: &Term) {
+    let jid = normal_address(jid.split_once('/').map_or(jid, |(bare, _)| bare));
+    let subscription = RoomSubscription {
+        jid: jid.clone(),
+        nick: nick.unwrap_or_default().to_owned(),
+        nodes: nodes.parts().iter().filter_map(Term::text).map(str::to_owned).collect(),
+        owns_membership: false,
+        owns_nick: true,
+        is_muted: false,
+    };
+    subscribers.insert(jid, subscription);
 }
 
 /// Begins a room, with all its data but the archive. Returns `false` if it is temporary. `subscribers` are those in their own
@@ -423,7 +431,12 @@ fn read_room(
 ) -> Outcome<bool> {
     if subscribers.is_empty() {
         out.each(options.get("subscribers").parts(), |_, subscriber| {
-            add_subscriber(&mut subscribers, &address(subscriber.at(0))?, subscriber.at(1).text());
+            add_subscriber(
+                &mut subscribers,
+                &address(subscriber.at(0))?,
+                subscriber.at(1).text(),
+                subscriber.at(2),
+            );
             Ok(())
         })?;
     }
@@ -433,6 +446,7 @@ fn read_room(
     }
     let Translation { fields, problems } = translate_options(options);
     out.put(Record::Room { name: name.to_owned(), host: host.to_owned(), config: room_config(fields).0 })?;
+    read_mutes(options, &mut subscribers, out)?;
     read_affiliations(options, subscribers, out)?;
     let (subject, author) = (options.get("subject"), options.get("subject_author"));
     if let Some(subject) = subject.text().or(subject.at(0).at(2).text()).filter(|text| !text.is_empty()) {
@@ -443,38 +457,49 @@ fn read_room(
     for option in hats.into_iter().chain(problems.iter().map(|problem| problem.option.as_str())) {
         out.skip(&format!("the room option `{option}` is not imported"))?;
     }
-    // In a moderated room, ejabberd gives a returning occupant their last role.
-    let is_muted = |role: &Term| role.at(1).atom().or(role.at(1).at(0).atom()) == Some("visitor");
-    if ["moderated", "members_by_default"].iter().all(|option| is_true(options.get(option)))
-        && options.get("roles").parts().iter().any(is_muted)
-    {
-        out.skip("muted occupants can speak again, because roles in rooms are not imported")?;
-    }
     out.each(options.get("vcard").text().filter(|xml| !xml.is_empty()), |out, vcard| {
         out.put(Record::Vcard(own::read(vcard.as_bytes()).map_err(|error| format!("the vCard: {error}"))?))
     })?;
     Ok(true)
 }
 
-/// Subscribers without an affiliation become members, unless their domain is banned or the room is members-only.
+/// In a moderated room, ejabberd gives a returning occupant their last role. Here, only a subscription keeps a role.
+fn read_mutes(options: &Term, subscribers: &mut Subscribers, out: &mut Output<'_>) -> Outcome {
+    if !["moderated", "members_by_default"].iter().all(|option| is_true(options.get(option))) {
+        return Ok(());
+    }
+    let is_muted = |role: &&Term| role.at(1).atom().or(role.at(1).at(0).atom()) == Some("visitor");
+    out.each(options.get("roles").parts().iter().filter(is_muted), |out, role| {
+        let Some(subscription) = subscribers.get_mut(&normal_address(&address(role.at(0))?)) else {
+            return out.skip("muted occupants can speak again, because roles in rooms are not imported");
+        };
+        subscription.is_muted = true;
+        Ok(())
+    })
+}
+
+/// Subscribers without an affiliation become members, unless their domain is banned or the room is members-only, because
+/// ejabberd 23.01 leaves removed members subscribed.
 fn read_affiliations(options: &Term, mut subscribers: Subscribers, out: &mut Output<'_>) -> Outcome {
     let mut banned = HashSet::new();
     out.each(options.get("affiliations").parts(), |out, pair| {
         // Newer versions have a reason beside the affiliation.
         let affiliation = pair.at(1).atom().map_or_else(|| atom(pair.at(1).at(0)), Ok)?.to_owned();
         let jid = address(pair.at(0))?;
-        let nick = match affiliation.as_str() {
+        let subscription = match affiliation.as_str() {
             "none" => None,
             "outcast" => {
                 subscribers.remove(&normal_address(&jid));
                 banned.extend((!jid.contains('@')).then(|| normal_host(&jid)));
                 None
             }
-            _ => subscribers.remove(&normal_address(&jid)).flatten(),
+            _ => subscribers.remove(&normal_address(&jid)),
         };
-        out.put(Record::RoomAffiliation { jid, affiliation, nick })
+        let nick = subscription.as_ref().map(|subscription| subscription.nick.clone());
+        out.put(Record::RoomAffiliation { jid, affiliation, nick })?;
+        subscription.map_or(Ok(()), |subscription| out.subscribe(subscription))
     })?;
-    out.each(subscribers, |out, (jid, nick)| {
+    out.each(subscribers, |out, (jid, subscription)| {
         if jid.split_once('@').is_some_and(|(_, host)| banned.contains(host)) {
             return out.omit("subscribers from a banned domain do not become members of the room");
         }
@@ -482,7 +507,7 @@ fn read_affiliations(options: &Term, mut subscribers: Subscribers, out: &mut Out
             return out
                 .skip("subscribers of a members-only room who have no affiliation do not become members");
         }
-        out.put(Record::RoomAffiliation { jid, affiliation: "member".to_owned(), nick })
+        out.subscribe(subscription)
     })
 }
 

@@ -7,7 +7,7 @@ use althing_proto::foreign::Damage;
 use althing_proto::time::Timestamp;
 
 use super::profile::Profile;
-use crate::model::{Origin, Position, Record, Sink, Stopped};
+use crate::model::{Origin, Position, Record, RoomSubscription, Sink, Stopped};
 
 /// Why a part of the source is not read.
 #[derive(Debug)]
@@ -84,6 +84,12 @@ impl<'a> Output<'a> {
 
     pub(super) fn put_all(&mut self, records: impl IntoIterator<Item = Record>) -> Outcome {
         records.into_iter().try_for_each(|record| self.put(record))
+    }
+
+    /// See [`Sink::room_subscription`].
+    pub(super) fn subscribe(&mut self, subscription: RoomSubscription) -> Outcome {
+        self.sink.room_subscription(&self.origin, subscription);
+        Ok(())
     }
 
     /// Gives the vCard that the user has only in PEP.

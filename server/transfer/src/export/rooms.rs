@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use althing_modules::archived_id;
 use althing_modules::rooms::export::ExportedSettings;
 use althing_modules::rooms::operator::Member;
+use althing_modules::rooms::subscriptions::Subscription;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::stanza_id::StanzaId;
@@ -20,6 +21,19 @@ use althing_storage::{
 };
 
 use super::{ARCHIVE, EXTENSION, Export, result, stored};
+
+/// A member's subscription (MucSub). Its nickname is the member's.
+fn subscription_element(subscription: &Subscription) -> Element {
+    let nodes = subscription.nodes.iter();
+    Element::builder("subscription", EXTENSION)
+        .attr(name!("owns-membership").to_owned(), subscription.owns_membership.then_some("true"))
+        .attr(name!("owns-nick").to_owned(), subscription.owns_nick.then_some("true"))
+        .attr(name!("muted").to_owned(), subscription.is_muted.then_some("true"))
+        .append_all(
+            nodes.map(|node| Element::builder("event", EXTENSION).set(name!("node"), node.uri()).build()),
+        )
+        .build()
+}
 
 impl Export<'_, '_> {
     /// The next room of the server. `after` is the previous result.
@@ -79,7 +93,7 @@ impl Export<'_, '_> {
             // The row has the request by which an owner has set the vCard.
             stored(&row.value)?.children().try_for_each(|vcard| self.out.element(vcard))?;
         }
-        for Member { user, affiliation, nick, reason, hats, .. } in self.store.room_members(room)? {
+        for Member { user, affiliation, nick, reason, hats, subscription } in self.store.room_members(room)? {
             let hats = hats.iter().map(|hat| {
                 Element::builder("hat", EXTENSION)
                     .set(name!("uri"), &hat.uri)
@@ -91,7 +105,8 @@ impl Export<'_, '_> {
                 .set(name!("affiliation"), affiliation.name())
                 .attr(name!("nick").to_owned(), nick)
                 .append_all(reason.map(|text| Element::builder("reason", ns::MUC_ADMIN).append(text).build()))
-                .append_all(hats);
+                .append_all(hats)
+                .append_all(subscription.as_ref().map(subscription_element));
             self.out.child_of("query", ns::MUC_ADMIN, &item.build())?;
         }
         self.out.end_if_open("query")?;

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use althing_base::runtime::clock;
+use althing_moving::model::{Origin, RoomSubscription, Setting};
 use althing_proto::jid::BareJid;
 use althing_storage::{
     GetImportState, ImportAction, ImportPlace, ImportState, ReadRoomRows, RoomChange, RoomPart,
 };
 
 use super::{DAMAGED, Draft, Loader, Note, OTHER_SOURCE, Owner};
+use crate::messages::{Unusable, address};
 use crate::report::{Effect, Kind};
 
 /// Number of changed rows of a room in one entry.
@@ -20,7 +22,58 @@ const DESTRUCTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const CHANGED_ROOM: &str = "the source has changed the settings or the affiliations of the room, which replace those \
                             here. Bans stay";
 
+/// The field of the configuration form that allows subscriptions.
+const SUBSCRIPTION_OPTION: &str = "muc#roomconfig_allow_subscription";
+const OLDER_NODE: &str =
+    "a node runs an older release, which has no room subscriptions: upgrade all nodes, and import again";
+
 impl Loader<'_> {
+    /// Leaves out the option for subscriptions while a node runs a release without them.
+    pub(super) fn supported_room_config(
+        &mut self,
+        origin: &Origin,
+        mut config: Vec<Setting>,
+    ) -> anyhow::Result<Vec<Setting>> {
+        let is_on = |setting: &Setting| {
+            setting.var == SUBSCRIPTION_OPTION && setting.values.iter().any(|it| it == "1" || it == "true")
+        };
+        if config.iter().any(is_on) && !self.store.has_room_subscriptions()? {
+            self.report.skip(origin, OLDER_NODE);
+            config.retain(|setting| !is_on(setting));
+        }
+        Ok(config)
+    }
+
+    /// Adds a subscription to the current room.
+    pub(super) fn add_room_subscription(
+        &mut self,
+        origin: &Origin,
+        subscription: RoomSubscription,
+    ) -> anyhow::Result<()> {
+        let Some(mut owner) = self.owner.take() else { return Ok(()) };
+        let added = match (address(&subscription.jid, "the subscriber"), &mut owner.draft) {
+            (Err(unusable), _) => Err(unusable),
+            (Ok(user), _) if !self.is_local(&user.to_bare()) => Err(Unusable::Skipped(
+                "only accounts of this server can subscribe to a room: other subscribers have to join it"
+                    .to_owned(),
+            )),
+            _ if !self.store.has_room_subscriptions()? => Err(Unusable::Skipped(OLDER_NODE.to_owned())),
+            (Ok(user), Draft::Room(room)) => {
+                let user = user.into_bare();
+                if self.is_deleted(&user)? {
+                    room.rows.leave_out(user.clone());
+                }
+                room.subscribe(user, subscription)
+            }
+            (Ok(_), Draft::Account(_)) => Err("a room subscription does not belong to an account".into()),
+        };
+        if let Err(unusable) = added {
+            self.report_unusable(origin, unusable);
+        }
+        self.owner = Some(owner);
+        Ok(())
+    }
+
     /// Waits if the room was just destroyed, because its last rows occupy the address for several seconds.
     pub(super) fn wait_for_destruction(&mut self, room: &BareJid) -> anyhow::Result<()> {
         while self.store.server.has_node()

@@ -457,9 +457,11 @@ impl Reader<'_> {
             let named = |problem| format!("the room {:?}: {problem}", entry.spelling.address());
             let options = parse(row.text("opts")?).map_err(named)?;
             let mut subscribers = Subscribers::new();
-            let query = format!("SELECT jid, nick FROM {SUBSCRIBERS} WHERE room = $1 AND host = $2");
+            let nodes = self.database.column_or_null(SUBSCRIBERS, "nodes", "text");
+            let query = format!("SELECT jid, nick, {nodes} FROM {SUBSCRIBERS} WHERE room = $1 AND host = $2");
             self.database.each_row(out, SUBSCRIBERS, &query, &[name, host], |_, row| {
-                super::add_subscriber(&mut subscribers, row.text("jid")?, row.optional("nick"));
+                let nodes = parse(row.optional("nodes").unwrap_or("[]")).map_err(named)?;
+                super::add_subscriber(&mut subscribers, row.text("jid")?, row.optional("nick"), &nodes);
                 Ok(())
             })?;
             match super::read_room(name, host, &options, subscribers, out)? {

@@ -67,13 +67,29 @@ impl Arguments {
         }
     }
 
+    /// Takes a list of objects.
+    pub(super) fn objects(&mut self, name: &str) -> Result<Vec<Arguments>, Error> {
+        let invalid = || malformed(format!("the argument `{name}` must be a list of objects"));
+        let Some(Value::Array(items)) = self.0.remove(name) else { return Err(invalid()) };
+        let object = |item| match item {
+            Value::Object(fields) => Ok(Arguments(fields)),
+            _ => Err(invalid()),
+        };
+        items.into_iter().map(object).collect()
+    }
+
+    /// Takes a text.
+    pub(super) fn take(&mut self, name: &str) -> Result<String, Error> {
+        let value =
+            self.0.remove(name).ok_or_else(|| malformed(format!("the argument `{name}` is missing")))?;
+        text(name, value)
+    }
+
     /// Takes the remaining arguments, which must be exactly these texts.
     pub(super) fn texts<const N: usize>(mut self, names: [&str; N]) -> Result<[String; N], Error> {
         let mut texts = names.map(|_| String::new());
         for (name, taken) in names.into_iter().zip(&mut texts) {
-            let value =
-                self.0.remove(name).ok_or_else(|| malformed(format!("the argument `{name}` is missing")))?;
-            *taken = text(name, value)?;
+            *taken = self.take(name)?;
         }
         match self.0.keys().next() {
             Some(name) => Err(malformed(format!("this command has no argument `{name}`"))),

@@ -6,6 +6,7 @@ mod messages;
 mod room_options;
 mod rooms;
 mod sessions;
+mod subscriptions;
 mod users;
 mod vcards;
 
@@ -97,6 +98,10 @@ commands! {
         Reads: muc_online_rooms, get_room_options, get_room_affiliations, get_room_occupants;
         Reads: get_room_affiliation, get_room_occupants_number, get_user_rooms;
         Changes: create_room, create_room_with_opts, destroy_room, change_room_option, set_room_affiliation;
+    }
+    subscriptions {
+        Reads: get_subscribers, get_user_subscriptions;
+        Changes: subscribe_room, subscribe_room_many, unsubscribe_room;
     }
 }
 

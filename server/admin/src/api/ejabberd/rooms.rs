@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::arguments::{Arguments, address, word};
 use super::room_options::{Changes, describe, initial_fields};
-use super::{Answer, Context, PAGE, Refusal, YES, if_found};
+use super::{Answer, Context, PAGE, Refusal, YES, if_found, subscriptions};
 use crate::health::record_api_room;
 use crate::operations::rooms::{
     DestroyRoom, GetRoomFields, ListOccupants, ListRoomMembers, ListRooms, Occupant, PutRoom, PutRoomFields,
@@ -15,7 +15,7 @@ use crate::operations::rooms::{
 use crate::operations::{Error, ErrorKind, Operation, parse_address};
 
 /// ejabberd has the status 400 for a room that is missing, or exists already.
-fn refusal(error: Error) -> Refusal {
+pub(super) fn refusal(error: Error) -> Refusal {
     match error.kind {
         ErrorKind::NotFound | ErrorKind::Conflict => Error::invalid(error).into(),
         _ => error.into(),
@@ -27,7 +27,7 @@ async fn change<O: Operation>(context: &Context, operation: O) -> Answer {
 }
 
 /// The address in the arguments `room` and `service`, which must be the only ones.
-fn room(arguments: Arguments) -> Result<String, Error> {
+pub(super) fn room(arguments: Arguments) -> Result<String, Error> {
     let [room, service] = arguments.alias("name", "room").texts(["room", "service"])?;
     address(&room, &service)
 }
@@ -47,13 +47,23 @@ async fn create(context: &Context, arguments: Arguments, options: Vec<(String, S
         return Err(Error::invalid(format!("{service} does not belong to {host}")).into());
     }
     let node = &context.operations.node;
+    let (listed, options): (Vec<_>, Vec<_>) =
+        options.into_iter().partition(|(name, _)| name == "subscribers");
+    let mut subscribers = Vec::new();
+    for (_, value) in &listed {
+        subscribers.extend(subscriptions::parse_option(value)?);
+    }
     let mut changes = Changes::of(&options, &BTreeMap::new())?;
     let chosen: Vec<_> = changes.fields.keys().cloned().collect();
     for (name, value) in initial_fields(&node.config()) {
         changes.fields.entry(name).or_insert(value);
     }
-    let answer = change(context, put(address(&room, &service)?, changes, true)).await?;
+    let room = address(&room, &service)?;
+    let answer = change(context, put(room.clone(), changes, true)).await?;
     record_api_room(node, &chosen);
+    if !subscribers.is_empty() {
+        subscriptions::add(context, room, subscribers).await?;
+    }
     Ok(answer)
 }
 

@@ -14,6 +14,8 @@ mod put;
 mod put_member;
 mod remove_member;
 mod remove_message;
+#[doc(hidden)]
+pub mod subscribers;
 
 use std::sync::Arc;
 
@@ -60,6 +62,10 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<PurgeRoomMessages>(),
     Entry::of::<RemoveRoomMessage>(),
     Entry::of::<ListUserRooms>(),
+    Entry::of::<subscribers::AddRoomSubscribers>(),
+    Entry::of::<subscribers::ListRoomSubscribers>(),
+    Entry::of::<subscribers::RemoveRoomSubscriber>(),
+    Entry::of::<subscribers::ListUserSubscriptions>(),
 ];
 
 /// Maximum size of the key in a cursor, in bytes. No address or nickname is longer.

@@ -76,7 +76,12 @@ pub(super) struct Search;
 
 impl Module for Search {
     fn spec(&self) -> Spec {
-        Spec { name: "search", document: "XEP-0055", version: "1.3", title: "Jabber Search" }
+        Spec {
+            name: "search",
+            document: "XEP-0055",
+            version: "1.3",
+            title: "Jabber Search, also with Openfire's form",
+        }
     }
 
     fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {

@@ -99,13 +99,17 @@ fn parse(text: &[u8], may_be_secret: bool) -> anyhow::Result<Arc<[Key]>> {
     let keys: Arc<[Key]> = all.iter().filter_map(|jwk| Key::read(jwk, may_be_secret)).collect();
     ensure!(
         !keys.is_empty(),
-        "there is no JWK, and no public key in PEM, for signatures: RSA of 2048 bits or more, P-256, P-384, Ed25519, or in a file one line with a secret of 32 bytes or more"
+        "there is no JWK, and no public key in PEM, for signatures: RSA of 2048 bits or more, P-256, P-384, Ed25519, or in a file a secret of 32 bytes or more, as a JWK or as text without spaces"
     );
     Ok(keys)
 }
 
 enum KeyLocation {
-    File(PathBuf),
+    File {
+        path: PathBuf,
+        /// Whether it had a secret in plain text when the configuration was loaded.
+        has_plain_secret: bool,
+    },
     /// A published secret would let everybody sign, so only public keys count here.
     Url(KeyUrl, HttpClient),
 }
@@ -189,9 +193,13 @@ impl KeySet {
         let location = match &config.keys_file {
             Some(file) => {
                 let key = || format!("keys_file: {}", file.display());
-                let keys = parse(&read_pem(file).with_context(key)?, true).with_context(key)?;
+                let text = read_pem(file).with_context(key)?;
+                let keys = parse(&text, true).with_context(key)?;
                 cache.keys = Some((keys, Instant::now()));
-                KeyLocation::File(file.clone())
+                KeyLocation::File {
+                    path: file.clone(),
+                    has_plain_secret: shared_secret::read_key(&text).is_some(),
+                }
             }
             None => {
                 let url = match &config.keys_url {
@@ -301,8 +309,14 @@ impl KeySet {
 
     async fn read(&self, time_limit: Duration) -> anyhow::Result<Arc<[Key]>> {
         match &self.location {
-            KeyLocation::File(file) => {
-                parse(&decode_pem(timeout(time_limit, tokio::fs::read(file)).await??)?, true)
+            KeyLocation::File { path, has_plain_secret } => {
+                let text = decode_pem(timeout(time_limit, tokio::fs::read(path)).await??)?;
+                // A failed download of public keys must not become a secret that others know.
+                ensure!(
+                    *has_plain_secret || shared_secret::read_key(&text).is_none(),
+                    "the keys in the file were replaced by plain text: if it is a secret, run `althing reload`"
+                );
+                parse(&text, true)
             }
             KeyLocation::Url(url, client) => {
                 parse(&boxed::future(url.fetch(client, time_limit)).await?, false)

@@ -119,7 +119,9 @@ REQUESTS = {
     MAM: put("query", MAM, is_inherited=True),
     f"{MAM}#extended": get("metadata", MAM),
     f"{MAM}#groupchat-field": put("query", MAM, form(MAM, {"include-groupchat": "false"})),
+    "urn:xmpp:mam:1": put("query", "urn:xmpp:mam:1", is_inherited=True),
     f"{UPLOAD}:0": slot(),
+    UPLOAD: get("request", UPLOAD, "<filename>a.txt</filename><size>1</size>"),
     "https://xmlns.zombofant.net/muclumbus/search/1.0": get(
         "search", "https://xmlns.zombofant.net/muclumbus/search/1.0"
     ),
@@ -186,7 +188,7 @@ def explore(node, account):
     client.send(f"<presence to='{room}/owner'><x xmlns='{MUC}'/></presence>")
     client.wait_for("{*}subject")
     services = {item.get("jid") for item in discover(client, "items", DOMAIN)} - {f"gateway.{DOMAIN}", f"irc.{DOMAIN}"}
-    assert services == {f"{label}.{DOMAIN}" for label in ("conference", "proxy", "pubsub", "upload")}
+    assert services == {f"{label}.{DOMAIN}" for label in ("conference", "proxy", "pubsub", "search", "upload")}
     entities = {it: it for it in (*services, account.jid, room)}
     return client, entities | {DOMAIN: account.jid, f"conference.{DOMAIN}": room}
 

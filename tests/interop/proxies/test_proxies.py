@@ -105,7 +105,7 @@ class Proxy(Endpoint):
     def upload(self, name: str, content: bytes) -> str:
         url, headers = self.request_slot(name, len(content))
         assert self.request("PUT", url, headers, content).status == 201, name
-        return url
+        return url.partition("?")[0]
 
 
 def address_of(stream: Stream) -> str | None:

@@ -65,7 +65,7 @@ impl Module for Archive {
             name: "archive",
             document: "XEP-0313",
             version: "1.1.3",
-            title: "Message Archive Management, with XEP-0431, XEP-0441 and the tombstones of XEP-0424",
+            title: "Message Archive Management, with XEP-0431, XEP-0441 and the tombstones of XEP-0424; also urn:xmpp:mam:1",
         }
     }
 

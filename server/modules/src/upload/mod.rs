@@ -108,7 +108,12 @@ pub(super) struct Upload;
 
 impl Module for Upload {
     fn spec(&self) -> Spec {
-        Spec { name: "upload", document: "XEP-0363", version: "1.2.0", title: "HTTP File Upload" }
+        Spec {
+            name: "upload",
+            document: "XEP-0363",
+            version: "1.2.0",
+            title: "HTTP File Upload, also in the namespace before version 0.3",
+        }
     }
 
     fn start(&self, config: &Config, state: &mut State) -> anyhow::Result<()> {

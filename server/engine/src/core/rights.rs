@@ -84,10 +84,12 @@ impl Rights {
     /// Whether `stanza` is a PEP notification that the session may not read. A subscription of the bare JID reaches all sessions.
     #[must_use]
     pub fn hides(self, stanza: &Stanza) -> bool {
+        // A room wraps its messages for subscribers (MucSub) in notifications, but they are chat.
+        let is_of_room = |name: &str| name.starts_with("urn:xmpp:mucsub:nodes:");
         self.access == Access::Chat
             && matches!(stanza.kind(), Kind::Message(MessageType::Headline | MessageType::Normal))
             && stanza.from().is_some_and(|from| from.node().is_some())
-            && notified_node(stanza).is_some_and(|name| !self.may_read_node(name))
+            && notified_node(stanza).is_some_and(|name| !self.may_read_node(name) && !is_of_room(name))
     }
 
     /// The error for a stanza that the session's client may not send.

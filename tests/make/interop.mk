@@ -6,6 +6,9 @@ test-clients: $(SERVER) $(VENV)/.installed ## test with real clients, a gateway,
 test-comparison: $(SERVER) $(VENV)/.installed ## compare what clients receive from Althing, Prosody and ejabberd (root; installs them); ONLY selects scripts
 	$(WITH_HARNESS) tests/interop/comparison/run.py $(ONLY) $(OPTIONS)
 
+test-comparison-migrated: $(SERVER) $(VENV)/.installed ## compare Prosody and ejabberd each with the Althing that init --from makes of it (root); PEER, ONLY
+	$(WITH_HARNESS) tests/interop/comparison/migrated.py $(if $(PEER),--peer $(PEER)) $(ONLY) $(OPTIONS)
+
 test-web: server/web/node_modules/.package-lock.json ## check the browser library and web chat with ESLint, tsc, unit tests and Vite (Node 20)
 	cd server/web && npm run --silent lint && npm test --silent
 

@@ -33,7 +33,8 @@ ALL_TESTS := test-full test-interface test-life-cycle test-postgres:postgresql t
 	test-cluster test-federation test-health test-backup:postgresql,micromamba test-clocks:postgresql,libfaketime test-stalls \
 	test-nemesis test-nemesis-scenes test-nemesis-federation test-journey test-nemesis-proof test-patroni:postgresql,namespaces,micromamba \
 	test-session-model test-simulation-seeds test-simulation test-simulation-proof test-fuzz \
-	test-clients:apt test-comparison:apt,namespaces test-web:npm test-web-library:apt test-desktop:apt,namespaces \
+	test-clients:apt test-comparison:apt,namespaces test-comparison-migrated:apt,namespaces \
+	test-web:npm test-web-library:apt test-desktop:apt,namespaces \
 	test-api:apt,namespaces test-acme:pebble test-check:apt,namespaces test-calls:apt,namespaces \
 	test-http:nginx-light,tinyproxy-bin,npm test-proxy:apt,namespaces,micromamba test-directory:apt,postgresql \
 	test-moving:apt,namespaces,postgresql test-ops:prometheus,docker-compose,shellcheck \

@@ -8,6 +8,8 @@ Order, generated ids, times and texts for people are left out.
 """
 
 import collections
+import functools
+import operator
 from collections.abc import Iterable, Iterator
 from xml.etree.ElementTree import Element
 
@@ -32,7 +34,7 @@ KEYS = {
     "status": ("code",),
 }
 # Of these attributes and elements, only the presence counts, unless a script has given the value a name.
-GENERATED = {"expires", "first", "id", "last", "password", "previd", "seconds", "sessionid", "stamp", "url", "ver"}
+GENERATED = set("expires first get id last password previd put seconds sessionid stamp subid url ver".split())
 IGNORED_ATTRIBUTES = {"label", "{http://www.w3.org/XML/1998/namespace}lang"}
 IGNORED_ELEMENTS = {"desc", "instructions", "option", "text", "title"}
 # Clients skip the members of these lists that they do not know, so additional ones are no difference.
@@ -80,18 +82,19 @@ def facts_of(client: str, account: str, element: Element) -> Iterator[Fact]:
     return _content(element, (client, title), ("from", "to", "type", *generated))
 
 
-def differences(ours: Facts, first: Facts, second: Facts) -> list[str]:
-    """The facts that both peers have and we lack, and those that only we have.
+def differences(ours: Facts, *peers: Facts) -> list[str]:
+    """The facts that all peers have and we lack, and those that only we have.
 
     Missing facts are named in full, so that accepting an empty element does not accept the loss of its content too.
     Of additional ones, only the topmost is named.
     """
-    both = first & second
-    missing, extra = both - ours, ours - (first | second)
+    shared = functools.reduce(operator.and_, peers)
+    missing = shared - ours
+    extra = ours - functools.reduce(operator.or_, peers)
     parents = {fact[:-1] for fact in missing}
     lines = [f"missing: {' > '.join(fact)}" for fact in sorted(missing) if fact not in parents]
     for fact in sorted(extra):
-        is_topmost = len(fact) == 2 or fact[:-1] in both and fact[:-1] not in extra
+        is_topmost = len(fact) == 2 or fact[:-1] in shared and fact[:-1] not in extra
         # For another value, the peers' value is missing, or they disagree.
         if is_topmost and not fact[-1].startswith(("= ", *OPEN_LISTS)):
             lines.append(f"extra: {' > '.join(fact)}")

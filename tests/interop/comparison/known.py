@@ -1,10 +1,10 @@
-"""The accepted differences, from differences.toml."""
+"""The accepted differences, from differences.toml and the files for single peers."""
 
 import dataclasses
 import pathlib
 import re
 import tomllib
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Iterator
 
 FILE = pathlib.Path(__file__).with_name("differences.toml")
 
@@ -24,18 +24,23 @@ class Entry:
         return _matches(self.step, step) and _matches(self.difference, difference)
 
 
-class Known:
-    """The entries of the file, and which of them have been observed."""
+def _read(file: pathlib.Path) -> Iterator[Entry]:
+    for group in tomllib.loads(file.read_text()).get("accepted", []):
+        assert group.pop("reason", None), f"these differences have no reason: {group}"
+        yield from (Entry(step, line) for step, lines in group.items() for line in lines)
 
-    def __init__(self, text: str) -> None:
-        self.entries: list[Entry] = []
+
+class Known:
+    """The entries of some files, and which of them have been observed. Those of `tolerated` files need not occur."""
+
+    def __init__(self, files: Iterable[pathlib.Path], tolerated: Iterable[pathlib.Path] = ()) -> None:
+        self.entries = [entry for file in files for entry in _read(file)]
+        self.tolerated = [entry for file in tolerated for entry in _read(file)]
         self.observed: set[Entry] = set()
-        for group in tomllib.loads(text).get("accepted", []):
-            assert group.pop("reason", None), f"these differences have no reason: {group}"
-            self.entries += [Entry(step, line) for step, lines in group.items() for line in lines]
 
     def _unlisted(self, step: str, differences: list[str]) -> list[str]:
-        return [it for it in differences if not any(entry.covers(step, it) for entry in self.entries)]
+        listed = self.entries + self.tolerated
+        return [it for it in differences if not any(entry.covers(step, it) for entry in listed)]
 
     def is_expected(self, step: str, differences: list[str]) -> bool:
         """Whether a step has all differences that are listed under its own title, and no unlisted one."""

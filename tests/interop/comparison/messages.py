@@ -120,7 +120,7 @@ def archive(play: Play) -> None:
     alice.send("message of a contact", text("$bob", "unarchived"))
 
 
-def _transfer(slots: dict[Side, Element], method: str, media_type: str, side: Side) -> None:
+def transfer(slots: dict[Side, Element], method: str, media_type: str, side: Side) -> None:
     """Records the response to an HTTP request, with the body and headers of a download."""
     (target,) = slots[side].iterfind("{*}put" if method == "PUT" else "{*}get")
     headers = {it.attrib["name"]: it.text or "" for it in target} | {"Content-Type": media_type}
@@ -160,7 +160,7 @@ def uploads(play: Play) -> None:
             (f"size of a {kind}", "HEAD"),
             (f"download a {kind}", "GET"),
         ):
-            play.step(title, functools.partial(_transfer, slots, method, media_type))
+            play.step(title, functools.partial(transfer, slots, method, media_type))
 
 
 def _call(verb: str, content: str = "") -> str:

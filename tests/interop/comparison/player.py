@@ -9,6 +9,7 @@ import contextlib
 import dataclasses
 import hashlib
 import itertools
+import os
 import select
 import string
 import time
@@ -31,8 +32,10 @@ ACCOUNTS = ("alice", "bob", "carol", "dave", "nobody")
 FENCE = "fence-"
 # Servers send some notifications in the background, where no fence follows them. A step ends after this much silence.
 QUIET_S = 0.05
+# How long a fence waits for a room that may be ending.
+ROOM_TIMEOUT_S = 5
 # How long a step with unexpected differences waits for late stanzas.
-PATIENCE_S = 5
+PATIENCE_S = float(os.environ.get("ALTHING_COMPARISON_PATIENCE_S", 5))
 
 
 @dataclasses.dataclass
@@ -163,7 +166,7 @@ class Side:
 
 
 class Play:
-    """One script on Althing and its two peers, in this order."""
+    """One script on Althing and its peers, in this order."""
 
     def __init__(self, script: str, endpoints: Sequence[Endpoint], known: Known, is_verbose: bool) -> None:
         self.script, self.known, self.is_verbose = script, known, is_verbose
@@ -188,14 +191,15 @@ class Play:
         if unlisted or self.is_verbose:
             print(f"{'DIFFERENT' if unlisted else 'ok'}: {title}", *unlisted, sep="\n  ")
             for side in self.sides:
+                server = "althing" if side is self.sides[0] else side.endpoint.domain
                 for client, element in side.received:
-                    print(f"    {side.endpoint.domain} {client}: {_plain(side.with_names(element))}", flush=True)
+                    print(f"    {server} {client}: {_plain(side.with_names(element))}", flush=True)
 
     def _differences(self) -> list[str]:
         return differences(*(side.facts() for side in self.sides))
 
     def _has_caught_up(self) -> bool:
-        """Whether Althing has sent the stanzas that both peers have. A late one would count for the next step."""
+        """Whether Althing has sent the stanzas that all peers have. A late one would count for the next step."""
         stanzas = (Facts({fact: n for fact, n in side.facts().items() if len(fact) == 2}) for side in self.sides)
         return self.known.is_expected("", [it for it in differences(*stanzas) if it.startswith("missing")])
 
@@ -210,7 +214,7 @@ class Play:
         for side in self.sides:
             # In ejabberd, a room that is ending drops the requests in its queue.
             with contextlib.suppress(TimeoutError):
-                side.fence(actor, "$room", PATIENCE_S)
+                side.fence(actor, "$room", ROOM_TIMEOUT_S)
             side.fence(actor, "$domain")
         while True:
             for side in self.sides:

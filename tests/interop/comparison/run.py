@@ -7,20 +7,23 @@ import argparse
 import contextlib
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import accounts
 import iphone
 import messages
 import rooms
+from harness.endpoint import Endpoint
 from harness.lab import PACKAGES, Lab, enter_namespaces
 from harness.node import SECRET, Node
 from known import FILE, Known
 from player import Play
 
-SCRIPTS: dict[str, Callable[[Play], None]] = {
+Scripts = dict[str, Callable[[Play], None]]
+SCRIPTS: Scripts = {
     script.__name__: script for module in (accounts, messages, rooms, iphone) for script in module.SCRIPTS
 }
+PEER_PACKAGES = PACKAGES | {"prosody-modules": "usr/lib/prosody/modules/mod_cloud_notify*"}
 # It is only announced.
 TURN = "turn.example.org"
 # The peers have the modules of Debian's configurations, and those that apps need for push, calls and room avatars.
@@ -49,16 +52,48 @@ ALTHING = f"""
     """
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("scripts", nargs="*", help=f"default: all of {', '.join(SCRIPTS)}")
-    parser.add_argument("--verbose", action="store_true", help="print what the clients receive in every step")
-    arguments = parser.parse_args()
-    if unknown := set(arguments.scripts) - set(SCRIPTS):
-        parser.error(f"unknown scripts: {', '.join(unknown)}")
-    enter_namespaces(PACKAGES | {"prosody-modules": "usr/lib/prosody/modules/mod_cloud_notify*"})
-    known, steps, failures = Known(FILE.read_text()), 0, 0
+def choose(parser: argparse.ArgumentParser, titles: Sequence[str], scripts: Scripts) -> Scripts:
+    """The scripts that the command line names, or all."""
+    if unknown := set(titles) - set(scripts):
+        parser.error(f"unknown scripts: {', '.join(unknown)}. These exist: {', '.join(scripts)}")
+    return {title: scripts[title] for title in titles or scripts}
+
+
+def compare(scripts: Scripts, endpoints: Sequence[Endpoint], known: Known, arguments: argparse.Namespace) -> bool:
+    """Plays the scripts. Returns whether all have finished, with exactly the listed differences."""
+    steps = failures = 0
     broken: list[str] = []
+    for title, script in scripts.items():
+        with contextlib.closing(Play(title, endpoints, known, arguments.verbose)) as play:
+            try:
+                script(play)
+            except (AssertionError, OSError):
+                print(f"FAILED: {title}\n{traceback.format_exc()}")
+                broken.append(title)
+        print(f"{title}: {play.steps} steps, {play.failures} unlisted differences", flush=True)
+        steps += play.steps
+        failures += play.failures
+    stale = known.stale(arguments.scripts or None)
+    for entry in stale:
+        print(f"STALE: {entry.step}\n  {entry.difference}")
+    print(f"comparison: {steps} steps, {failures} unlisted differences, {len(stale)} stale entries")
+    if broken:
+        print(f"these scripts did not finish: {', '.join(broken)}")
+    return not (failures or stale or broken)
+
+
+def command_line(description: str | None) -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(description=description)
+    parser.add_argument("scripts", nargs="*", help="default: all")
+    parser.add_argument("--verbose", action="store_true", help="print what the clients receive in every step")
+    return parser
+
+
+def main() -> int:
+    parser = command_line(__doc__)
+    arguments = parser.parse_args()
+    scripts = choose(parser, arguments.scripts, SCRIPTS)
+    enter_namespaces(PEER_PACKAGES)
     with Lab.open("certs") as lab:
         prosody = lab.prosody(
             more_modules=PROSODY_MODULES.split(), room_modules=PROSODY_ROOM_MODULES.split(), options=PROSODY_OPTIONS
@@ -67,22 +102,7 @@ def main() -> int:
         with Node(lab.directory / "althing", ALTHING, "althing.test") as node:
             lab.until_ready()
             endpoints = [node, *prosody.endpoints, *ejabberd.endpoints]
-            for title in dict.fromkeys(arguments.scripts or SCRIPTS):
-                with contextlib.closing(Play(title, endpoints, known, arguments.verbose)) as play:
-                    try:
-                        SCRIPTS[title](play)
-                    except (AssertionError, OSError):
-                        print(f"FAILED: {title}\n{traceback.format_exc()}")
-                        broken.append(title)
-                print(f"{title}: {play.steps} steps, {play.failures} unlisted differences", flush=True)
-                steps, failures = steps + play.steps, failures + play.failures
-    stale = known.stale(arguments.scripts or None)
-    for entry in stale:
-        print(f"STALE: {entry.step}\n  {entry.difference}")
-    print(f"comparison: {steps} steps, {failures} unlisted differences, {len(stale)} stale entries in {FILE.name}")
-    if broken:
-        print(f"these scripts did not finish: {', '.join(broken)}")
-    return 1 if failures or stale or broken else 0
+            return 0 if compare(scripts, endpoints, Known([FILE]), arguments) else 1
 
 
 if __name__ == "__main__":

@@ -299,8 +299,12 @@ class Lab:
             Component "push.{domain}"
             component_secret = "{SECRET}"
             """
-        command = ["prosody", "-F", "--config", str(self._write(f"{domain}.lua", config))]
-        self.peer_addresses.append(address)
+        return self.start_prosody(domain, self._write(f"{domain}.lua", config))
+
+    def start_prosody(self, domain: str, config: pathlib.Path) -> Server:
+        """Starts Prosody with this configuration file."""
+        command = ["prosody", "-F", "--config", str(config)]
+        self.peer_addresses += HOSTS[domain]
         return self._server(domain, [self._spawn(domain, command, "prosody")])
 
     def ejabberd(self, more_modules: Mapping[str, str] | None = None) -> Server:
@@ -339,6 +343,10 @@ class Lab:
             modules:
             """
         config += "".join(f"  mod_{module}: {{{options}}}\n            " for module, options in modules.items())
+        return self.start_ejabberd(domain, self._write(f"{domain}.yml", config))
+
+    def start_ejabberd(self, domain: str, config: pathlib.Path) -> Server:
+        """Starts ejabberd with this configuration file."""
         home = self.directory / domain
         # One scheduler that does not spin leaves the processors to the other servers.
         command = "erl -noinput +S 1 +sbwt none +sbwtdcpu none +sbwtdio none -s ejabberd -mnesia dir".split()
@@ -347,10 +355,10 @@ class Lab:
             [*command, '"spool"'],
             "ejabberd",
             ERL_LIBS=str(next(pathlib.Path("/usr/lib").glob("*/ejabberd-*")).parent),
-            EJABBERD_CONFIG_PATH=str(self._write(f"{domain}.yml", config)),
+            EJABBERD_CONFIG_PATH=str(config),
             EJABBERD_LOG_PATH=str(home / "ejabberd.log"),
         )
-        self.peer_addresses.append(address)
+        self.peer_addresses += HOSTS[domain]
         return self._server(domain, [process])
 
     def until_ready(self) -> None:

@@ -120,6 +120,7 @@ REQUESTS = {
     f"{MAM}#extended": get("metadata", MAM),
     f"{MAM}#groupchat-field": put("query", MAM, form(MAM, {"include-groupchat": "false"})),
     "urn:xmpp:mam:1": put("query", "urn:xmpp:mam:1", is_inherited=True),
+    "urn:xmpp:mucsub:0": get("subscriptions", "urn:xmpp:mucsub:0"),
     f"{UPLOAD}:0": slot(),
     UPLOAD: get("request", UPLOAD, "<filename>a.txt</filename><size>1</size>"),
     "https://xmlns.zombofant.net/muclumbus/search/1.0": get(

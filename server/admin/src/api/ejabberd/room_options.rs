@@ -55,6 +55,27 @@ impl Changes {
     }
 }
 
+/// One changed option, with the others that ejabberd would have stored and that decide its effect.
+pub(super) fn with_implied(
+    name: String,
+    value: String,
+    current: &Fields,
+    config: &Config,
+) -> Vec<(String, String)> {
+    let implied = match name.as_str() {
+        // Rooms store one flag for both options, so the site's default stands in for the room's `members_by_default`.
+        "moderated" if initial_fields(config).get("moderatedroom").is_some_and(|flag| flag == "true") => {
+            Some(("members_by_default".to_owned(), false.to_string()))
+        }
+        "allow_private_messages" => {
+            let senders = current.get("allowpm").filter(|senders| *senders != "none");
+            senders.map(|senders| ("allowpm".to_owned(), senders.clone()))
+        }
+        _ => None,
+    };
+    implied.into_iter().chain([(name, value)]).collect()
+}
+
 fn affiliations(list: &str) -> Result<Vec<NewRoomMember>, Error> {
     let member = |entry: &str| {
         let (affiliation, user) = entry

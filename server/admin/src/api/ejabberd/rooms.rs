@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::arguments::{Arguments, address, word};
-use super::room_options::{Changes, describe, initial_fields};
+use super::room_options::{Changes, describe, initial_fields, with_implied};
 use super::{Answer, Context, PAGE, Refusal, YES, if_found, subscriptions};
 use crate::health::record_api_room;
 use crate::operations::rooms::{
@@ -78,7 +78,8 @@ pub(super) async fn change_room_option(context: &Context, arguments: Arguments) 
     let room = address(&room, &service)?;
     // `PutRoom` would create a missing room.
     let current = context.run(GetRoomFields { room: room.clone() }).await.map_err(refusal)?;
-    change(context, put(room, Changes::of(&[(option, value)], &current.fields)?, false)).await
+    let options = with_implied(option, value, &current.fields, &context.operations.node.config());
+    change(context, put(room, Changes::of(&options, &current.fields)?, false)).await
 }
 
 pub(super) async fn get_room_options(context: &Context, arguments: Arguments) -> Answer {

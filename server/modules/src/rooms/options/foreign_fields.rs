@@ -81,10 +81,12 @@ pub(super) fn translate(submission: &Form, current: &Options) -> Form {
     let standard = [("moderated", "moderatedroom"), ("allowpm", "allowpm")]
         .into_iter()
         .filter_map(|(name, field)| Some((name, submission.value(&format!("{PREFIX}{field}"))?)));
+    // `allow_private_messages` must not widen a narrower choice of senders.
+    let senders = current.private_message_senders();
+    let kept = (senders != "none").then_some(("allowpm", senders));
+    let options = kept.into_iter().chain(foreign).chain(standard);
     // XEP-0004 §3.1: a field that is not understood is ignored, so the problems are no errors.
-    for (name, value) in
-        change_from_ejabberd(foreign.chain(standard), current.private_message_senders()).fields
-    {
+    for (name, value) in change_from_ejabberd(options, senders).fields {
         set(format!("{PREFIX}{name}"), &value);
     }
     form

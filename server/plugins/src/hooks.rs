@@ -18,6 +18,7 @@ use althing_engine::core::screening::FilterVerdict;
 use althing_engine::routing::filters::Entrance;
 use althing_engine::routing::filters::plugins::{Action, Decision, Hooks, recipients};
 use althing_engine::routing::rooms::is_room;
+use althing_modules::rooms::subscriptions::MUCSUB;
 use althing_modules::rooms::trim_nick;
 use althing_modules::upload::{current_request, file_name};
 use althing_proto::jid::{BareJid, Jid};
@@ -54,6 +55,8 @@ enum Purpose {
     Archive,
     /// XEP-0045 §7.10, which leads to notifications.
     Register,
+    /// MucSub, which gives all that joining does, and can create the room.
+    Subscribe,
     Upload,
 }
 
@@ -65,6 +68,7 @@ impl Purpose {
             // Only the room knows whether the sender is an occupant already.
             ("presence", "available") if config.extensions().compatibility.plain_joins => Some(Purpose::Join),
             ("iq", "get" | "set") if has(ns::MAM) || has(ns::LEGACY_MAM) => Some(Purpose::Archive),
+            ("iq", "set") if stanza.has_child("subscribe", MUCSUB) => Some(Purpose::Subscribe),
             ("iq", "get") if has(ns::UPLOAD) || has(ns::LEGACY_UPLOAD) => Some(Purpose::Upload),
             ("iq", "set")
                 if stanza
@@ -79,7 +83,7 @@ impl Purpose {
 
     fn may_need(self, veto: Veto) -> bool {
         match veto {
-            Veto::RoomCreate => self == Purpose::Join,
+            Veto::RoomCreate => matches!(self, Purpose::Join | Purpose::Subscribe),
             Veto::RoomJoin => self != Purpose::Upload,
             Veto::Upload => self == Purpose::Upload,
             Veto::Register | Veto::Login => false,
@@ -259,10 +263,14 @@ impl PluginSet {
             // Users may upload to the service of another domain.
             questions.push(question(Veto::Upload, if is_local { from } else { service }, input));
         }
+        let subscription =
+            stanza.element().get_child("subscribe", MUCSUB).filter(|_| purpose == Purpose::Subscribe);
         // A multicast can join several rooms (XEP-0033).
         let targets = match purpose {
             Purpose::Join => recipients(&config, stanza),
-            Purpose::Archive | Purpose::Register => stanza.to().cloned().into_iter().collect(),
+            Purpose::Archive | Purpose::Register | Purpose::Subscribe => {
+                stanza.to().cloned().into_iter().collect()
+            }
             Purpose::Upload => Vec::new(),
         };
         for to in targets.iter().filter(|to| is_room(node, to)) {
@@ -270,15 +278,21 @@ impl PluginSet {
             let (label, nick) = match purpose {
                 Purpose::Join => ("join", to.resource().map(|nick| trim_nick(nick.as_str()))),
                 Purpose::Register => ("register", None),
+                // As a join, so that hooks that are older than subscriptions apply to them.
+                Purpose::Subscribe => ("join", subscription.and_then(|it| it.attr("nick")).map(trim_nick)),
                 Purpose::Archive | Purpose::Upload => ("archive", None),
             };
-            if purpose == Purpose::Join && self.has_veto(Veto::RoomCreate) {
+            if purpose.may_need(Veto::RoomCreate) && self.has_veto(Veto::RoomCreate) {
                 let Ok(head) = node.storage.ask(GetRoomHead { room: room.clone() }).await else {
                     return Some(outage());
                 };
                 let input = json!({ "user": user.as_str(), "room": room.as_str(), "local": is_local });
                 questions.extend(head.is_none().then(|| question(Veto::RoomCreate, to, input)));
             }
+            // A moderator can subscribe another user.
+            let other = subscription.and_then(|it| Jid::new(it.attr("jid")?).ok());
+            let is_local = other.as_ref().map_or(is_local, |other| is_local_user(&config, other));
+            let user = other.map_or_else(|| user.clone(), Jid::into_bare);
             let input = json!({ "user": user.as_str(), "room": room.as_str(), "local": is_local, "nick": nick, "purpose": label });
             questions.push(question(Veto::RoomJoin, to, input));
         }

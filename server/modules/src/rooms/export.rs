@@ -19,6 +19,8 @@ pub struct ExportedSettings {
     pub is_managed: bool,
     /// Whether it has a password.
     pub has_password: bool,
+    /// Whether only members can enter.
+    pub is_members_only: bool,
     /// The secret from which its occupant ids are derived.
     pub secret: [u8; 32],
     /// The user who has set the subject.
@@ -52,6 +54,7 @@ impl ExportedSettings {
             is_persistent: settings.options.is_persistent,
             is_managed: settings.is_managed,
             has_password: settings.options.password.is_some(),
+            is_members_only: settings.options.is_members_only,
             secret: settings.secret,
             subject_author: settings.subject.map(|subject| subject.user),
         }))

@@ -18,6 +18,9 @@ use althing_engine::routing::messages::waiting_messages::{
     notify_all_available, release_when_possible, spawn_find_next_recipient,
 };
 use althing_proto::jid::BareJid;
+use althing_proto::ns;
+use althing_proto::stanza::Stanza;
+use althing_proto::xml::Element;
 use althing_storage::{
     CommitRoomAndCopy, CommitRoomAndSend, CopiedMessage, CopiedText, DeliverySession, InboxDelivery,
     RoomCopied, RoomCopiesStored, StorageError, StoredCopy, SubscribedAccount,
@@ -75,6 +78,15 @@ fn storage_of(event: &FanOut) -> Option<StoragePolicy> {
     (policy.is_pending || policy.archive).then_some(policy)
 }
 
+/// The event for one subscriber. Sessions show the account's stanza id (XEP-0359) only on a message that looks archived.
+fn stanza_for(event: &FanOut, user: &BareJid) -> Stanza {
+    let stanza = event.event.stanza_for(user);
+    match storage_of(event).is_some_and(|policy| policy.archive) {
+        true => stanza.with_child(Element::bare("store", ns::HINTS)),
+        false => stanza,
+    }
+}
+
 fn alerts(FanOut { event, .. }: &FanOut) -> bool {
     !event.is_silent && is_alert(event.message.element())
 }
@@ -122,11 +134,12 @@ fn command(
 }
 
 /// The XML of an event around the address of its recipient.
-fn parts_of(FanOut { event, copies, .. }: &FanOut) -> Result<Vec<Bytes>, Interruption> {
+fn parts_of(event: &FanOut) -> Result<Vec<Bytes>, Interruption> {
     // The author of a new message cannot know this id, so the text does not contain it.
-    let marker = format!("{}@invalid", copies.first().map(|(_, id)| id.to_string()).unwrap_or_default());
+    let marker =
+        format!("{}@invalid", event.copies.first().map(|(_, id)| id.to_string()).unwrap_or_default());
     let address = BareJid::new(&marker).map_err(|error| Interruption::Damaged(error.to_string()))?;
-    let xml = event.stanza_for(&address).to_standalone();
+    let xml = stanza_for(event, &address).to_standalone();
     Ok(String::from_utf8_lossy(&xml).split(&marker).map(|part| Bytes::from(part.to_owned())).collect())
 }
 
@@ -155,7 +168,7 @@ fn deliver(
             }
             let is_pending =
                 has_inboxes && number.is_some() && !is_inbox_full && policy.is_some_and(|it| it.is_pending);
-            let message = (!owed.is_empty()).then(|| event.event.stanza_for(user));
+            let message = (!owed.is_empty()).then(|| stanza_for(event, user));
             let way = CopyDirection::Received;
             deliveries
                 .add(node, Entry { account: user.clone(), number, id: *id, way, message, owed, is_pending });

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use althing_modules::rooms::export::ExportedSettings;
 use althing_modules::rooms::operator::{Change, Member, Update};
 use althing_moving::model::{EmbeddedFile, Origin, Record};
 use althing_proto::jid::{self, BareJid};
@@ -222,9 +223,10 @@ impl<'a> Loader<'a> {
             Some(_) if is_banned => "this room has banned the user",
             Some(here) => {
                 let mut member = member.clone();
-                // The user may not know today's password.
-                if let Some(ended) = member.subscription.take_if(|_| here.has_password) {
-                    self.report.warn_of(Some(room), "no subscription, because this room has a password");
+                if let Some(reason) = subscription_obstacle(&member, &settings, &here)
+                    && let Some(ended) = member.subscription.take()
+                {
+                    self.report.warn_of(Some(room), &format!("no subscription, because {reason}"));
                     if ended.owns_membership {
                         return Ok(());
                     }
@@ -318,5 +320,23 @@ impl<'a> Loader<'a> {
             }
         }
         Ok(())
+    }
+}
+
+/// Why the subscription of `member` would give the user more than it did when the room had the `earlier` settings.
+fn subscription_obstacle(
+    member: &Member,
+    earlier: &ExportedSettings,
+    current: &ExportedSettings,
+) -> Option<&'static str> {
+    let subscription = member.subscription.as_ref()?;
+    if current.has_password {
+        Some("this room has a password")
+    } else if subscription.is_muted {
+        Some("a moderator had muted the user")
+    } else if subscription.owns_membership && current.is_members_only && !earlier.is_members_only {
+        Some("this room has become members-only")
+    } else {
+        None
     }
 }

@@ -140,6 +140,10 @@ fn is_signal(child: &Element) -> bool {
         "thread" if child.is_ns(ns::CLIENT) => true,
         "private" if child.is_ns(ns::CARBONS) => true,
         "x" if child.is_ns(ns::MUC_USER) => !is_invitation(child),
+        // A MucSub event carries a message and alerts like it, and anybody can send one.
+        "event" if child.is_ns(ns::PUBSUB_EVENT) => !child
+            .children()
+            .any(|items| items.attr("node").is_some_and(|it| it.starts_with("urn:xmpp:mucsub:"))),
         _ => SIGNALS.iter().any(|namespace| child.is_ns(namespace)),
     }
 }

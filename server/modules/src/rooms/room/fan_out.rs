@@ -13,6 +13,7 @@ use althing_storage::RoomMessage;
 
 use super::messages::new_subject;
 use super::{Handled, Incoming, Room, limit_size};
+use crate::push::is_alert;
 use crate::rooms::subscriptions::Node;
 
 /// Maximum size of all copies of one message together, in bytes. One commit stores them.
@@ -68,14 +69,18 @@ impl Room {
                 && self.subscription_of(user).is_some_and(|it| it.nodes.contains(&node))
                 && self.affiliation(user) >= Affiliation::Member
         };
+        let spared = author.filter(|_| is_alert(message.element()));
         let (own, others): (Vec<_>, Vec<_>) =
-            self.subscribers.iter().filter(is_recipient).cloned().partition(|user| Some(user) == author);
+            self.subscribers.iter().filter(is_recipient).cloned().partition(|user| Some(user) == spared);
         // An account stores the event if it would store the same content in a chat.
         let as_chat =
             Stanza::from_parts(Kind::Message(MessageType::Chat), None, None, message.element().clone());
+        let mut policy = policy_of(&as_chat);
+        // An owner who turns the archive off does not want one in each account either.
+        policy.archive &= self.settings.options.is_archived;
         for (users, is_silent) in [(others, false), (own, true)] {
             let event = self.event(node, id, message.clone(), is_silent);
-            self.add_fan_out(event, id, users, Purpose::Message(policy_of(&as_chat)));
+            self.add_fan_out(event, id, users, Purpose::Message(policy));
         }
     }
 

@@ -471,6 +471,7 @@ impl Room {
     pub(super) fn apply_affiliations(&mut self, changes: &[AffiliationChange], actor: Option<&str>) {
         changes.iter().for_each(|change| self.change_affiliation(change, actor));
         if changes.iter().any(|change| change.user.node().is_none()) {
+            self.end_subscriptions_of_banned_domains();
             self.review_all();
         }
     }

@@ -104,7 +104,9 @@ impl Room {
             }
             (false, "subscriptions") => Some(self.list_subscribers(sender)?),
             _ => {
-                return Err(bad_request("expected a request to subscribe, unsubscribe or list subscriptions"));
+                return Err(bad_request(
+                    "expected a request to subscribe, unsubscribe or list subscriptions",
+                ));
             }
         };
         self.answer(stanza, stanza.result(payload));
@@ -286,11 +288,28 @@ impl Room {
         ended.iter().for_each(|user| self.end_subscription(user));
     }
 
+    /// The ban of a domain spares its members (§9.2), but not those who have only subscribed.
+    pub(super) fn end_subscriptions_of_banned_domains(&mut self) {
+        let must_end = |user: &&BareJid| {
+            self.subscription_of(user).is_some_and(|it| it.owns_membership)
+                && self.members.get(&BareJid::from_parts(None, user.domain())).is_some_and(Member::is_banned)
+        };
+        let ended: Vec<_> = self.subscribers.iter().filter(must_end).cloned().collect();
+        ended.iter().for_each(|user| self.end_subscription(user));
+    }
+
     /// Gives an occupant or subscriber the role that a moderator has chosen. A kick ends a subscription, and a mute stays with it.
     pub(super) fn impose_role(&mut self, nick: &str, role: Role, cause: &Cause<'_>) {
         let subscriber = self.user_named(nick).ok().filter(|user| self.subscribers.contains(*user)).cloned();
+        let is_occupant = self.occupants.contains_key(nick);
         self.set_role(nick, role, cause);
         let Some(user) = subscriber else { return };
+        if !is_occupant {
+            // The subscriber may be in the room under other nicknames. A moderator among them has to be named itself.
+            for (nick, _) in self.roles_of(&user).into_iter().filter(|(_, role)| *role < Role::Moderator) {
+                self.set_role(&nick, role, cause);
+            }
+        }
         if role == Role::None {
             self.end_subscription(&user);
         } else if let Some(mut member) = self.take_member(&user) {

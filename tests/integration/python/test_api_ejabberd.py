@@ -12,6 +12,7 @@ from harness.node import Node
 
 OTHER = "other.test"
 SERVICE = f"conference.{DOMAIN}"
+GIF = "R0lGODlhAQABAAAAACwAAAAAAQABAAACAkQBADs="
 
 
 @pytest.fixture(scope="module")
@@ -112,17 +113,24 @@ def test_each_command_needs_its_scope_and_its_domain(api):
     user, group = named(ann), {"group": "g", "host": DOMAIN}
     pair = {"localuser": ann.user, "localhost": DOMAIN, "user": "ben", "host": DOMAIN}
     of_users = "unregister check_account unban_account user_resources user_sessions_info get_last kick_user get_roster"
-    of_rooms = "destroy_room get_room_options get_room_affiliations get_room_occupants"
+    of_users += " get_presence num_resources get_offline_count"
+    of_rooms = "destroy_room get_room_options get_room_affiliations get_room_occupants get_room_occupants_number"
     commands = dict.fromkeys(of_users.split(), user) | dict.fromkeys(of_rooms.split(), room)
     commands |= dict.fromkeys(["register", "check_password"], user | {"password": "a password"})
     commands |= dict.fromkeys(["create_room", "create_room_with_opts"], room | {"host": DOMAIN})
     commands |= dict.fromkeys(["srg_user_add", "srg_user_del"], user | {"group": "g", "grouphost": DOMAIN})
+    of_server = "connected_users_number status list_cluster incoming_s2s_number outgoing_s2s_number"
+    commands |= {command: {} for command in of_server.split()}
     commands |= {
         "registered_users": {"host": DOMAIN},
         "change_password": user | {"newpass": "a password"},
         "ban_account": user | {"reason": "spam"},
         "set_nickname": user | {"nickname": "A"},
         "set_vcard": user | {"name": "FN", "content": "A"},
+        "get_vcard": user | {"name": "FN"},
+        "get_vcard2": user | {"name": "N", "subname": "GIVEN"},
+        "set_vcard2": user | {"name": "N", "subname": "GIVEN", "content": "A"},
+        "get_room_affiliation": room | {"jid": ann.jid},
         "add_rosteritem": pair | {"nick": "", "subs": "both"},
         "delete_rosteritem": pair,
         "srg_create": group | {"label": "", "description": "", "display": ["g"]},
@@ -133,8 +141,6 @@ def test_each_command_needs_its_scope_and_its_domain(api):
         "muc_online_rooms": {"service": SERVICE},
         "change_room_option": room | {"option": "title", "value": "T"},
         "set_room_affiliation": room | user | {"affiliation": "owner"},
-        "connected_users_number": {},
-        "status": {},
         "stats": {"name": "uptimeseconds"},
     }
     scopes = "users:read users:write users:login messages:send rooms:read rooms:write".split()
@@ -145,6 +151,7 @@ def test_each_command_needs_its_scope_and_its_domain(api):
     online(api, ann)
     assert (call(stranger, "registered_vhosts"), call(stranger, "connected_users")) == ([OTHER], [])
     assert call(stranger, "muc_online_rooms", service="global") == []
+    assert code(reader, "get_user_rooms", **user) == (403, 32)
     assert code(reader, "registered_vhosts") == code(reader, "connected_users") == (403, 32)
 
 
@@ -179,6 +186,8 @@ def test_sessions(api):
     client = online(api, ann, "<presence><show>dnd</show><status>busy</status><priority>5</priority></presence>")
     assert f"{ann.jid}/phone" in call(api, "connected_users")
     assert call(api, "user_resources", **named(ann)) == ["phone"]
+    assert call(api, "num_resources", **named(ann)) == 1
+    assert call(api, "get_presence", **named(ann)) == {"jid": f"{ann.jid}/phone", "show": "dnd", "status": "busy"}
     (session,) = call(api, "user_sessions_info", **named(ann))
     expected = {"connection": "c2s_tls", "priority": 5, "status": "dnd", "statustext": "busy", "node": "node-0"}
     assert session | expected == session
@@ -186,6 +195,7 @@ def test_sessions(api):
     assert min(call(api, "stats", name=name) for name in ("onlineusers", "onlineusersnode")) >= 1
     client.send("<presence type='unavailable'><status>bye</status></presence>")
     client.sync()
+    assert call(api, "get_presence", **named(ann)) == {"jid": ann.jid, "show": "unavailable", "status": ""}
     assert call(api, "kick_user", **named(ann)) == "1"
     client.stream_error()
     api.node.until_written()
@@ -208,13 +218,24 @@ def test_messages_arrive_or_are_refused(api):
         "<",
         "'",
     )
-    for wrong in ("", "<message", "<presence/>", stanza * 2, stanza + "</stanza>", stanza.replace("id=", "xml:lang=")):
+    for wrong in ("", "<message", "<presence/>", stanza * 2, stanza + "</stanza>", stanza.replace("id=", "other=")):
         refusal(api, "send_stanza", **parties, stanza=wrong)
-    for wrong in ({"type": "error"}, {"body": ""}, {"body": "\0"}, {"from": f"{ann.jid}/bot"}):
+    for wrong in ({"type": "error"}, {"body": ""}, {"body": "\0"}, {"from": f"{DOMAIN}/health"}):
         refusal(api, "send_message", **message(ann.jid, ben.jid) | wrong)
     for to, kind in ((f"nobody@{DOMAIN}", "chat"), (f"none@{SERVICE}", "groupchat")):
         assert attempt(api, "send_message", **message(ann.jid, to, kind))[0] == 404
     client.sync()
+
+
+def test_a_stored_message_keeps_its_resource_and_language(api):
+    ann, ben = register(api), register(api)
+    parties = {"from": f"{ann.jid}/bot", "to": ben.jid}
+    call(api, "send_stanza", **parties, stanza="<message type='chat' xml:lang='is'><body>Hæ</body></message>")
+    assert [call(api, "get_offline_count", user=name, server=DOMAIN) for name in (ben.user, "nobody")] == [1, 0]
+    client = Client(api.node).open().log_in(ben)
+    client.send("<presence/>")
+    received = client.message()
+    assert (received.get("from"), received.get("{http://www.w3.org/XML/1998/namespace}lang")) == (parties["from"], "is")
 
 
 def test_contacts_are_added_on_one_side(api):
@@ -232,11 +253,24 @@ def test_contacts_are_added_on_one_side(api):
 
 def test_profiles(api):
     ann = register(api)
+    assert refusal(api, "get_vcard", **named(ann), name="FN") == "error_no_vcard_found"
     call(api, "set_nickname", **named(ann), nickname="Annie")
-    call(api, "set_vcard", **named(ann), name="FN", content="Ann A.")
-    assert "BDAY" in refusal(api, "set_vcard", **named(ann), name="BDAY", content="2000-01-01")
+    assert refusal(api, "get_vcard", **named(ann), name="FN") == "error_no_value_found_in_vcard"
+    plain = {"FN": "Ann <A.>", "BDAY": "2000-01-01", "EMAIL": "ann@example.org"}
+    parts = {("N", "GIVEN"): "Ann", ("N", "FAMILY"): "A.", ("TEL", "CELL"): "1", ("TEL", "WORK"): "2"}
+    parts |= {("PHOTO", "BINVAL"): GIF, ("PHOTO", "TYPE"): "image/gif"}
+    for name, text in plain.items():
+        assert call(api, "set_vcard", **named(ann), name=name, content=text) == 0
+    for (name, part), text in parts.items():
+        assert call(api, "set_vcard2", **named(ann), name=name, subname=part, content=text) == 0
+    assert {name: call(api, "get_vcard", **named(ann), name=name) for name in plain} == plain
+    assert {at: call(api, "get_vcard2", **named(ann), name=at[0], subname=at[1]) for at in parts} == parts
+    assert "<b>" in refusal(api, "set_vcard", **named(ann), name="<b>", content="x")
+    refusal(api, "set_vcard", **named(ann), name="NOTE", content="\0")
+    refusal(api, "set_vcard2", **named(ann), name="PHOTO", subname="BINVAL", content="no image")
     profile = api.get(f"/v1/users/{ann.jid}/profile")
-    assert (profile["nickname"], profile["full_name"]) == ("Annie", "Ann A.")
+    assert (profile["nickname"], profile["given_name"], profile["email"]) == ("Annie", "Ann", plain["EMAIL"])
+    assert api.get(f"/v1/users/{ann.jid}/avatar")["data"] == GIF
 
 
 def test_shared_groups(api):
@@ -257,6 +291,7 @@ def test_shared_groups(api):
 def test_options_of_rooms(api):
     wanted = {"title": "T", "public": "false", "members_only": "true", "anonymous": "false", "max_users": "30"}
     wanted |= {"password_protected": "true", "members_by_default": "false", "mam": "false", "allowpm": "none"}
+    wanted |= {"allow_voice_requests": "true", "presence_broadcast": "[moderator]"}
     room, address = create_room(api, **wanted, password="secret")
     options = call(api, "get_room_options", **room)
     assert options | wanted == options
@@ -264,7 +299,9 @@ def test_options_of_rooms(api):
     for name, value in [("password_protected", "true"), ("password_protected", "false"), ("moderated", "true")]:
         assert call(api, "change_room_option", **room, option=name, value=value) == 0
         assert call(api, "get_room_options", **room)[name] == value
-    for name, value in [("logging", "true"), ("vcard", ""), ("public", "yes"), ("password_protected", "true")]:
+    assert "secret" not in str(options)
+    refused = {"logging": "true", "allow_voice_requests": "false", "colour": "", "public": "yes", "max_users": "x"}
+    for name, value in (refused | {"password_protected": "true"}).items():
         assert name in refusal(api, "change_room_option", **room, option=name, value=value)
     missing = room | {"room": "missing"}
     refusal(api, "change_room_option", **missing, option="title", value="T")
@@ -288,6 +325,12 @@ def test_the_life_of_a_room(api):
     client.send(f"<presence to='{address}/Ben'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
     client.wait_for("{*}subject")
     assert call(api, "get_room_occupants", **room) == [{"jid": client.jid, "nick": "Ben", "role": "participant"}]
+    assert call(api, "get_room_occupants_number", **room) == 1
+    assert [call(api, "get_user_rooms", **named(one)) for one in (ann, ben)] == [[], [address]]
+    assert call(api, "set_room_affiliation", **room, jid="spam.test", affiliation="outcast") == 0
+    found = [call(api, "get_room_affiliation", **room, jid=jid) for jid in (ann.jid, client.jid, "eve@spam.test")]
+    assert found == ["owner", "none", "outcast"]
+    assert call(api, "set_room_affiliation", **room, jid="spam.test", affiliation="none") == 0
     assert call(api, "send_message", **message(f"{ann.jid}/bot", address, "groupchat")) == 0
     assert client.body() == "a < b & ü"
     assert call(api, "set_room_affiliation", **room, **named(ben), affiliation="admin") == 0

@@ -1,5 +1,6 @@
 """Sends the same requests to `/api/` of Debian's ejabberd and of Althing, and compares the answers. Needs root.
 
+Althing's configuration is the one that `althing init --from` makes of ejabberd's.
 It fails on a difference that `STEPS` does not name, on a named one that is gone, and on a name that the manual lacks.
 Debian's ejabberd has only version 0 of the commands.
 """
@@ -9,12 +10,13 @@ import contextlib
 import dataclasses
 import http.client
 import json
+import pathlib
 import sys
 import urllib.parse
 from collections.abc import Callable
 from typing import Any
 
-from harness.api import API, PORT, create_key
+from harness.api import PORT, create_key
 from harness.client import Client
 from harness.endpoint import DOMAIN, Account, Endpoint
 from harness.lab import enter_namespaces
@@ -27,6 +29,19 @@ EJABBERD_ADDRESS = "127.0.0.20"
 ADMIN = Account(f"admin@{DOMAIN}", "password of the administrator")
 PASSWORD = "password of the tests"
 SERVICE = f"conference.{DOMAIN}"
+XML_LANG = "{http://www.w3.org/XML/1998/namespace}lang"
+# Each differs from the default of ejabberd.
+ROOM_DEFAULTS = {
+    "public": False,
+    "members_only": True,
+    "persistent": True,
+    "mam": True,
+    "anonymous": False,
+    "allow_change_subj": False,
+    "allow_user_invites": True,
+    "members_by_default": False,
+    "allow_subscription": True,
+}
 
 
 @dataclasses.dataclass
@@ -100,20 +115,27 @@ def log_in(name: str) -> Step:
     return Step(f"{name} logs in", run)
 
 
-def enter(name: str) -> Step:
+def enter(name: str, room: str = "team") -> Step:
+    """The result is the occupant's address, or the condition of the error."""
+
     def run(server: Server) -> Answer:
         join = "<x xmlns='http://jabber.org/protocol/muc'/>"
-        server.clients[name].send(f"<presence to='team@{SERVICE}/{name}'>{join}</presence>")
-        return Answer(200, server.clients[name].wait_for(".//{*}status[@code='110']").get("from"))
+        client, address = server.clients[name], f"{room}@{SERVICE}/{name}"
+        client.send(f"<presence to='{address}'>{join}</presence>")
+        while (presence := client.receive()).get("from") != address:
+            pass
+        error = presence.find("{*}error")
+        return Answer(200, address if error is None else error[0].tag)
 
-    return Step(f"{name} enters the room", run)
+    return Step(f"{name} enters {room}", run)
 
 
 def receive(name: str, path: str = "{*}body") -> Step:
     def run(server: Server) -> Answer:
         message = server.clients[name].wait_for(path)
         parts = [(part.attrib, part.text) for part in (*message.iterfind(path), *message.iterfind("{*}subject"))]
-        return Answer(200, [message.get("from"), message.get("type", "normal"), parts])
+        language = message.get(XML_LANG) if path.startswith("{urn:example}") else None
+        return Answer(200, [message.get("from"), message.get("type", "normal"), language, parts])
 
     return Step(f"{name} receives {path}", run)
 
@@ -147,6 +169,28 @@ TEAM, NO_ROOM = {"name": "team", "service": SERVICE}, {"name": "none", "service"
 STAFF = {"group": "Staff", "host": DOMAIN}
 FROM_ANN = {"from": f"ann@{DOMAIN}", "to": f"ben@{DOMAIN}"}
 MISSING = "missing users, rooms and groups"
+VCARD_PARTS = [
+    ("N", "GIVEN", "Ann"),
+    ("N", "FAMILY", "A."),
+    ("ADR", "CTRY", "Iceland"),
+    ("ORG", "ORGUNIT", "Sales"),
+    ("EMAIL", "USERID", "a@example.org"),
+    ("TEL", "CELL", "1"),
+    ("TEL", "WORK", "2"),
+    ("PHOTO", "TYPE", "image/gif"),
+    ("PHOTO", "BINVAL", "R0lGODlhAQABAAAAACwAAAAAAQABAAACAkQBADs="),
+]
+CLUB = {"name": "club", "service": SERVICE}
+CLUB_OPTIONS = {
+    "title": "Club",
+    "members_only": "false",
+    "mam": "false",
+    "max_users": "30",
+    "allow_private_messages_from_visitors": "nobody",
+    "allow_voice_requests": "true",
+    "allow_query_users": "true",
+    "logging": "false",
+}
 
 STEPS = [
     Step("a wrong secret", lambda server: server.call("registered_vhosts", {}, secret="wrong")),
@@ -187,7 +231,12 @@ STEPS = [
     # Sessions.
     post("get_last", **BEN).only(fields("status")),
     post("get_last", **NOBODY).only(fields("status")),
+    post("get_presence", **BEN),
     log_in("ben"),
+    *(post(command, **one) for command in ("get_presence", "num_resources") for one in (BEN, NOBODY)),
+    post("list_cluster").only(len),
+    post("incoming_s2s_number"),
+    post("outgoing_s2s_number"),
     post("connected_users"),
     post("connected_users_number"),
     post("user_resources", **BEN),
@@ -208,8 +257,14 @@ STEPS = [
     receive("ben"),
     message(f"ben@{DOMAIN}", "headline"),
     receive("ben"),
+    message(f"ben@{DOMAIN}", sender=f"ann@{DOMAIN}/bot"),
+    receive("ben"),
+    message(f"cat@{DOMAIN}"),
+    *(post("get_offline_count", user=name, server=DOMAIN) for name in ("cat", "ann", "nobody")),
     message(f"ben@{DOMAIN}", sender=DOMAIN),
-    post("send_stanza", **FROM_ANN, stanza="<message type='chat'><n xmlns='urn:example' a='1'/></message>"),
+    post(
+        "send_stanza", **FROM_ANN, stanza="<message type='chat' xml:lang='is'><n xmlns='urn:example' a='1'/></message>"
+    ),
     receive("ben", "{urn:example}n"),
     post("send_stanza", **FROM_ANN, stanza="<message"),
     post("send_stanza", **FROM_ANN, stanza="<presence/>").differs("stanzas"),
@@ -229,16 +284,27 @@ STEPS = [
     post("get_roster", **ANN),
     post("get_roster", **BEN).differs("removed contacts"),
     post("get_roster", **NOBODY).differs(MISSING),
+    *(post("get_vcard", **one, name="FN") for one in (ANN, NOBODY)),
     post("set_nickname", **ANN, nickname="Annie"),
     post("set_vcard", **ANN, name="FN", content="Ann A."),
     post("set_vcard", **ANN, name="TITLE", content="Dr"),
+    post("set_vcard", **ANN, name="EMAIL", content="ann@example.org"),
+    post("set_vcard", **ANN, name="BDAY", content="2000-01-01"),
+    *(post("get_vcard", **ANN, name=name) for name in ("FN", "NICKNAME", "EMAIL", "BDAY", "URL")),
+    *(post("set_vcard2", **ANN, name=name, subname=part, content=text) for name, part, text in VCARD_PARTS),
+    *(post("get_vcard2", **ANN, name=name, subname=part) for name, part, _ in VCARD_PARTS),
+    post("get_vcard2", **ANN, name="N", subname="MIDDLE"),
+    post("set_vcard", **ANN, name="COLOUR", content="red").differs("fields of vCards"),
     # Rooms.
     post("create_room", **TEAM, host=DOMAIN),
     post("create_room", **TEAM, host=DOMAIN),
     post("get_room_affiliations", **TEAM),
     post("get_room_options", **TEAM).differs("options of rooms"),
-    post("get_room_options", **TEAM).only(fields("title", "public", "members_only", "anonymous", "moderated")),
-    post("create_room_with_opts", name="club", service=SERVICE, host=DOMAIN, options=options(title="Club")),
+    post("get_room_options", **TEAM).only(fields("title", "moderated", "presence_broadcast", *ROOM_DEFAULTS)),
+    enter("ben"),
+    post("create_room_with_opts", **CLUB, host=DOMAIN, options=options(**CLUB_OPTIONS)),
+    post("get_room_options", **CLUB).only(fields(*CLUB_OPTIONS, *ROOM_DEFAULTS)),
+    post("change_room_option", **CLUB, option="allow_visitor_status", value="false").differs("options of rooms"),
     post("muc_online_rooms", service=SERVICE),
     post("muc_online_rooms", service="global"),
     post("change_room_option", **TEAM, option="title", value="The team"),
@@ -250,12 +316,18 @@ STEPS = [
     post("set_room_affiliation", **NO_ROOM, jid=f"ben@{DOMAIN}", affiliation="member"),
     post("get_room_affiliations", **TEAM),
     post("get_room_affiliations", **NO_ROOM),
+    *(post("get_room_affiliation", **TEAM, jid=f"{name}@{DOMAIN}") for name in ("ann", "ben", "cat")),
+    post("get_room_affiliation", **NO_ROOM, jid=f"ben@{DOMAIN}"),
+    post("get_user_rooms", **BEN),
     post("get_room_options", **NO_ROOM),
     post("send_direct_invitation", **TEAM, password="none", reason="Come", users=f"ben@{DOMAIN}"),
     receive("ben", "{jabber:x:conference}x").differs("invitations"),
     enter("ben"),
     post("get_room_occupants", **TEAM),
     post("get_room_occupants", **NO_ROOM),
+    *(post("get_room_occupants_number", **room) for room in (TEAM, CLUB, NO_ROOM)),
+    enter("ben", "club"),
+    *(post("get_user_rooms", **one).only(sorted) for one in (BEN, ANN, NOBODY)),
     message(f"team@{SERVICE}", "groupchat", sender=f"ben@{DOMAIN}/phone"),
     post("destroy_room", **TEAM),
     post("destroy_room", **NO_ROOM),
@@ -276,11 +348,11 @@ STEPS = [
 ]
 
 
-def start_ejabberd(lab: BenchLab, node: Node) -> Server:
-    """ejabberd with the domain and the certificate of `node`."""
+def write_config(lab: BenchLab, node: Node, name: str, address: str) -> pathlib.Path:
+    """A configuration of ejabberd, with the domain and the certificate of `node`."""
     certificate = lab.directory / "ejabberd.pem"
     certificate.write_bytes(b"".join((node.ca.directory / name).read_bytes() for name in ("server.pem", "server.key")))
-    config = lab.directory / "ejabberd.yml"
+    config = lab.directory / f"{name}.yml"
     modules = "admin_extra disco last mam muc muc_admin offline ping private register roster shared_roster vcard"
     settings = {
         "hosts": [DOMAIN],
@@ -290,17 +362,34 @@ def start_ejabberd(lab: BenchLab, node: Node) -> Server:
         "auth_password_format": "scram",
         "api_permissions": {"admin": {"who": {"user": ADMIN.jid}, "what": "*"}},
         "listen": [
-            {"ip": EJABBERD_ADDRESS, "port": PORT, "module": "ejabberd_http"}
+            {"ip": address, "port": PORT, "module": "ejabberd_http"}
             | {"request_handlers": {"/api/v0": "mod_http_api"}},
-            {"ip": EJABBERD_ADDRESS, "port": 5223, "module": "ejabberd_c2s", "tls": True},
-            {"ip": EJABBERD_ADDRESS, "port": 5222, "module": "ejabberd_c2s"},
+            {"ip": address, "port": 5223, "module": "ejabberd_c2s", "tls": True},
+            {"ip": address, "port": 5222, "module": "ejabberd_c2s"},
         ],
-        "modules": {f"mod_{module}": {} for module in modules.split()},
+        "modules": {f"mod_{module}": {} for module in modules.split()}
+        | {"mod_muc": {"default_room_options": ROOM_DEFAULTS}},
     }
     # JSON is YAML.
     config.write_text(json.dumps(settings))
-    lab.start_ejabberd_with(config, DOMAIN, EJABBERD_ADDRESS)
+    return config
+
+
+def start_ejabberd(lab: BenchLab, node: Node) -> Server:
+    lab.start_ejabberd_with(write_config(lab, node, "ejabberd", EJABBERD_ADDRESS), DOMAIN, EJABBERD_ADDRESS)
     return Server(Endpoint(EJABBERD_ADDRESS, node.authority), ADMIN.password)
+
+
+def migrated_node(lab: BenchLab) -> Node:
+    """A node whose configuration is translated from ejabberd's. Only its address differs."""
+    node = Node(lab.directory / "althing")
+    node.config_file.unlink()
+    node.run("init", "--from", write_config(lab, node, "old", node.address), "--data-dir", node.directory / "data")
+    node.environment = {
+        "ALTHING__LISTEN__HTTP": f"{node.address}:{node.http}",
+        "ALTHING__LISTEN__API": f"{node.address}:{PORT}",
+    }
+    return node
 
 
 def problem_of(step: Step, theirs: Answer, ours: Answer, manual: str) -> str | None:
@@ -314,7 +403,7 @@ def problem_of(step: Step, theirs: Answer, ours: Answer, manual: str) -> str | N
 def main() -> int:
     enter_namespaces()
     manual, failures = MANUAL.read_text(), 0
-    with BenchLab.open("certs") as lab, Node(lab.directory / "althing", API) as node:
+    with BenchLab.open("certs") as lab, migrated_node(lab) as node:
         servers = [start_ejabberd(lab, node), Server(node, create_key(node))]
         for server in servers:
             assert Client(server.endpoint).open().register(ADMIN) == "result"

@@ -691,7 +691,6 @@ const ROOM_FLAGS = {
   canAnyoneDiscoverJID: "shows_addresses",
   canOccupantsChangeSubject: "participants_can_change_subject",
   canOccupantsInvite: "members_can_invite",
-  logEnabled: "archived",
   membersOnly: "members_only",
   moderated: "moderated",
 };
@@ -708,7 +707,8 @@ const FIXED_FIELDS = {
 };
 /** The fields that can be applied only to some rooms. */
 const CONDITIONAL_FIELDS = {
-  persistent: "persistent=false in a room without occupants",
+  persistent: "persistent=false, unless the room is already temporary",
+  logEnabled: "logEnabled=false, which would delete the room's archived messages",
   subject: "a subject in a room without a local owner or admin",
 };
 const GROUP_FIELDS = Object.values(AFFILIATIONS).map((affiliation) => `${affiliation}Groups`);
@@ -719,7 +719,7 @@ const ROOM = record(
   {
     ...fieldsOf(["roomName", "naturalName", "description", "password", "subject", "allowPM"], () => text),
     ...fieldsOf(["creationDate", "modificationDate"], () => text),
-    ...fieldsOf([...Object.keys(ROOM_FLAGS), "persistent"], () => flag),
+    ...fieldsOf([...Object.keys(ROOM_FLAGS), "persistent", "logEnabled"], () => flag),
     ...fieldsOf(["canChangeNickname", "loginRestrictedToNickname", "registrationEnabled"], () => flag),
     ...fieldsOf([...Object.keys(AFFILIATIONS), ...GROUP_FIELDS, "broadcastPresenceRoles"], (name) => list(name.slice(0, -1))),
     maxUsers: count,
@@ -734,7 +734,9 @@ const subjectAuthors = ({ owners = [], admins = [] }, domain) => [...owners, ...
 /** Returns the fields that the server cannot apply. `old` is the existing room, if any. */
 function unmetFields(room, old, domain) {
   const unmet = Object.keys(FIXED_FIELDS).filter((field) => FIXED_FIELDS[field].restricts(room));
-  if (!room.persistent && !old?.occupants) unmet.push("persistent");
+  // The server has no empty temporary rooms. And unlike in Openfire, either of these changes would delete the room's archive.
+  if (!room.persistent && (!old || old.options.persistent)) unmet.push("persistent");
+  if (!room.logEnabled && old?.options.archived && old.messages > 0) unmet.push("logEnabled");
   if (changesSubject(room, old) && subjectAuthors(room, domain).length === 0) unmet.push("subject");
   return unmet;
 }
@@ -754,6 +756,7 @@ function roomOptions(room, unmet) {
   return {
     ...Object.fromEntries(Object.entries(ROOM_FLAGS).map(([field, option]) => [option, room[field] ?? false])),
     persistent: room.persistent || unmet.includes("persistent"),
+    archived: room.logEnabled || unmet.includes("logEnabled"),
     name: naturalName,
     description,
     max_occupants: maxUsers,
@@ -818,6 +821,7 @@ function roomRoutes(plugin, ignored) {
       modificationDate: 0,
       maxUsers: options.max_occupants,
       persistent: options.persistent,
+      logEnabled: options.archived,
       allowPM: keyOf(PRIVATE_MESSAGES, options.private_messages),
       ...fieldsOf(Object.keys(ROOM_FLAGS), (field) => options[ROOM_FLAGS[field]]),
       ...fieldsOf(Object.keys(FIXED_FIELDS), (field) => FIXED_FIELDS[field].value),

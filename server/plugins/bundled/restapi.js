@@ -694,7 +694,7 @@ const ROOM_FLAGS = {
   membersOnly: "members_only",
   moderated: "moderated",
 };
-/** The fields without a native option: their value here, and whether a room asks for a restriction. */
+/** The fields that the native API can neither read nor change: their value in a new room, and whether a request restricts it. */
 const FIXED_FIELDS = {
   canChangeNickname: { value: true, restricts: (room) => !room.canChangeNickname },
   loginRestrictedToNickname: { value: false, restricts: (room) => room.loginRestrictedToNickname },

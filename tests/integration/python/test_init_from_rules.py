@@ -181,6 +181,7 @@ CARRIED = {
             "compatibility.unlocked_rooms": True,
             "compatibility.plain_joins": True,
             "rooms.default_subscriptions": True,
+            "rooms.tombstone_days": 0,
         },
     ),
     "habits of Prosody": (
@@ -195,6 +196,19 @@ CARRIED = {
 def test_limits_and_habits_are_carried_over(tmp_path, text, expected):
     config, printed = translated(tmp_path, "a.lua" if "VirtualHost" in text else "a.yml", text)
     assert {key: config.get(key) for key in expected} == expected and "LOOSER" not in printed
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "rule"),
+    [
+        ("a.yml", OPEN + "modules: {mod_block_strangers: {}}", "only a.test"),
+        ("a.lua", "modules_enabled = { 'block_strangers' }" + HOST, "refused"),
+    ],
+    ids=["ejabberd", "prosody"],
+)
+def test_the_refusal_of_strangers_is_confirmed(tmp_path, name, text, rule):
+    _, printed = translated(tmp_path, name, text)
+    assert tables(printed)["a.test"]["messages from strangers"] == [rule, rule]
 
 
 @pytest.mark.parametrize(

@@ -43,7 +43,11 @@ const BY_WORD: &[(&str, &str)] = &[
     ("muc_log log_all_rooms assume_mam_usage", "See [archive] and rooms.default_archived."),
     ("access_admin admins_as", "The accounts in xmpp.admins can administer all rooms."),
     (
-        "versioning send_pings resend_on_timeout show_os force_node_config omemo_all_access plugin_paths plugin_server use_libevent",
+        "force_node_config omemo_all_access",
+        "Althing does not override the options of PEP nodes. Apps must ask for open OMEMO keys, and for privacy on their own nodes.",
+    ),
+    (
+        "versioning send_pings resend_on_timeout show_os plugin_paths plugin_server use_libevent",
         "Nothing to do: Althing needs no such setting.",
     ),
     (

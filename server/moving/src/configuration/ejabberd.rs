@@ -659,6 +659,8 @@ impl<'a> Host<'a> {
         out.set("compatibility.unlocked_rooms", true);
         out.set("compatibility.plain_joins", true);
         out.set("compatibility.api_room_defaults", true);
+        // Apps with fixed room names recreate a destroyed room by joining it.
+        out.set("rooms.tombstone_days", 0);
         out.set_creators("rooms.creators", self.access(&module, "access_create").is_unrestricted());
         for name in ["access", "access_persistent", "access_mam"] {
             if let Some(rule) = module.get(name).filter(|_| !self.access(&module, name).is_unrestricted()) {

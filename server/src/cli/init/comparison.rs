@@ -37,6 +37,13 @@ impl Row {
         self.old.change_to(&self.new)
     }
 
+    /// The table omits a minor topic unless it has changed. The refusal of strangers is rare, and worth confirming.
+    fn is_shown(&self) -> bool {
+        MAIN_TOPICS.contains(&self.topic)
+            || self.change() != Change::Same
+            || self.topic == Topic::Strangers && self.new != Rule::Open
+    }
+
     fn cells(&self) -> Vec<String> {
         let mark = match self.change() {
             Change::Same => "",
@@ -85,8 +92,7 @@ impl Comparison {
             let (named, others) = domains.split_at(domains.len().min(MAX_HEADING_DOMAINS));
             let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
             text += &format!("{}{more}:\n", named.join(", "));
-            let shown =
-                rows.iter().filter(|row| MAIN_TOPICS.contains(&row.topic) || row.change() != Change::Same);
+            let shown = rows.iter().filter(|row| row.is_shown());
             for line in table(&["", self.server, "Althing", ""], shown.map(Row::cells)).lines() {
                 text += &format!("  {line}\n");
             }

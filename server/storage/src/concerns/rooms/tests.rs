@@ -39,6 +39,7 @@ fn message(number: u64) -> RoomMessage {
 on_every_backend!(
     only_a_commit_on_the_current_revision_changes_a_room,
     a_full_outbox_is_recorded_and_stops_only_its_own_copies,
+    copies_are_stored_once_and_a_full_inbox_stops_no_step,
     rows_are_read_in_pages_and_only_of_their_room,
     a_user_creates_a_limited_number_of_rooms,
     the_count_of_rooms_includes_those_of_an_older_release,
@@ -93,6 +94,63 @@ async fn a_full_outbox_is_recorded_and_stops_only_its_own_copies(storage: Storag
     assert_eq!(storage.ask(GetRoomOverflows { room: jid("r@c") }).await, Ok(vec![pair("full")]));
     storage.run(sending(Some(1), &[])).await.unwrap();
     assert_eq!(storage.ask(GetRoomOverflows { room: jid("r@c") }).await, Ok(Vec::new()));
+}
+
+/// A step with the message `number` for one subscriber, whose inbox holds one message.
+fn copying(based_on: Option<u64>, user: &str, number: u8) -> CommitRoomAndCopy {
+    let text = CopiedText {
+        parts: vec!["<".into(), ">".into()],
+        copies: vec![(0, StanzaId::from_bytes([number; 16]))],
+    };
+    CommitRoomAndCopy {
+        step: sending(based_on, &[]),
+        accounts: vec![SubscribedAccount {
+            user: jid(user),
+            sessions: Vec::new(),
+            archive: Some(crate::ArchiveDefault::Always),
+        }],
+        tombstones: Vec::new(),
+        messages: vec![CopiedMessage { text, is_pending: true, is_archived: true, is_alert: false }],
+        inbox: Some(crate::InboxDelivery {
+            sessions: Vec::new(),
+            expires: Timestamp::from_millis(9),
+            quota: crate::InboxQuota { messages: 1, bytes: 100 },
+            each_device: false,
+        }),
+    }
+}
+
+async fn copies_are_stored_once_and_a_full_inbox_stops_no_step(storage: Storage) {
+    storage
+        .run(crate::CreateAccount { user: jid("a@b"), account: crate::conformance::account(1) })
+        .await
+        .unwrap();
+    for (based_on, number, is_inbox_full) in [(None, 1, false), (Some(1), 2, true)] {
+        let step = copying(based_on, "a@b", number);
+        let copied = storage.run(step.clone()).await.unwrap().unwrap();
+        assert_eq!(copied.copies, [StoredCopy { number: Some(number.into()), is_inbox_full }]);
+        assert_eq!(storage.run(step).await, Ok(None), "a repeated step");
+    }
+    let query = ArchiveQuery { limit: 9, ..ArchiveQuery::default() };
+    let page = storage.ask(crate::ReadArchive { user: jid("a@b"), query }).await.unwrap().unwrap();
+    assert_eq!(page.messages.into_iter().map(|it| it.xml).collect::<Vec<_>>(), ["<a@b>", "<a@b>"]);
+}
+
+#[test]
+fn golden_bytes_of_subscriptions() {
+    let mut copying = copying(None, "a@b", 7);
+    copying.step.step.commit.head = None;
+    copying.step.stanzas.clear();
+    copying.step.limits.bytes = 2;
+    assert_golden!(
+        Command,
+        [(
+            "05780372406300000000000000010102010103614062000100000102013c013e010007070707070707070707070707070707010100010009016400",
+            Command::from(copying)
+        )]
+    );
+    let list = ListRoomMemberships(ListRoomsOfUser { user: jid("a@b"), after: None });
+    assert_golden!(Query, [("05780361406200", Query::from(list))]);
 }
 
 async fn rows_are_read_in_pages_and_only_of_their_room(storage: Storage) {

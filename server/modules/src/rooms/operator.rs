@@ -26,7 +26,7 @@ use althing_storage::{
     StorageError,
 };
 
-use super::options::{MAX_OCCUPANTS_OPTION, NO_LIMIT};
+use super::options::{MAX_OCCUPANTS_OPTION, NO_LIMIT, SUBSCRIPTIONS_OPTION};
 pub use super::options::{Options, PREFIX};
 use super::room::Settings;
 pub use super::room::{Erasure, Hat, Member};
@@ -235,6 +235,21 @@ impl Change {
                 check_reason(reason.as_deref())
             }
         }
+    }
+
+    /// The change for a cluster with a node that knows no subscriptions. No room allows them yet, so turning them off is
+    /// left out: that node would refuse the whole change.
+    fn without_subscriptions(&self) -> Result<Change, RoomError> {
+        let mut change = self.clone();
+        let options = match &mut change {
+            Change::Subscribe(_) | Change::Unsubscribe(_) => return Err(RoomError::OlderNode),
+            Change::Create { options, .. } | Change::Configure(options) => options,
+            Change::Update(update) | Change::UpdateWithNick(update, _) => &mut update.options,
+            _ => return Ok(change),
+        };
+        options.retain(|it| it.name != SUBSCRIPTIONS_OPTION || !matches!(it.value.as_str(), "false" | "0"));
+        let turns_on = options.iter().any(|option| option.name == SUBSCRIPTIONS_OPTION);
+        if turns_on { Err(RoomError::OlderNode) } else { Ok(change) }
     }
 
     /// The users who must have an account. After a typing error, their rights would belong to whoever registers that name.
@@ -608,6 +623,10 @@ pub async fn change(
 ) -> Result<(), RoomError> {
     check_address(node, room)?;
     change.check()?;
+    let change = &match node.links.supports(ProtocolFeature::RoomSubscriptions) {
+        true => change.clone(),
+        false => change.without_subscriptions()?,
+    };
     if let Some(user) = change.new_members().into_iter().find(|user| node.separates(room, user)) {
         let text = format!("domain isolation separates {user} from {room}");
         return Err(RoomError::Refused { condition: StanzaCondition::NotAllowed, text });
@@ -617,11 +636,6 @@ pub async fn change(
         return Err(RoomError::OlderNode);
     }
     if matches!(change, Change::UpdateWithNick(..)) && !node.links.supports(ProtocolFeature::RoomNickUpdates)
-    {
-        return Err(RoomError::OlderNode);
-    }
-    if matches!(change, Change::Subscribe(_) | Change::Unsubscribe(_))
-        && !node.links.supports(ProtocolFeature::RoomSubscriptions)
     {
         return Err(RoomError::OlderNode);
     }

@@ -197,6 +197,7 @@ impl Room {
         let secret = self.facts.random.ok_or(StanzaCondition::InternalServerError)?;
         let (phase, options) = (Phase::Locked(self.facts.now), Options::initial(&self.facts.config));
         self.settings = Settings { phase, creator, secret, options, ..Settings::default() };
+        self.settings.options.allows_subscriptions &= self.facts.stores_subscriptions;
         self.tombstone = None;
         self.draft.has_new_settings = true;
         Ok(())
@@ -268,7 +269,10 @@ impl Room {
     ///
     /// The first configuration is a change too. Conversations reads a room's features again only after this notice; without it,
     /// it takes a new private group for a public channel, and does not encrypt.
-    pub(super) fn configure(&mut self, options: Options) {
+    pub(super) fn configure(&mut self, mut options: Options) {
+        // A node of an older release would forget the option, so no room gets it during an upgrade.
+        options.allows_subscriptions &=
+            self.facts.stores_subscriptions || self.settings.options.allows_subscriptions;
         let was_logged = self.is_logged();
         self.settings.phase = Phase::Open;
         let old = std::mem::replace(&mut self.settings.options, options);

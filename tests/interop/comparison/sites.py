@@ -91,7 +91,7 @@ class Site(Lab):
 
     def start_peer(self, peer: str) -> Endpoint:
         (address,) = HOSTS[f"{peer}.test"]
-        start = self.start_ejabberd if peer == "ejabberd" else self.start_prosody
+        start = self.launch_ejabberd if peer == "ejabberd" else self.launch_prosody
         (endpoint,) = start(f"{peer}.test", self._config(peer, address)).endpoints
         endpoint.web_tls = HTTPS_PORTS[peer]
         return endpoint

@@ -299,9 +299,9 @@ class Lab:
             Component "push.{domain}"
             component_secret = "{SECRET}"
             """
-        return self.start_prosody(domain, self._write(f"{domain}.lua", config))
+        return self.launch_prosody(domain, self._write(f"{domain}.lua", config))
 
-    def start_prosody(self, domain: str, config: pathlib.Path) -> Server:
+    def launch_prosody(self, domain: str, config: pathlib.Path) -> Server:
         """Starts Prosody with this configuration file."""
         command = ["prosody", "-F", "--config", str(config)]
         self.peer_addresses += HOSTS[domain]
@@ -343,9 +343,9 @@ class Lab:
             modules:
             """
         config += "".join(f"  mod_{module}: {{{options}}}\n            " for module, options in modules.items())
-        return self.start_ejabberd(domain, self._write(f"{domain}.yml", config))
+        return self.launch_ejabberd(domain, self._write(f"{domain}.yml", config))
 
-    def start_ejabberd(self, domain: str, config: pathlib.Path) -> Server:
+    def launch_ejabberd(self, domain: str, config: pathlib.Path) -> Server:
         """Starts ejabberd with this configuration file."""
         home = self.directory / domain
         # One scheduler that does not spin leaves the processors to the other servers.

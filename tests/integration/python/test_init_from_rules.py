@@ -9,6 +9,7 @@ import time
 
 import pytest
 
+from harness.api import Api
 from harness.client import Client
 from harness.endpoint import Account
 from harness.node import Node
@@ -245,6 +246,11 @@ modules: {mod_offline: {}, mod_block_strangers: {allow_local_users: false, acces
         for name in ("bob", "spammer"):
             blocked = Client(node, "starttls").open().authenticate(accounts[name])
             assert blocked.ask("set", BIND).find("{*}error/{*}not-allowed") is not None
+        # Back ends use this check as their own login.
+        api = Api(node)
+        for name, is_valid in (("ann", True), ("bob", False)):
+            checked = api.post(f"/v1/users/{name}@localhost/password-checks", {"password": "secret"})
+            assert checked["valid"] == is_valid
         ann, eve, desk = (Client(node, "starttls").open().log_in(accounts[name]) for name in ("ann", "eve", "help"))
         ann.send("<presence/>")
         ann.sync()
@@ -275,8 +281,15 @@ modules: {mod_ping: {}}
         Client(node, "starttls").open().log_in(with_token("ann@localhost"))
         blocked = Client(node, "starttls").open().authenticate(with_token("bob@localhost"))
         assert blocked.ask("set", BIND).find("{*}error/{*}not-allowed") is not None
-        node.add_user(boss := Account("boss@localhost", "secret"))
-        Client(node, "starttls").open().log_in(boss)
+        # The old server had passwords too, so a back end can register users who then log in either way.
+        node.add_user(cleo := Account("cleo@localhost", "secret"))
+        Client(node, "starttls").open().log_in(cleo)
+        Client(node, "starttls").open().log_in(with_token("cleo@localhost"))
+        api = Api(node)
+        for password in ("wrong", with_token("ann@localhost").password, with_token("cleo@localhost").password + "x"):
+            assert not api.post("/v1/users/cleo@localhost/password-checks", {"password": password})["valid"]
+        # A token has created this account, which has no password.
+        assert not api.post("/v1/users/ann@localhost/password-checks", {"password": "secret"})["valid"]
 
 
 def test_a_weak_token_key_is_named_and_not_used(tmp_path):

@@ -60,6 +60,9 @@ section! {
         /// Domains whose table in `sources.jwt` may omit `issuer` and `audience`, for tokens like those of ejabberd's `jwt_key`. The
         /// table needs a `keys_file` that is used only for these tokens, and `user_claim` must hold a JID with the domain.
         tokens_without_issuer: Vec<String> = Vec::new();
+        /// Domains in `sources.jwt` whose users also have ordinary accounts with passwords, which the API and registration can create.
+        /// Such a domain cannot have another source.
+        tokens_beside_passwords: Vec<String> = Vec::new();
     }
 }
 
@@ -526,6 +529,15 @@ impl Config {
         for source in &sources.jwt {
             for mistake in source.mistakes().into_iter().chain(source.mistakes_without_issuer(self)) {
                 refuse(JWT, &source.domain, mistake);
+            }
+        }
+        for domain in &added.tokens_beside_passwords {
+            let keys: Vec<_> =
+                sources.domains().filter(|(_, own)| *own == domain).map(|(key, _)| key).collect();
+            if keys != [JWT] || added.oidc.iter().any(|provider| provider.domain == *domain) {
+                let mistake =
+                    ("the domain's only source must be in sources.jwt", "a domain with only a token issuer");
+                refuse("sources.tokens_beside_passwords", domain, mistake);
             }
         }
         for domain in &added.tokens_without_issuer {

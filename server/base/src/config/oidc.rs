@@ -172,7 +172,14 @@ impl Config {
     #[doc(hidden)]
     #[must_use]
     pub fn has_external_accounts(&self, domain: &str) -> bool {
-        self.sources.has(domain) || self.oidc(domain).is_some()
+        (self.sources.has(domain) && !self.has_tokens_beside_passwords(domain)) || self.oidc(domain).is_some()
+    }
+
+    /// Whether the accounts of `domain` are ordinary ones, to which an issuer's tokens also log in.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_tokens_beside_passwords(&self, domain: &str) -> bool {
+        self.extensions().sources.tokens_beside_passwords.iter().any(|own| own == domain)
     }
 }
 

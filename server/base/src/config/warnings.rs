@@ -46,7 +46,9 @@ impl Config {
                 let what = format!("disables SCRAM for {domain}: {DOWNGRADE}");
                 found.push(finding("sources", what, "another domain for the source, or tell the users"));
                 let is_affected = |admin: &&String| {
-                    admin.ends_with(&format!("@{domain}")) && !self.sources.local_accounts.contains(admin)
+                    admin.ends_with(&format!("@{domain}"))
+                        && !self.sources.local_accounts.contains(admin)
+                        && !self.has_tokens_beside_passwords(domain)
                 };
                 for admin in self.xmpp.admins.iter().filter(is_affected) {
                     let what = format!("disables the local password of the administrator {admin}");

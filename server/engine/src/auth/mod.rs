@@ -305,7 +305,7 @@ pub async fn check_login(node: &Arc<NodeContext>, user: &BareJid, secret: Secret
 
 /// Checks the password of a PLAIN login. The check takes as long for an unknown user as for a known one.
 pub async fn check_password(node: &Arc<NodeContext>, user: &BareJid, password: Secret) -> PasswordCheck {
-    let source = sources::source_of(node, user);
+    let source = sources::source_for_login(node, user, &password);
     let has_ended = sign_on::refuses_passwords(node, user)
         && !source.as_ref().is_some_and(|source| source.takes_as_token(&password));
     if has_ended

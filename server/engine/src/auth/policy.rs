@@ -65,7 +65,8 @@ enum Holder {
     Bot,
 }
 
-/// Which systems decide about an account. An account in `sources.local_accounts` is local in any domain.
+/// Which systems decide about an account. An account in `sources.local_accounts` is local in any domain, and so are
+/// those of a domain in `sources.tokens_beside_passwords`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Origin {
     Local,
@@ -147,6 +148,11 @@ pub(super) fn has_guest_name(user: &Jid) -> bool {
     user.node().is_some_and(|name| anonymous::is_name(name.as_str()))
 }
 
+/// Whether an issuer's tokens log in to `user`, although the account has its own password.
+pub(super) fn takes_tokens_beside_password(node: &NodeContext, user: &BareJid) -> bool {
+    node.config().sources.manages(user) && allows(node, user, Ability::OwnPassword)
+}
+
 fn holder_of(node: &NodeContext, user: &Jid) -> Holder {
     if bots::is_bot(node, user) {
         Holder::Bot
@@ -159,7 +165,7 @@ fn holder_of(node: &NodeContext, user: &Jid) -> Holder {
 
 fn origin_of(config: &Config, user: &BareJid) -> Origin {
     let has_provider = config.oidc_of(user).is_some();
-    if !config.sources.manages(user) {
+    if !config.sources.manages(user) || config.has_tokens_beside_passwords(user.domain().as_str()) {
         return if has_provider { Origin::Provider } else { Origin::Local };
     }
     let has_directory = config.sources.ldap.iter().any(|source| source.domain == user.domain().as_str());

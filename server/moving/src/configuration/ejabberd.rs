@@ -504,12 +504,10 @@ impl<'a> Host<'a> {
             }
         };
         out.add_token_source(&self.name, &key, self.scope.text("jwt_jid_field").unwrap_or("jid"));
-        if has_passwords {
-            // That rule may deny passwords to the administrators too.
-            if self.scope.peek("jwt_auth_only_rule").is_none() {
-                out.set("sources.local_accounts", out.admins_on(&self.name));
-            }
-            let advice = "While the domain is in sources.jwt, PASSWORDS DO NOT WORK, except for the accounts in sources.local_accounts.";
+        if has_passwords && self.scope.peek("jwt_auth_only_rule").is_none() {
+            out.add("sources.tokens_beside_passwords", self.name.as_str());
+        } else if has_passwords {
+            let advice = "jwt_auth_only_rule cannot be translated, so PASSWORDS DO NOT WORK. List the accounts that may use them in sources.local_accounts, or allow them for all with sources.tokens_beside_passwords.";
             out.note_on(&format!("auth_method of {}", self.name), advice);
         }
         true

@@ -248,15 +248,6 @@ impl Translation {
         file
     }
 
-    /// The administrators whose accounts are on `host`.
-    pub(super) fn admins_on(&self, host: &str) -> Vec<Value> {
-        let lists =
-            [self.settings.get("xmpp.admins"), self.hosts.get(host).and_then(|host| host.get("admins"))];
-        let admins = lists.into_iter().flatten().filter_map(Value::as_array).flatten();
-        let suffix = format!("@{host}");
-        admins.filter(|admin| admin.as_str().is_some_and(|admin| admin.ends_with(&suffix))).cloned().collect()
-    }
-
     /// Sets a key. Lists are merged; of other values that differ between domains, the safer one wins.
     pub(super) fn set(&mut self, key: &str, value: impl Into<Value>) {
         let new = value.into();

@@ -44,7 +44,7 @@ const KEPT: KeyList = &[
     (
         "sources",
         "ldap jwt http local_accounts timeout_s logins_at_once oidc unbound_issuers revocation_codes \
-         tokens_without_issuer",
+         tokens_without_issuer tokens_beside_passwords",
     ),
     (
         "registration",

@@ -176,8 +176,9 @@ fn logins(config: &Config, domain: &str) -> Rule {
 fn login_methods(config: &Config, domain: &str) -> Rule {
     let has_tokens = config.sources.jwt.iter().any(|source| source.domain == domain);
     let has_guests = config.auth.anonymous_hosts.iter().any(|host| host == domain);
-    let credential = if has_tokens { "jwt" } else { "password" };
-    Rule::only(has_guests.then_some("anonymous").into_iter().chain([credential]))
+    let has_passwords = !has_tokens || config.has_tokens_beside_passwords(domain);
+    let methods = [(has_guests, "anonymous"), (has_tokens, "jwt"), (has_passwords, "password")];
+    Rule::only(methods.into_iter().filter_map(|(is_offered, method)| is_offered.then_some(method)))
 }
 
 /// Understands the rules that a translation writes: exceptions by sender, followed by a refusal of strangers.

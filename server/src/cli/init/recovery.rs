@@ -42,6 +42,7 @@ const EXTERNAL: [&str; 10] = [
     "sources.local_accounts",
     "sources.unbound_issuers",
     "sources.tokens_without_issuer",
+    "sources.tokens_beside_passwords",
     "console.roles",
     "filters.rules",
     "moderation.block_lists",

@@ -1,5 +1,6 @@
 //! Checks a password.
 
+use althing_engine::auth::policy::{Ability, allows};
 use althing_engine::auth::slowdown::Attempt;
 use althing_engine::auth::{check_password, sign_on};
 use althing_proto::stream::PasswordVerdict;
@@ -49,7 +50,7 @@ impl Operation for CheckPassword {
         }
         match verdict {
             PasswordVerdict::Unavailable => Err(Error::unavailable("the password cannot be checked now")),
-            PasswordVerdict::Right => {
+            PasswordVerdict::Right if allows(call.node, &user, Ability::LogIn) => {
                 Ok(CheckedPassword { valid: sign_on::suspension(call.node, &user).await?.is_none() })
             }
             _ => Ok(CheckedPassword { valid: false }),

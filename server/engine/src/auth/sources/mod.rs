@@ -148,6 +148,15 @@ pub fn source_of(node: &NodeContext, user: &BareJid) -> Option<Arc<Source>> {
         .filter(|_| allows(node, user, Ability::SourceLogin))
 }
 
+/// The source that checks `secret` as the login of `user`. `None` if the account's own password applies.
+pub(super) fn source_for_login(node: &NodeContext, user: &BareJid, secret: &Secret) -> Option<Arc<Source>> {
+    if super::policy::takes_tokens_beside_password(node, user) && unverified_claims(secret.expose()).is_some()
+    {
+        return node.state::<AccountSources>().find(user.domain().as_str());
+    }
+    source_of(node, user)
+}
+
 /// The OpenID provider of `domain`, if it has one.
 #[doc(hidden)]
 #[must_use]
@@ -456,7 +465,7 @@ pub async fn explain_login(
     password: Secret,
 ) -> Result<Vec<Step>, StorageError> {
     let is_of_device = sign_on::applies_to(node, user) && sign_on::device_passwords::has_form(&password);
-    let source = source_of(node, user).filter(|_| !is_of_device);
+    let source = source_for_login(node, user, &password).filter(|_| !is_of_device);
     let is_token = source.as_ref().is_some_and(|source| source.takes_as_token(&password));
     if sign_on::refuses_passwords(node, user) && !is_of_device && !is_token {
         let cure = "The user creates a device password on the account page.";

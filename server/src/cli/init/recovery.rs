@@ -34,7 +34,7 @@ events.audit_retention_days = 36500
 const PLANNED: [&str; 3] = ["xmpp.domains", "xmpp.admins", "xmpp.hosts"];
 
 /// The keys whose tables name files and URLs, and the keys that are only valid together with them or with a component.
-const EXTERNAL: [&str; 10] = [
+const EXTERNAL: [&str; 11] = [
     "sources.ldap",
     "sources.jwt",
     "sources.http",

@@ -221,6 +221,8 @@ features! {
     NotificationTypes since 9,
     /// Plug-ins can refuse requests for archives and upload slots in the legacy namespaces of XEP-0313 and XEP-0363.
     LegacyNamespaces since 9,
+    /// An invitation can create several accounts, and add them to rooms.
+    TeamInvitations since 9,
 }
 
 impl Feature {

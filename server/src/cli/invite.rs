@@ -7,14 +7,14 @@ use clap::{Args, Subcommand};
 use qrcode::render::unicode::Dense1x2;
 use qrcode::{EcLevel, QrCode};
 
-use althing_admin::control::invitations::{
-    InvitationAnswer, InvitationOptions, InvitationRequest, ListedInvitation, NewInvitation,
+use althing_admin::operations::invitations::{
+    CreateTeamInvitation, ListTeamInvitations, ListedInvitation, NewTeamInvitation, RevokeTeamInvitation,
+    TeamInvitation,
 };
-use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::operations::values::Limit;
 use althing_modules::invitations::{Token, id_of};
 
 use super::CommonOptions;
-use super::connection::Connection;
 use super::console::{print_json_lines, print_line};
 use super::table::table;
 
@@ -37,12 +37,21 @@ struct CreateArgs {
     /// Reserve this name or address for the new account; by default, the invitee chooses a name
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// Make the new user and this account contacts of each other: user@domain
+    /// Make the new user and this account contacts of each other: user@domain; without --group and --room, the default is the administrator
     #[arg(long, value_name = "JID")]
     contact: Option<String>,
+    /// Do not make the administrator the new user's contact
+    #[arg(long, conflicts_with = "contact")]
+    no_contact: bool,
     /// Add the new user to this shared roster group; can be repeated
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
+    /// Make the new user a member of this room, and bookmark it: name@service; can be repeated, or list several with commas
+    #[arg(long = "room", value_name = "ROOM", value_delimiter = ',')]
+    rooms: Vec<String>,
+    /// How many people can use the link, up to 1000; defaults to 1
+    #[arg(long, value_name = "NUMBER")]
+    max_uses: Option<u32>,
     /// The domain of the new account; defaults to the domain of --user or --contact, or the first of xmpp.domains
     #[arg(long)]
     domain: Option<String>,
@@ -86,35 +95,46 @@ pub(super) fn invite(args: InviteArgs) -> anyhow::Result<()> {
     }
 }
 
-fn ask(node: &mut Connection, invitations: InvitationRequest) -> anyhow::Result<InvitationAnswer> {
-    expect_answer!(Answer::Invitations { invitations } = node.ask(Request::Invitations { invitations })?);
-    Ok(*invitations)
-}
-
-fn create(CreateArgs { user, contact, groups, domain, valid_for, common }: CreateArgs) -> anyhow::Result<()> {
-    let invitation = InvitationOptions { user, domain, contact, groups, valid_s: valid_for };
-    let answer = ask(&mut common.open()?, InvitationRequest::Create(invitation))?;
-    expect_answer!(InvitationAnswer::Created(new) = answer);
+fn create(args: CreateArgs) -> anyhow::Result<()> {
+    let CreateArgs { user, contact, no_contact, groups, rooms, max_uses, domain, valid_for, common } = args;
+    // The node chooses the default, because those of earlier releases reject the field.
+    let admin_contact = no_contact.then_some(false);
+    let input = CreateTeamInvitation {
+        user,
+        domain,
+        contact,
+        admin_contact,
+        groups,
+        rooms,
+        max_uses,
+        valid_s: valid_for,
+    };
+    let new = common.open()?.run(&input)?;
     common.format.print(&new, || describe(&new))
 }
 
-fn describe(NewInvitation { url, uri, invitation }: &NewInvitation) -> String {
+fn describe(NewTeamInvitation { url, uri, invitation }: &NewTeamInvitation) -> String {
+    let TeamInvitation { basic: invitation, max_uses, rooms, .. } = invitation;
     let link = url.as_ref().unwrap_or(uri);
+    let is_shared = *max_uses > 1;
+    let recipients = if is_shared { "your team" } else { "one person" };
+    let newcomer = if is_shared { "Each new user" } else { "The new user" };
     let mut text = qr_code(link).unwrap_or_default();
-    text += &format!("\nSend this link to one person, or let them scan the code:\n\n  {link}\n\n");
+    text += &format!("\nSend this link to {recipients}, or let them scan the code:\n\n  {link}\n\n");
     text += &match &invitation.user {
         Some(user) => format!("It creates the account {user}"),
+        None if is_shared => format!("It creates up to {max_uses} accounts on {}", invitation.domain),
         None => format!("It creates one account on {}", invitation.domain),
     };
     text += &format!(", and is valid until {} UTC.\n", minute(&invitation.expires));
     if let Some(contact) = &invitation.contact {
-        text += &format!("The new user and {contact} become contacts.\n");
+        text += &format!("{newcomer} and {contact} become contacts.\n");
     }
-    if !invitation.groups.is_empty() {
-        text += &format!("The new user joins {}.\n", invitation.groups.join(", "));
-    }
-    if invitation.contact.is_none() && invitation.groups.is_empty() {
-        text += "To give a new user someone to talk to, invite them with --contact or --group.\n";
+    let joined = [invitation.groups.as_slice(), rooms.as_slice()].concat();
+    if !joined.is_empty() {
+        text += &format!("{newcomer} joins {}.\n", joined.join(", "));
+    } else if invitation.contact.is_none() {
+        text += "To give a new user someone to talk to, invite them with --contact, --group or --room.\n";
     }
     if url.is_none() {
         text += "It opens only on a device with an XMPP client. For a web page, set invitations.url or listen.web_tls.\n";
@@ -137,30 +157,24 @@ pub(super) fn qr_code(text: &str) -> Option<String> {
 }
 
 fn list(common: &CommonOptions, all: bool, domain: Option<&str>) -> anyhow::Result<()> {
-    let (mut node, mut found, mut after) = (common.open()?, Vec::new(), None);
-    let only = super::domain::find(&mut node, domain)?;
-    loop {
-        let answer = ask(&mut node, InvitationRequest::List { after })?;
-        expect_answer!(InvitationAnswer::Page { invitations, next } = answer);
-        found.extend(invitations.into_iter().filter(|invitation| all || invitation.state == "open"));
-        after = next;
-        if after.is_none() {
-            break;
-        }
-    }
-    found.retain(|invitation| only.as_ref().is_none_or(|only| invitation.domain == only.domain));
-    found.sort_by(|one, other| one.created.cmp(&other.created));
+    let mut node = common.open()?;
+    let domain = super::domain::find(&mut node, domain)?.map(|only| only.domain);
+    let mut found = node.list(&ListTeamInvitations { domain: None, after: None, limit: Limit::default() })?;
+    found.retain(|invitation| all || invitation.basic.state == "open");
+    found.retain(|invitation| domain.as_ref().is_none_or(|only| invitation.basic.domain == *only));
+    found.sort_by(|one, other| one.basic.created.cmp(&other.basic.created));
     if common.format.json {
         return print_json_lines(&found);
     }
     if found.is_empty() {
         return Ok(print_line(if all { "no invitations" } else { "no open invitations" })?);
     }
-    let head = ["ID", "STATE", "EXPIRES (UTC)", "BY", "FOR", "CONTACT", "GROUPS"];
+    let head = ["ID", "STATE", "EXPIRES (UTC)", "BY", "FOR", "CONTACT", "GROUPS", "USES", "ROOMS"];
     Ok(print_line(table(&head, found.into_iter().map(row)).trim_end())?)
 }
 
-fn row(invitation: ListedInvitation) -> Vec<String> {
+fn row(TeamInvitation { basic: invitation, max_uses, uses, rooms }: TeamInvitation) -> Vec<String> {
+    let joined = |names: Vec<String>| if names.is_empty() { "-".to_owned() } else { names.join(", ") };
     let ListedInvitation { domain, user, creator, contact, groups, used_by, .. } = invitation;
     let anybody = if invitation.creates_account { format!("*@{domain}") } else { "a contact".to_owned() };
     vec![
@@ -168,18 +182,19 @@ fn row(invitation: ListedInvitation) -> Vec<String> {
         invitation.state,
         minute(&invitation.expires),
         creator.unwrap_or_else(|| "operator".to_owned()),
-        used_by.or(user).unwrap_or(anybody),
+        used_by.filter(|_| max_uses == 1).or(user).unwrap_or(anybody),
         contact.unwrap_or_else(|| "-".to_owned()),
-        if groups.is_empty() { "-".to_owned() } else { groups.join(", ") },
+        joined(groups),
+        format!("{uses}/{max_uses}"),
+        joined(rooms),
     ]
 }
 
 fn revoke(common: &CommonOptions, invitation: String) -> anyhow::Result<()> {
     let id = Token::in_link(&invitation).map_or(invitation, |token| id_of(&token.hash()));
-    let answer = ask(&mut common.open()?, InvitationRequest::Revoke { id })?;
-    expect_answer!(InvitationAnswer::Revoked(revoked) = answer);
-    let revoked = ListedInvitation { state: "revoked".to_owned(), ..revoked };
-    common.format.print(&revoked, || format!("revoked {}", revoked.id))
+    let mut revoked = common.open()?.run(&RevokeTeamInvitation { id, domain: None })?;
+    "revoked".clone_into(&mut revoked.basic.state);
+    common.format.print(&revoked, || format!("revoked {}", revoked.basic.id))
 }
 
 /// The date, hour and minute of a time in the form of XEP-0082.

@@ -39,6 +39,7 @@ mod init;
 mod invite;
 mod log_level;
 mod man;
+mod mode;
 mod moving;
 mod node_user;
 mod plugin;
@@ -116,7 +117,7 @@ enum Command {
     /// Create, change, list and delete accounts; also works while a single server is stopped
     #[command(subcommand)]
     User(user::UserCommand),
-    /// Create a single-use invitation link and QR code; list and revoke invitations
+    /// Create an invitation link and QR code for a person or a team; list and revoke invitations
     Invite(invite::InviteArgs),
     /// Add, list, change and remove domains, without a restart
     #[command(subcommand)]
@@ -149,6 +150,8 @@ enum Command {
     /// Set up audio and video calls with coturn
     #[command(subcommand)]
     Calls(calls::CallsCommand),
+    /// Choose between private mode, in which apps encrypt, and team mode, in which the web chat and bots can read all chats
+    Mode(mode::ModeArgs),
     /// Test push notifications
     #[command(subcommand)]
     Push(push::PushCommand),
@@ -351,6 +354,7 @@ impl Cli {
             Command::Webhook(command) => webhook::webhook(command)?,
             Command::Plugin(command) => return plugin::plugin(command),
             Command::Calls(command) => calls::calls(&command)?,
+            Command::Mode(args) => mode::mode(&args)?,
             Command::Push(command) => return push::push(command),
             Command::Cluster(command) => return cluster::cluster(&command),
             Command::Database(command) => database::database(&command)?,

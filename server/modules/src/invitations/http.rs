@@ -29,7 +29,8 @@ use super::page::{
 };
 use super::registration::{Permit, Preauth, counted_as, find_permit, register};
 use super::texts::Text;
-use super::{InvitationError, Links, Token, chat_login, is_enabled_on, reset};
+use super::{InvitationError, Links, Token, chat_login, is_enabled_on, reset, team};
+use crate::mode::{Mode, Modes};
 use crate::register::new_address;
 
 /// Maximum size of a submitted form in bytes. The longest name and password fit, with each byte encoded as three.
@@ -49,7 +50,8 @@ pub async fn answer(node: &Arc<NodeContext>, peer: IpAddr, request: Request<Inco
     let accepted = request.headers().get_all(header::ACCEPT_LANGUAGE);
     let language = Language::preferred(accepted.iter().filter_map(|line| line.to_str().ok()));
     let server = requested_domain(&node.config().xmpp.domains, &request);
-    let frame = Frame { language, server: server.as_deref(), has_web_chat: node.config().web.chat };
+    let mode = server.as_deref().map_or(Mode::Private, |domain| Modes::of(node).get(domain));
+    let frame = Frame { language, server: server.as_deref(), has_web_chat: node.config().web.chat, mode };
     let mut response =
         respond(node, peer, frame, request).await.unwrap_or_else(|error| refusal(frame, &error));
     set(&mut response, header::CONTENT_LANGUAGE, language.tag());
@@ -76,7 +78,7 @@ async fn respond(
 ) -> Result<Response<String>, InvitationError> {
     let token = Token::in_link(request.uri().path()).ok_or(InvitationRefusal::Unknown)?;
     let (permit, preauth) = find_permit(node, &token).await?;
-    let frame = Frame { server: Some(permit.domain()), ..frame };
+    let frame = Frame { server: Some(permit.domain()), mode: Modes::of(node).get(permit.domain()), ..frame };
     let is_read = request.method() == Method::GET || request.method() == Method::HEAD;
     if !is_read && (request.method() != Method::POST || !permit.sets_password()) {
         let mut response = html(StatusCode::METHOD_NOT_ALLOWED, frame.notice(Notice::BadRequest));
@@ -99,7 +101,8 @@ async fn respond(
     match &permit {
         Permit::Invitation(invitation) => {
             let links = Links::new(&node.config(), invitation, &token);
-            let page = LandingPage { frame, invitation, links: &links, platform };
+            let is_shared = team::find(node, invitation.hash).await?.is_some_and(|team| team.max_uses > 1);
+            let page = LandingPage { frame, invitation, is_shared, links: &links, platform };
             match form {
                 Some(form) => create_account(node, peer, preauth, &page, &form).await,
                 None => Ok(opened(page.page(), Some(&links.uri))),

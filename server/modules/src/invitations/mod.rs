@@ -1,4 +1,4 @@
-//! XEP-0401: Ad-hoc Account Invitation Generation. A link lets one person create an account or become a contact.
+//! XEP-0401: Ad-hoc Account Invitation Generation. A link lets its holder create an account or become a contact.
 //!
 //! | file              | content                                                          |
 //! |-------------------|------------------------------------------------------------------|
@@ -6,6 +6,7 @@
 //! | `link.rs`         | tokens, and the links that contain them                          |
 //! | `registration.rs` | creates the account of an invitee (XEP-0445)                     |
 //! | `subscription.rs` | approves the subscription request of an invitee (XEP-0379)       |
+//! | `team.rs`         | links that serve several people, or add them to rooms            |
 //! | `reset.rs`        | links that reset the password of an existing account             |
 //! | `http.rs`         | answers requests for the page of an invitation, and its form     |
 //! | `chat_login.rs`   | logs the browser in to the web chat after the form               |
@@ -14,12 +15,15 @@
 
 mod chat_login;
 mod http;
-mod language;
+#[doc(hidden)]
+pub mod language;
 mod link;
 mod page;
 pub(super) mod registration;
 mod reset;
 pub(super) mod subscription;
+#[doc(hidden)]
+pub mod team;
 mod texts;
 
 use std::time::Duration;
@@ -29,8 +33,8 @@ use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    CreateInvitation, DeleteInvitation, GetInvitation, Invitation, InvitationHash, InvitationPurpose,
-    InvitationRefusal, IsNameReserved, ListInvitations, StorageError,
+    CreateInvitation, CreateTeamInvitation, DeleteInvitation, GetInvitation, Invitation, InvitationHash,
+    InvitationPurpose, InvitationRefusal, InvitationTeam, IsNameReserved, ListInvitations, StorageError,
 };
 
 use super::{Module, Spec};
@@ -146,6 +150,19 @@ pub fn may_create_accounts(node: &NodeContext, creator: Option<&BareJid>) -> boo
 /// # Errors
 /// The name is taken, the creator has reached the limit, or the store does not answer.
 pub async fn create(node: &NodeContext, draft: Draft) -> Result<Created, InvitationError> {
+    create_with_team(node, draft, None).await
+}
+
+/// As [`create`]. The caller has checked that the creator may add members to the rooms of `team`.
+///
+/// # Errors
+/// As [`create`].
+#[doc(hidden)]
+pub async fn create_with_team(
+    node: &NodeContext,
+    draft: Draft,
+    team: Option<InvitationTeam>,
+) -> Result<Created, InvitationError> {
     let Draft { mut purpose, domain, creator, contact, user, groups, valid_for } = draft;
     if node.config().has_external_accounts(domain.as_str()) {
         if purpose == InvitationPurpose::Account {
@@ -173,7 +190,11 @@ pub async fn create(node: &NodeContext, draft: Draft) -> Result<Created, Invitat
         used_by: None,
     };
     let limit = (!has_authority).then_some(settings.per_user);
-    node.storage.run(CreateInvitation { invitation: Box::new(invitation.clone()), limit }).await??;
+    let creation = CreateInvitation { invitation: Box::new(invitation.clone()), limit };
+    match team {
+        Some(team) => node.storage.run(CreateTeamInvitation { creation, team }).await??,
+        None => node.storage.run(creation).await??,
+    };
     let links = Links::new(&node.config(), &invitation, &token);
     Ok(Created { invitation, links })
 }

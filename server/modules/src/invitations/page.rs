@@ -12,6 +12,7 @@ use althing_storage::{Invitation, InvitationPurpose, ResetLink};
 use super::Links;
 use super::language::Language;
 use super::texts::Text;
+use crate::mode::Mode;
 
 /// The style of all pages.
 pub(super) const STYLE: &str = include_str!("page.css");
@@ -103,6 +104,8 @@ pub(super) struct Frame<'a> {
     /// The name of the server: the domain that the page is about, if it is known.
     pub(super) server: Option<&'a str>,
     pub(super) has_web_chat: bool,
+    /// The mode of the domain, which decides whether apps or the web chat come first.
+    pub(super) mode: Mode,
 }
 
 /// The values that the registration form keeps when it is refused.
@@ -135,13 +138,21 @@ impl Frame<'_> {
         self.document(&self.text(title), &self.text(advice), &self.web_chat_offer("/chat/"))
     }
 
+    fn leads_with_web_chat(self) -> bool {
+        self.has_web_chat && self.mode == Mode::Team
+    }
+
     /// Links to the web chat, if it is on.
     fn web_chat_offer(self, link: &str) -> Markup {
+        let (class, limits) = match self.mode {
+            Mode::Private => ("button", Text::BrowserCannotDecrypt),
+            Mode::Team => ("button main", Text::AppsMakeCalls),
+        };
         html! {
             @if self.has_web_chat {
                 section {
-                    a class="button main" href=(link) { (self.text(Text::ChatInBrowser)) }
-                    p class="hint" { (self.text(Text::AppsDoMore)) }
+                    a class=(class) href=(link) { (self.text(Text::ChatInBrowser)) }
+                    p class="hint" { (self.text(limits)) }
                 }
             }
         }
@@ -190,7 +201,7 @@ impl Frame<'_> {
     }
 
     /// Says until when the link works.
-    fn footer(self, expires: Timestamp) -> Markup {
+    fn footer(self, text: Text, expires: Timestamp) -> Markup {
         let nanos = i128::from(expires.as_millis()) * 1_000_000;
         let Ok(at) = OffsetDateTime::from_unix_timestamp_nanos(nanos) else { return html! {} };
         let mut months = Text::Months.translation(self.language).split(' ');
@@ -201,7 +212,7 @@ impl Frame<'_> {
             ("year", html! { (at.year()) }),
             ("time", html! { (format!("{:02}:{:02}", at.hour(), at.minute())) }),
         ];
-        html! { footer { (self.language.fill(Text::WorksUntil, &values)) } }
+        html! { footer { (self.language.fill(text, &values)) } }
     }
 
     /// `title` has no elements.
@@ -237,6 +248,8 @@ impl Frame<'_> {
 pub(super) struct LandingPage<'a> {
     pub(super) frame: Frame<'a>,
     pub(super) invitation: &'a Invitation,
+    /// Whether the link serves several people.
+    pub(super) is_shared: bool,
     pub(super) links: &'a Links,
     pub(super) platform: Platform,
 }
@@ -265,7 +278,8 @@ impl LandingPage<'_> {
                 }
             }
         };
-        let content = html! {
+        let is_for_contact = *purpose == InvitationPurpose::Contact;
+        let scan = html! {
             @if let Some(code) = self.links.page.as_deref().filter(|_| !is_phone).and_then(qr_code) {
                 section class="scan" {
                     div class="code" role="img" aria-label=(frame.text(Text::QrCode)) { (code) }
@@ -275,17 +289,24 @@ impl LandingPage<'_> {
                     }
                 }
             }
-            // Gajim and Dino have no XEP-0445, so the link would do nothing there.
-            @if self.platform == Platform::Desktop && *purpose != InvitationPurpose::Contact {
-                (self.sign_up_step())
-            } @else {
-                (self.install_step())
-                (self.accept_step())
-                @if let Some(inviter) = inviter.filter(|_| *purpose == InvitationPurpose::Contact) {
-                    (frame.web_chat_offer(&chat_link("with", inviter)))
-                }
+        };
+        let chat_with_inviter = html! {
+            @if let Some(inviter) = inviter.filter(|_| is_for_contact) {
+                (frame.web_chat_offer(&chat_link("with", inviter)))
             }
-            (frame.footer(*expires))
+        };
+        let content = html! {
+            @if frame.leads_with_web_chat() && is_for_contact {
+                (chat_with_inviter) (scan) (self.install_step()) (self.accept_step())
+            } @else if frame.leads_with_web_chat() {
+                (scan) (self.sign_up_step())
+            } @else if self.platform == Platform::Desktop && !is_for_contact {
+                // Gajim and Dino have no XEP-0445, so the link would do nothing there.
+                (scan) (self.sign_up_step())
+            } @else {
+                (scan) (self.install_step()) (self.accept_step()) (chat_with_inviter)
+            }
+            (frame.footer(if self.is_shared { Text::SharedUntil } else { Text::WorksUntil }, *expires))
         };
         frame.document(&title, &lead, &content)
     }
@@ -326,14 +347,16 @@ impl LandingPage<'_> {
     /// The page after the form has created the account.
     pub(super) fn account_created(&self, user: &BareJid) -> Markup {
         let frame = self.frame;
+        let web_chat = frame.web_chat_offer(&chat_link("user", user));
         let content = html! {
-            (frame.web_chat_offer(&chat_link("user", user)))
+            @if frame.leads_with_web_chat() { (web_chat) }
             (self.install_step())
             section {
                 h2 { span class="step" { "2" } (frame.text(Text::LogIn)) }
                 p { (frame.text(Text::UseExistingAccount)) }
                 p class="address" { (user.as_str()) }
             }
+            @if !frame.leads_with_web_chat() { (web_chat) }
         };
         frame.document(&frame.text(Text::AccountReady), &frame.text(Text::WriteDown), &content)
     }
@@ -350,6 +373,7 @@ impl LandingPage<'_> {
                 } @else {
                     details {
                         summary { (frame.text(sign_up)) }
+                        @if frame.has_web_chat { p class="hint" { (frame.text(Text::BrowserCannotDecrypt)) } }
                         (self.empty_form())
                     }
                 }
@@ -360,7 +384,7 @@ impl LandingPage<'_> {
     /// The page that follows the form recommends a client.
     fn sign_up_step(&self) -> Markup {
         let frame = self.frame;
-        let next = if frame.has_web_chat { Text::BrowserComesNext } else { Text::AppComesNext };
+        let next = if frame.leads_with_web_chat() { Text::BrowserComesNext } else { Text::AppComesNext };
         html! {
             section {
                 h2 { (frame.text(Text::CreateYourAccount)) }
@@ -379,6 +403,7 @@ impl LandingPage<'_> {
             section {
                 h2 { span class="step" { "1" } (frame.text(Text::InstallApp)) }
                 @for app in own { (self.offer(app)) }
+                @if frame.mode == Mode::Team { p class="hint" { (frame.text(Text::TurnOffEncryption)) } }
                 details {
                     summary { (frame.text(Text::OtherDevices)) }
                     @for app in others { (self.offer(app)) }
@@ -448,7 +473,7 @@ impl ResetPage<'_> {
                 }
                 @if let Some(uri) = self.uri { p class="hint" { (frame.app_hint(uri)) } }
             }
-            (frame.footer(self.link.expires))
+            (frame.footer(Text::WorksUntil, self.link.expires))
         };
         frame.document(&frame.text(Text::ChoosePassword), &frame.text(Text::DevicesLogOut), &content)
     }

@@ -21,7 +21,7 @@ use althing_storage::{
     RegisterDisabledInvitee, RegisterInvitee, ResetLink,
 };
 
-use super::{InvitationError, Token, find_open, id_of, is_reserved, may_give_away, reset};
+use super::{InvitationError, Token, find_open, id_of, is_reserved, may_give_away, reset, team};
 use crate::register::account_limit::{AccountLimitError, domain_is_full, permit_account};
 use crate::reserved::is_reserved_address;
 use crate::roster::changed_effects;
@@ -112,6 +112,7 @@ pub(crate) async fn register(
     if is_taken(node, &invitation, user).await? {
         return Err(InvitationRefusal::NameTaken.into());
     }
+    let rooms = team::find(node, hash).await?.map(|team| team.rooms).unwrap_or_default();
     let action = Action::Register { user: user.clone(), address: peer, is_invited: true };
     let decision = Box::pin(decide(node, action)).await;
     if matches!(decision, Decision::Refuse(_)) {
@@ -129,8 +130,13 @@ pub(crate) async fn register(
     let node = Arc::clone(node);
     // The task continues if a browser closes its connection.
     let task = boxed::spawn(async move {
-        let _permit = permit;
-        commit(&node, change, &invitation, display_name.as_deref(), peer, is_disabled).await
+        let user = change.user.clone();
+        let result = commit(&node, change, &invitation, display_name.as_deref(), peer, is_disabled).await;
+        drop(permit);
+        if result.is_ok() {
+            team::join_rooms(&node, &user, &rooms).await;
+        }
+        result
     });
     task.await.unwrap_or(Err(InvitationError::Unavailable)).map(|()| decision)
 }

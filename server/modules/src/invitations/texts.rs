@@ -14,7 +14,12 @@ macro_rules! texts {
         impl Text {
             /// The text in `language`, with its placeholders.
             pub(super) fn translation(self, language: Language) -> &'static str {
-                language.translate(match self { $(Text::$name => $english,)* })
+                language.translate(self.english())
+            }
+
+            /// The key of the text in the catalogues.
+            pub(super) fn english(self) -> &'static str {
+                match self { $(Text::$name => $english,)* }
             }
         }
     };
@@ -31,6 +36,7 @@ texts! {
     ContinueOnPhone: "Continue on your phone",
     ScanCode: "Scan this code with its camera, or follow the steps below on this device.",
     WorksUntil: "This link works once, until {day} {month} {year}, {time} UTC.",
+    SharedUntil: "This link works for a limited number of people, until {day} {month} {year}, {time} UTC.",
     Months: "January February March April May June July August September October November December",
     InstallApp: "Install a chat app",
     ForAndroid: "{app} for Android",
@@ -48,7 +54,9 @@ texts! {
     BrowserComesNext: "You can then chat in your browser, or install an app.",
     SignUpForBrowser: "No app? Sign up here and chat in your browser",
     ChatInBrowser: "Chat in your browser",
-    AppsDoMore: "For calls and end-to-end encryption, you need an app.",
+    BrowserCannotDecrypt: "The browser chat cannot read encrypted messages or make calls. Most apps encrypt by default.",
+    AppsMakeCalls: "For calls, use an XMPP app.",
+    TurnOffEncryption: "This server does not allow end-to-end encryption. If your app uses OMEMO, turn it off.",
     IfAppAccepts: "If your app accepts invitations, you can also {link}.",
     OpenThisLink: "open this link in the app",
     UserName: "User name",

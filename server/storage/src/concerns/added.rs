@@ -138,6 +138,7 @@ added! {
         1400 CommitRoomAndCopy since RoomSubscriptions;
         1380 ConfigureWholeNode since NotificationTypes;
         1381 ImportNodeOptions since NotificationTypes;
+        1440 CreateTeamInvitation since TeamInvitations;
         65000 SwapSample since LargeMessages, if test;
     }
     queries {
@@ -157,6 +158,7 @@ added! {
         1340 GetBackupHead since ContinuousBackups;
         1400 ListRoomMemberships since RoomSubscriptions;
         1380 GetAddedNodeOptions since NotificationTypes;
+        1440 GetInvitationTeams since TeamInvitations;
         65000 GetSample since LargeMessages, if test;
     }
 }

@@ -1,7 +1,7 @@
 //! Invitations (XEP-0401). The store has only the hash of a token, so a backup contains no usable link.
 //!
-//! One change marks an invitation as used, creates the account and changes the rosters. So an invitation is used once,
-//! whatever the nodes do, and a refused attempt does not use it.
+//! One change marks an invitation as used, creates the account and changes the rosters. So an invitation is never used
+//! more often than it permits, whatever the nodes do, and a refused attempt does not use it.
 
 use althing_proto::roster::Direction::{self, Inbound, Outbound};
 use althing_proto::roster::SubscriptionKind::{self, Subscribe, Subscribed};
@@ -15,7 +15,7 @@ use crate::concern::within;
 use crate::keyspace::{Holds, Keyspace, push_user};
 use crate::outcomes::{Changed, InvitationRefusal};
 
-/// `#` `i` hash: the [`Invitation`]. `#` `n` user: the [`Reservation`] of a name.
+/// `#` `i` hash: the [`Invitation`]. `#` `t` hash: its [`InvitationTeam`], if it has one. `#` `n` user: the [`Reservation`] of a name.
 const INVITATIONS: Keyspace = Keyspace::of_ids(b'#', Holds::CheckedAccess);
 /// `$` inviter hash: the time until which the invitation counts towards the limit of the inviter, if it does.
 const BY_INVITER: Keyspace = Keyspace::of_users(b'$', Holds::CheckedAccess);
@@ -28,6 +28,9 @@ const INVITATIONS_PER_PAGE: usize = 100;
 
 /// Maximum size of the names of an invitation's groups, in bytes.
 const MAX_GROUPS_BYTES: usize = 4 * 1024;
+
+/// Maximum size of the addresses of an invitation's rooms, in bytes.
+const MAX_ROOMS_BYTES: usize = 4 * 1024;
 
 /// The changes of a roster item that let the contact see the owner's presence, and ask for the contact's (RFC 6121 §3.1).
 const APPROVE_AND_ASK: &[(Direction, SubscriptionKind)] =
@@ -75,7 +78,7 @@ pub struct Invitation {
     pub created: Timestamp,
     /// The time at which it expires.
     pub expires: Timestamp,
-    /// The user who has used it.
+    /// The user who has used it up.
     pub used_by: Option<BareJid>,
 }
 
@@ -126,6 +129,19 @@ impl Invitation {
     }
 }
 
+/// The properties of an invitation that serves several people, or adds them to rooms. [`Invitation`] is frozen, so they have
+/// their own row.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct InvitationTeam {
+    /// The number of accounts that the invitation can create.
+    pub max_uses: u32,
+    /// The number of accounts that it has created. Deleting one of them does not lower it.
+    pub uses: u32,
+    /// The rooms of which each new account becomes a member.
+    pub rooms: Vec<BareJid>,
+}
+
 /// The invitation that has a name for itself (XEP-0401 §6.2).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Reservation {
@@ -135,6 +151,10 @@ struct Reservation {
 
 fn invitation_key(hash: &[u8]) -> Vec<u8> {
     [&INVITATION_PREFIX[..], hash].concat()
+}
+
+fn team_key(hash: &InvitationHash) -> Vec<u8> {
+    [&[INVITATIONS.kind(), b't'][..], &hash[..]].concat()
 }
 
 fn reservation_key(user: &BareJid) -> Vec<u8> {
@@ -179,7 +199,16 @@ fn release_name(rows: &mut Tx<'_, '_>, invitation: &Invitation) -> Result<(), Fa
     Ok(())
 }
 
-fn mark_used(rows: &mut Tx<'_, '_>, invitation: Invitation, user: BareJid) -> Result<(), Fault> {
+/// Counts one use, and closes the invitation if that was its last.
+fn record_use(rows: &mut Tx<'_, '_>, invitation: Invitation, user: BareJid) -> Result<(), Fault> {
+    // This row exists only once all replicas know it, so those of earlier releases never come to another result.
+    if let Some(mut team) = rows.read::<InvitationTeam>(&team_key(&invitation.hash))? {
+        team.uses = team.uses.saturating_add(1);
+        rows.put(team_key(&invitation.hash), &team)?;
+        if team.uses < team.max_uses {
+            return Ok(());
+        }
+    }
     release_name(rows, &invitation)?;
     rows.put(invitation_key(&invitation.hash), &Invitation { used_by: Some(user), ..invitation })
 }
@@ -191,6 +220,9 @@ fn delete(rows: &mut Tx<'_, '_>, hash: &[u8]) -> Result<bool, Fault> {
     release_name(rows, &invitation)?;
     if let Some(inviter) = invitation.inviter() {
         rows.remove(inviter_key(inviter, &invitation.hash));
+    }
+    if rows.get(&team_key(&invitation.hash))?.is_some() {
+        rows.remove(team_key(&invitation.hash));
     }
     rows.remove(key);
     Ok(true)
@@ -269,6 +301,39 @@ impl Apply for CreateInvitation {
     }
 }
 
+/// As [`CreateInvitation`], with an [`InvitationTeam`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct CreateTeamInvitation {
+    /// The invitation.
+    pub creation: CreateInvitation,
+    /// Its additional properties.
+    pub team: InvitationTeam,
+}
+
+impl Apply for CreateTeamInvitation {
+    type Outcome = InvitationOutcome;
+
+    fn check(&self) -> Result<(), StorageError> {
+        Apply::check(&self.creation)?;
+        let size = self.team.rooms.iter().map(|room| room.as_str().len() + 1).sum();
+        within("list of words", size, MAX_ROOMS_BYTES)
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<InvitationOutcome, Refusal> {
+        let key = team_key(&self.creation.invitation.hash);
+        // A retry must not reset the count.
+        if rows.get(&key)?.is_some() {
+            return Ok(Ok(None));
+        }
+        let outcome = self.creation.apply(rows)?;
+        if outcome.is_ok() {
+            rows.put(key, &self.team)?;
+        }
+        Ok(outcome)
+    }
+}
+
 /// Uses an invitation to create an account. The new user and the contact of the invitation subscribe to each other, unless
 /// the roster of the contact is full.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -307,7 +372,7 @@ impl Apply for RegisterInvitee {
                 change_roster(rows, &user, contact, MUTUAL, limits)?;
             }
         }
-        mark_used(rows, invitation, user)?;
+        record_use(rows, invitation, user)?;
         Ok(Ok(changed))
     }
 }
@@ -345,7 +410,7 @@ impl Apply for ApproveInvitee {
         let Some(changed) = change_roster(rows, &inviter, &invitee, APPROVE_AND_ASK, limits)? else {
             return Ok(Err(InvitationRefusal::RosterFull));
         };
-        mark_used(rows, invitation, invitee)?;
+        record_use(rows, invitation, invitee)?;
         Ok(Ok(Some(changed)))
     }
 }
@@ -378,6 +443,22 @@ impl Lookup for GetInvitation {
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
         Ok(find(&self.hash, |key| rows.get(key))?.map(Box::new))
+    }
+}
+
+/// The [`InvitationTeam`] of each invitation, in the same order. `None` for an invitation without one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct GetInvitationTeams {
+    /// The hashes of the tokens; at most those of one page of [`ListInvitations`].
+    pub hashes: Vec<InvitationHash>,
+}
+
+impl Lookup for GetInvitationTeams {
+    type Answer = Vec<Option<InvitationTeam>>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        self.hashes.iter().map(|hash| rows.read(&team_key(hash))).collect()
     }
 }
 
@@ -525,6 +606,7 @@ mod tests {
 
     on_every_backend!(
         an_invitation_creates_one_account,
+        a_team_invitation_creates_a_limited_number_of_accounts,
         an_invitation_approves_one_request,
         a_full_roster_does_not_prevent_the_account,
         a_name_is_reserved,
@@ -545,6 +627,25 @@ mod tests {
         assert_eq!(storage.ask(GetAccount { user: jid("second@example.com") }).await, Ok(None));
         create(&storage, Invitation { purpose: InvitationPurpose::Contact, ..invitation(2) }, None).await;
         assert_eq!(register(&storage, 2, "second@example.com", 1).await, Some(Unsuitable));
+    }
+
+    async fn a_team_invitation_creates_a_limited_number_of_accounts(storage: Storage) {
+        with_users(&storage).await;
+        let team = InvitationTeam { max_uses: 2, uses: 0, rooms: vec![jid("team@rooms.example.com")] };
+        let creation = CreateInvitation { invitation: Box::new(invitation(1)), limit: None };
+        let change = CreateTeamInvitation { creation, team: team.clone() };
+        assert_eq!(storage.run(change.clone()).await, Ok(Ok(None)));
+        assert_eq!(register(&storage, 1, NEW, 1).await, None);
+        // Retries neither take a place nor free one.
+        assert_eq!(register(&storage, 1, NEW, 1).await, Some(NameTaken));
+        assert_eq!(storage.run(change).await, Ok(Ok(None)));
+        assert_eq!(register(&storage, 1, "second@example.com", 1).await, None);
+        assert_eq!(register(&storage, 1, "third@example.com", 1).await, Some(Used));
+        let query = GetInvitationTeams { hashes: vec![[2; 32], [1; 32]] };
+        let used_up = InvitationTeam { uses: 2, ..team };
+        assert_eq!(storage.ask(query.clone()).await, Ok(vec![None, Some(used_up)]));
+        storage.run(DeleteAccount { user: jid(JULIET) }).await.unwrap();
+        assert_eq!(storage.ask(query).await, Ok(vec![None, None]));
     }
 
     async fn an_invitation_approves_one_request(storage: Storage) {
@@ -657,6 +758,11 @@ mod tests {
             (hex("0139 HASH"), DeleteInvitation { hash }.into()),
         ];
         assert_golden!(Command, commands);
+        let team = InvitationTeam { max_uses: 3, uses: 1, rooms: vec![user()] };
+        let creation = CreateInvitation { invitation: invitation.clone(), limit: None };
+        let with_team = Command::from(CreateTeamInvitation { creation, team });
+        assert_golden!(Command, [(hex("05a0 INVITATION 00 0301 01036a4064"), with_team)]);
+        assert_golden!(Query, [(hex("05a0 01HASH"), Query::from(GetInvitationTeams { hashes: vec![hash] }))]);
         let queries: [(&str, Query); 3] = [
             (hex("0136 HASH"), GetInvitation { hash }.into()),
             (

@@ -62,7 +62,8 @@
 //! - `BeginRestore`, `RestoreRows` and `FinishRestore` have the same effect again. They are refused if another restore
 //!   has begun.
 //! - `DiscardUnusedAccounts` finds its restore. `ChangeBackupHistory` writes the same record, or requests one more backup.
-//! - `CreateInvitation` writes the same invitation again. `RegisterInvitee` and `ApproveInvitee` find that it is used.
+//! - `CreateInvitation` writes the same invitation again. `RegisterInvitee` and `ApproveInvitee` find that it is used, or
+//!   that the account exists. `CreateTeamInvitation` finds its row.
 //! - `PutResetLink` and `PutKeyResetLink` write the same link again. `UseResetLink` finds that it is used.
 //! - `MakeStreamSecret` finds the secret.
 //! - `IssueToken` and `GrantToken` store the same token again.

@@ -1,4 +1,4 @@
-//! Invitations: links with which one person creates an account (XEP-0401).
+//! Invitations: links with which people create accounts (XEP-0401).
 
 mod create;
 mod list;
@@ -7,18 +7,27 @@ mod revoke;
 use althing_modules::invitations::id_of;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
-use althing_storage::{Invitation, InvitationPurpose, InvitationRefusal};
+use althing_storage::{Invitation, InvitationPurpose, InvitationRefusal, InvitationTeam};
 
 use super::groups::names_of;
 use crate::operations::prelude::*;
 
 pub use create::{CreateInvitation, NewInvitation};
+#[doc(hidden)]
+pub use create::{CreateTeamInvitation, NewTeamInvitation};
 pub use list::ListInvitations;
+#[doc(hidden)]
+pub use list::ListTeamInvitations;
 pub(crate) use list::{cursor_of, parse_cursor};
 pub use revoke::RevokeInvitation;
+#[doc(hidden)]
+pub use revoke::RevokeTeamInvitation;
 
-pub(super) const TABLE: &[Entry] =
-    &[Entry::of::<CreateInvitation>(), Entry::of::<ListInvitations>(), Entry::of::<RevokeInvitation>()];
+pub(super) const TABLE: &[Entry] = &[
+    Entry::of::<CreateTeamInvitation>(),
+    Entry::of::<ListTeamInvitations>(),
+    Entry::of::<RevokeTeamInvitation>(),
+];
 
 /// An invitation without its links.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -47,8 +56,45 @@ pub struct ListedInvitation {
     /// When it expires.
     #[schemars(with = "Time")]
     pub expires: String,
-    /// The user who used it, if any.
+    /// The user who used it up, if any.
     pub used_by: Option<String>,
+}
+
+// The operations in the table return this in place of `ListedInvitation`, which is frozen.
+/// An invitation without its links.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Invitation")]
+pub struct TeamInvitation {
+    /// The other properties.
+    #[serde(flatten)]
+    pub basic: ListedInvitation,
+    /// The number of people that it serves.
+    #[serde(default = "single_use")]
+    pub max_uses: u32,
+    /// The number of people who have used it.
+    #[serde(default)]
+    pub uses: u32,
+    /// The rooms that each new account joins.
+    #[serde(default)]
+    pub rooms: Vec<String>,
+}
+
+/// Nodes of earlier releases omit `max_uses`.
+const fn single_use() -> u32 {
+    1
+}
+
+impl TeamInvitation {
+    fn new(invitation: Invitation, team: Option<InvitationTeam>, now: Timestamp) -> Self {
+        let InvitationTeam { max_uses, uses, rooms } = team.unwrap_or_else(|| InvitationTeam {
+            max_uses: 1,
+            uses: u32::from(invitation.used_by.is_some()),
+            rooms: Vec::new(),
+        });
+        let rooms = rooms.into_iter().map(BareJid::into_inner).collect();
+        TeamInvitation { basic: listed(invitation, now), max_uses, uses, rooms }
+    }
 }
 
 fn listed(invitation: Invitation, now: Timestamp) -> ListedInvitation {
@@ -82,9 +128,18 @@ fn need_release(call: &Call<'_>) -> Result<(), Error> {
 }
 
 /// Whether an invitation is for the domain `only`, and names only domains of the caller.
-fn is_visible(call: &Call<'_>, invitation: &Invitation, only: Option<&str>) -> bool {
+fn is_visible(
+    call: &Call<'_>,
+    invitation: &Invitation,
+    team: Option<&InvitationTeam>,
+    only: Option<&str>,
+) -> bool {
+    let config = call.node.config();
+    let rooms = team.iter().flat_map(|team| &team.rooms);
+    let mut room_hosts = rooms.map(|room| config.rooms_host(room.domain().as_str()).unwrap_or_default());
     let Invitation { domain, creator, contact, .. } = invitation;
     only.is_none_or(|only| only == domain.as_str())
+        && room_hosts.all(|host| call.caller.has_domain(host))
         && creator
             .iter()
             .chain(contact)

@@ -1,9 +1,9 @@
 //! Revokes an invitation.
 
-use althing_modules::invitations::{ID_BYTES, id_of};
+use althing_modules::invitations::{ID_BYTES, id_of, team};
 use althing_storage::{DeleteInvitation, ListInvitations};
 
-use super::{ListedInvitation, is_visible, listed, need_release};
+use super::{ListedInvitation, TeamInvitation, is_visible, need_release};
 use crate::operations::prelude::*;
 
 /// Revoke an invitation
@@ -18,6 +18,21 @@ pub struct RevokeInvitation {
     pub domain: Option<String>,
 }
 
+// The table has this in place of `RevokeInvitation`, whose output is frozen.
+/// Revoke an invitation
+///
+/// Its links stop working, and its name is free again. The accounts that it has created stay. One that is used up cannot be
+/// revoked.
+#[doc(hidden)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RevokeTeamInvitation {
+    /// The id of the invitation.
+    pub id: String,
+    /// Revoke it only if it is for this domain.
+    pub domain: Option<String>,
+}
+
 impl Operation for RevokeInvitation {
     type Output = ListedInvitation;
 
@@ -26,6 +41,17 @@ impl Operation for RevokeInvitation {
         .example(r#"{"id": "3f9a0c51e7", "domain": "example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<ListedInvitation, Error> {
+        let RevokeInvitation { id, domain } = self;
+        Ok(RevokeTeamInvitation { id, domain }.run(call).await?.basic)
+    }
+}
+
+impl Operation for RevokeTeamInvitation {
+    type Output = TeamInvitation;
+
+    const SPEC: Spec = RevokeInvitation::SPEC;
+
+    async fn run(self, call: &Call<'_>) -> Result<TeamInvitation, Error> {
         let (node, only) = (call.node, self.domain.map(|domain| call.domain(&domain)).transpose()?);
         need_release(call)?;
         let unknown = || Error::not_found("there is no such invitation; `althing invite list` shows the ids");
@@ -34,7 +60,12 @@ impl Operation for RevokeInvitation {
         let found =
             node.storage.list(ListInvitations { prefix: prefix.collect(), after: None, limit: 1 }).await?;
         let only = only.as_ref().map(|only| only.as_str());
-        let invitation = found.into_iter().find(|found| is_visible(call, found, only)).ok_or_else(unknown)?;
+        let teams = team::find_all(node, found.iter().map(|found| found.hash).collect()).await?;
+        let (invitation, team) = found
+            .into_iter()
+            .zip(teams)
+            .find(|(found, team)| is_visible(call, found, team.as_ref(), only))
+            .ok_or_else(unknown)?;
         invitation.user.iter().chain(&invitation.creator).try_for_each(|user| call.need_account(user))?;
         if let Some(user) = &invitation.used_by {
             return Err(Error::conflict(format!("the invitation was already used by {user}")));
@@ -44,6 +75,6 @@ impl Operation for RevokeInvitation {
         }
         call.name_target(id_of(&invitation.hash));
         tracing::info!(invitation = id_of(&invitation.hash), "invitation revoked by {}", call.caller.role);
-        Ok(listed(invitation, node.now()))
+        Ok(TeamInvitation::new(invitation, team, node.now()))
     }
 }

@@ -13,7 +13,8 @@
   const charts = new Map();
   const recolour = () => charts.forEach((chart) => chart.redraw(false, true));
 
-  if (localStorage.theme) root.dataset.theme = localStorage.theme;
+  // Like the web chat, the account page follows the system's theme.
+  if (localStorage.theme && !root.matches(".account")) root.dataset.theme = localStorage.theme;
 
   function showCommand(form) {
     for (const place of all("var[data-field]", form)) {
@@ -96,7 +97,7 @@
   function showError(form, notice) {
     if (!notice) {
       notice = Object.assign(document.createElement("p"), { className: "notice bad", role: "alert" });
-      notice.textContent = "The server did not respond. The change may or may not have been applied.";
+      notice.textContent = root.dataset.noResponse ?? "The server did not respond. The change may or may not have been applied.";
     }
     form.querySelector(".notice.bad")?.remove();
     form.prepend(notice);
@@ -149,7 +150,7 @@
     } else if (button?.matches(".copy")) {
       const text = button.previousElementSibling;
       getSelection().selectAllChildren(text);
-      navigator.clipboard?.writeText(text.textContent).then(() => (button.textContent = "Copied"));
+      navigator.clipboard?.writeText(text.textContent).then(() => (button.textContent = root.dataset.copied ?? "Copied"));
     }
   });
 

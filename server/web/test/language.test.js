@@ -15,7 +15,13 @@ const placeholders = (text) => (text.match(/\{\w*\}?|\}/g) ?? []).sort();
 
 const PAGE = scriptsIn("../page/");
 const CHAT_TEXTS = literals(PAGE, /\bt\(\s*("(?:[^"\\]|\\.)*")/g);
-const TEXTS = new Set([...CHAT_TEXTS, ...literals(read("../../modules/src/invitations/texts.rs"), /\w: (".*"),/g)]);
+const INVITATION_TEXTS = literals(read("../../modules/src/invitations/texts.rs"), /\w: (".*"),/g);
+const PORTAL = "../../console/src/portal/";
+const ACCOUNT_TEXTS = literals(
+  list(PORTAL, ".rs").map((name) => read(PORTAL + name)).join("\n"),
+  /\b(?:text|text_with|label_with|forbidden|too_many|Error::\w+)\(\s*(?:ErrorKind::\w+,\s*)?("(?:[^"\\\n]|\\.)*")/g,
+);
+const TEXTS = new Set([...CHAT_TEXTS, ...INVITATION_TEXTS, ...ACCOUNT_TEXTS]);
 const PLURALS = new Set(literals(PAGE, /\bt\(\s*("(?:[^"\\]|\\.)*"),\s*\{[^}]*\bcount\b/g));
 
 globalThis.fetch = async (url) => new Response(read(url));

@@ -26,6 +26,7 @@ use althing_base::runtime::rate_limit::{Limiter, Rate, network};
 use althing_base::runtime::shares::Shares;
 use althing_base::runtime::web_body::{WebBody, whole};
 use althing_engine::core::context::NodeContext;
+use althing_modules::invitations::language::Language;
 use althing_net::web::portal::{PortalHandler, Transport, domain_of};
 use althing_services::deployment::console_origin;
 
@@ -62,6 +63,8 @@ struct Exchange {
     node: Arc<NodeContext>,
     client: IpAddr,
     is_console: bool,
+    /// The language of the page. The console has only English.
+    language: Language,
     transport: Transport,
     /// The host and port that the request names.
     authority: String,
@@ -132,7 +135,13 @@ impl Exchange {
         };
         let authority = request.uri().authority().map(|it| it.as_str()).or(text(request.headers(), "host"));
         let domain = domain_of(&node.config(), request).unwrap_or_default().to_owned();
+        let accepted = request.headers().get_all(header::ACCEPT_LANGUAGE);
+        let language = match is_console {
+            true => Language::ENGLISH,
+            false => Language::preferred(accepted.iter().filter_map(|line| line.to_str().ok())),
+        };
         Exchange {
+            language,
             authority: authority.unwrap_or_default().to_owned(),
             domain,
             fields: Fields::parse(request.uri().query().unwrap_or_default().as_bytes()),

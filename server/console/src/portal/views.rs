@@ -1,4 +1,7 @@
 //! The HTML of the login pages and the account page. All text is escaped.
+//!
+//! The web chat's catalogues translate the texts and error messages. `server/web/test/language.test.js` finds them, if each is
+//! a literal on one line.
 
 use bytes::Bytes;
 use hyper::{Response, StatusCode};
@@ -22,11 +25,33 @@ pub(super) const STYLE_PATH: &str = "/account/account.css";
 /// The value of the parameter `done` after a revocation.
 pub(super) const REVOKED: &str = "revoked";
 
+impl Exchange {
+    /// The translation of a text, or else the text itself.
+    fn text<'a>(&self, english: &'a str) -> &'a str {
+        self.language.translate(english)
+    }
+
+    /// The translation of a text with one placeholder.
+    fn text_with(&self, english: &str, name: &str, value: Markup) -> Markup {
+        self.language.fill_english(english, &[(name, value)])
+    }
+
+    /// As [`text_with`](Self::text_with), for a title or an attribute.
+    fn label_with(&self, english: &str, name: &str, value: &str) -> String {
+        self.text(english).replace(&format!("{{{name}}}"), value)
+    }
+}
+
+fn logo() -> Markup {
+    html! { img.logo src={ (PATH) "/icon.svg" } alt=""; }
+}
+
 fn document(exchange: &Exchange, title: &str, next: Option<&str>, body: &Markup) -> Markup {
     let base = if exchange.is_console { HOME } else { PATH };
     html! {
         (DOCTYPE)
-        html lang="en" {
+        html.account[!exchange.is_console] lang=(exchange.language.tag()) data-copied=(exchange.text("Copied"))
+            data-no-response=(exchange.text("The server did not respond. The change may or may not have been applied.")) {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
@@ -45,32 +70,44 @@ fn document(exchange: &Exchange, title: &str, next: Option<&str>, body: &Markup)
 /// A page with a single card.
 fn dialog(exchange: &Exchange, title: &str, error: Option<&Error>, body: &Markup) -> Response<Bytes> {
     let card = html! {
-        main.bare tabindex="-1" { section.card { h1 { (title) } @if let Some(error) = error { (ui::failure(error)) } (body) } }
+        main.bare tabindex="-1" {
+            section.card {
+                @if !exchange.is_console { (logo()) }
+                h1 { (title) }
+                @if let Some(error) = error { (ui::notice(Tone::Bad, exchange.text(&error.detail))) }
+                (body)
+            }
+        }
     };
     page(error.map_or(StatusCode::OK, status_of), document(exchange, title, None, &card))
 }
 
 pub(super) fn failure(exchange: &Exchange, error: &Error) -> Response<Bytes> {
-    dialog(exchange, "That did not work", Some(error), &html! { a href=(exchange.back) { "Go back" } })
+    dialog(
+        exchange,
+        exchange.text("That did not work"),
+        Some(error),
+        &html! { a href=(exchange.back) { (exchange.text("Go back")) } },
+    )
 }
 
 /// Leads to `path` by a new navigation, unlike a redirect.
 pub(super) fn forward(exchange: &Exchange, path: &str) -> Response<Bytes> {
-    let body = html! { main.bare { a href=(path) { "Continue" } } };
-    page(StatusCode::OK, document(exchange, "Logging in", Some(path), &body))
+    let body = html! { main.bare { a href=(path) { (exchange.text("Continue")) } } };
+    page(StatusCode::OK, document(exchange, exchange.text("Logging in"), Some(path), &body))
 }
 
 pub(super) fn trial_done(exchange: &Exchange) -> Response<Bytes> {
     dialog(
         exchange,
-        "Check complete",
+        exchange.text("Check complete"),
         None,
-        &html! { p { "The result is in your terminal. You can close this tab." } },
+        &html! { p { (exchange.text("The result is in your terminal. You can close this tab.")) } },
     )
 }
 
-fn password_field() -> Markup {
-    html! { label { "Password" input name="password" type="password" required autocomplete="current-password"; } }
+fn password_field(exchange: &Exchange) -> Markup {
+    html! { label { (exchange.text("Password")) input name="password" type="password" required autocomplete="current-password"; } }
 }
 
 fn hidden(name: &str, value: &str) -> Markup {
@@ -78,7 +115,7 @@ fn hidden(name: &str, value: &str) -> Markup {
 }
 
 fn notice(exchange: &Exchange) -> Markup {
-    html! { @if exchange.fields.get("done") == REVOKED { (ui::notice(Tone::Good, "Access was revoked.")) } }
+    html! { @if exchange.fields.get("done") == REVOKED { (ui::notice(Tone::Good, exchange.text("Access was revoked."))) } }
 }
 
 pub(super) fn link(
@@ -88,14 +125,14 @@ pub(super) fn link(
     error: Option<&Error>,
 ) -> Response<Bytes> {
     let form = html! {
-        p { "The account " strong { (user) } " already exists. Enter its chat password once to use it with single sign-on." }
+        p { (exchange.text_with("The account {user} already exists. Enter its chat password once to use it with single sign-on.", "user", html! { strong { (user) } })) }
         form method="post" action={ (exchange.prefix()) "/sso/link" } {
-            (hidden("token", token)) (password_field())
-            button type="submit" { "Link account" }
+            (hidden("token", token)) (password_field(exchange))
+            button type="submit" { (exchange.text("Link account")) }
         }
-        p.muted { "If this is not your account, or you have forgotten the password, ask your administrator." }
+        p.muted { (exchange.text("If this is not your account, or you have forgotten the password, ask your administrator.")) }
     };
-    dialog(exchange, "Link your account", error, &form)
+    dialog(exchange, exchange.text("Link your account"), error, &form)
 }
 
 pub(super) fn login(exchange: &Exchange, error: Option<&Error>) -> Response<Bytes> {
@@ -108,101 +145,105 @@ pub(super) fn login(exchange: &Exchange, error: Option<&Error>) -> Response<Byte
     let form = html! {
         (notice(exchange))
         @if exchange.node.config().oidc(&domain).is_some() {
-            p { a.button href=(Target::Account.login_url(&domain)) { "Log in with single sign-on" } }
+            p { a.button href=(Target::Account.login_url(&domain)) { (exchange.text("Log in with single sign-on")) } }
         }
         form method="post" action=(action) {
-            label { "User name" input name="user" value=(exchange.fields.get("user")) required autocomplete="username"
+            label { (exchange.text("User name")) input name="user" value=(exchange.fields.get("user")) required autocomplete="username"
                 autocapitalize="none" spellcheck="false"; }
-            (password_field())
-            button type="submit" { "Log in" }
+            (password_field(exchange))
+            button type="submit" { (exchange.text("Log in")) }
         }
     };
-    dialog(exchange, &format!("Your account on {domain}"), error, &form)
+    dialog(exchange, &exchange.label_with("Your account on {domain}", "domain", &domain), error, &form)
 }
 
 pub(super) fn account(exchange: &Exchange, session: &Session, list: &DeviceList) -> Response<Bytes> {
     let (config, token) = (exchange.node.config(), hidden("token", &session.token));
     let devices = html! {
-        @for listed in &list.devices { (device(listed, &token)) }
-        @if list.devices.is_empty() { p.muted { "No device has a saved login." } }
-        @if list.unanswered > 0 { (ui::notice(Tone::Warning, "This list may be incomplete. Reload it in a moment.")) }
+        @for listed in &list.devices { (device(exchange, listed, &token)) }
+        @if list.devices.is_empty() { p.muted { (exchange.text("No device has a saved login.")) } }
+        @if list.unanswered > 0 { (ui::notice(Tone::Warning, exchange.text("This list may be incomplete. Reload it in a moment."))) }
         @if !list.other_resources.is_empty() {
-            p { "Also connected, without a saved login:" }
+            p { (exchange.text("Also connected, without a saved login:")) }
             ul { @for resource in &list.other_resources { li { bdi { (resource) } } } }
         }
         details {
-            summary { "Revoke all devices" }
-            p { "This ends all saved logins and device passwords, and logs you out here. "
-                "An app that has your account's own password keeps its access until that password changes." }
+            summary { (exchange.text("Revoke all devices")) }
+            p { (exchange.text("This ends all saved logins and device passwords, and logs you out here.")) " "
+                (exchange.text("An app that has your account's own password keeps its access until that password changes.")) }
             form method="post" action="/account/revoke" {
                 (token) (hidden("device", "all"))
-                button.danger type="submit" { "Revoke all" }
+                button.danger type="submit" { (exchange.text("Revoke all")) }
             }
         }
     };
     let new_password = html! {
-        p { "Chat apps cannot use single sign-on, so each device gets its own password." }
+        p { (exchange.text("Chat apps cannot use single sign-on, so each device gets its own password.")) }
         @if session.is_fresh(exchange.node.now()) {
             form method="post" action="/account/passwords" {
                 (token)
-                label { "Device name" input name="name" required maxlength="60" placeholder="Work phone" autocomplete="off"; }
-                button type="submit" { "Create password" }
+                label { (exchange.text("Device name")) input name="name" required maxlength="60" placeholder=(exchange.text("Work phone")) autocomplete="off"; }
+                button type="submit" { (exchange.text("Create password")) }
             }
         } @else {
-            p { a href=(Target::Account.login_url(session.user.domain().as_str())) { "Log in with single sign-on" } " to create one." }
+            p { a href=(Target::Account.login_url(session.user.domain().as_str())) { (exchange.text("Log in with single sign-on to create one.")) } }
         }
     };
     let data = html! {
-        p { "Download your profile, contacts, messages and the list of your files as an XML file." }
+        p { (exchange.text("Download your profile, contacts, messages and the list of your files as an XML file.")) }
         // The script leaves a `bare` form to the browser, which saves the response.
-        form.bare method="post" action="/account/export" { (token) button.quiet type="submit" { "Download my data" } }
+        form.bare method="post" action="/account/export" { (token) button.quiet type="submit" { (exchange.text("Download my data")) } }
     };
     let body = html! {
         main.own {
+            p.brand { (logo()) (exchange.label_with("Chat on {domain}", "domain", session.user.domain().as_str())) }
             div.title {
                 h1 { (session.user) }
                 form.actions method="post" action="/account/logout" {
-                    button.quiet type="submit" { "Log out" }
-                    @if config.web.chat { a href="/chat/" { "Open the chat" } }
+                    button.quiet type="submit" { (exchange.text("Log out")) }
+                    @if config.web.chat { a href="/chat/" { (exchange.text("Open the chat")) } }
                 }
             }
             (notice(exchange))
-            (ui::card("Devices", devices))
-            @if allows(&exchange.node, &session.user, Ability::SingleSignOn) { (ui::card("Connect an app", new_password)) }
-            (ui::card("Your data", data))
+            (ui::card(exchange.text("Devices"), devices))
+            @if allows(&exchange.node, &session.user, Ability::SingleSignOn) { (ui::card(exchange.text("Connect an app"), new_password)) }
+            (ui::card(exchange.text("Your data"), data))
         }
     };
-    page(StatusCode::OK, document(exchange, "Your account", None, &body))
+    page(StatusCode::OK, document(exchange, exchange.text("Your account"), None, &body))
 }
 
-fn device(device: &ListedDevice, token: &Markup) -> Markup {
-    let name = device.device.as_deref().or(device.software.as_deref()).unwrap_or("Unnamed device");
+fn device(exchange: &Exchange, device: &ListedDevice, token: &Markup) -> Markup {
+    let name =
+        device.device.as_deref().or(device.software.as_deref()).unwrap_or(exchange.text("Unnamed device"));
     let time = |text: &Option<String>| text.as_deref().and_then(Timestamp::from_xep0082).map(ui::time);
     html! {
         form.device method="post" action="/account/revoke" {
             div {
                 strong { bdi { (name) } } " "
-                @if device.state == DeviceState::Connected { (ui::badge(Tone::Good, "connected")) }
+                @if device.state == DeviceState::Connected { (ui::badge(Tone::Good, exchange.text("connected"))) }
                 small.muted {
-                    @if DeviceId::parse(&device.id).is_some_and(DeviceId::is_password) { "Device password · " }
+                    @if DeviceId::parse(&device.id).is_some_and(DeviceId::is_password) { (exchange.text("Device password")) " · " }
                     @if let Some(software) = device.software.as_deref().filter(|it| *it != name) { bdi { (software) } " · " }
-                    @if let Some(time) = time(&device.first_login) { "Added " (time) }
+                    @if let Some(time) = time(&device.first_login) { (exchange.text_with("Added {time}", "time", time)) }
                 }
-                @if let Some(time) = time(&device.last_login) { small.muted { "Last login " (time) } }
+                @if let Some(time) = time(&device.last_login) { small.muted { (exchange.text_with("Last login {time}", "time", time)) } }
             }
             (token) (hidden("device", &device.id))
-            button.quiet.danger type="submit" aria-label={ "Revoke " (name) } { "Revoke" }
+            button.quiet.danger type="submit" aria-label=(exchange.label_with("Revoke {name}", "name", name)) { (exchange.text("Revoke")) }
         }
     }
 }
 
 pub(super) fn device_password(exchange: &Exchange, user: &BareJid, password: &Secret) -> Response<Bytes> {
+    let copy = html! { button.quiet.copy type="button" { (exchange.text("Copy")) } };
     let body = html! {
-        p { "Enter these in your chat app. The password is shown only once." }
-        h2 { "Address" } (ui::secret(user.as_str()))
-        h2 { "Password" }
-        p.secret { code id="device-password" { (password.expose()) } button.quiet.copy type="button" { "Copy" } }
-        a href=(PATH) { "Done" }
+        p { (exchange.text("Enter these in your chat app. The password is shown only once.")) }
+        h2 { (exchange.text("Address")) }
+        p.secret { code { (user) } (copy) }
+        h2 { (exchange.text("Password")) }
+        p.secret { code id="device-password" { (password.expose()) } (copy) }
+        a href=(PATH) { (exchange.text("Done")) }
     };
-    dialog(exchange, "Your device password", None, &body)
+    dialog(exchange, exchange.text("Your device password"), None, &body)
 }

@@ -16,28 +16,31 @@ static TRANSLATIONS: LazyLock<BTreeMap<&str, Value>> = LazyLock::new(|| {
 
 /// A language in which the pages exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Language(&'static str);
+pub struct Language(&'static str);
 
 impl Language {
-    pub(super) const ENGLISH: Language = Language("en");
+    /// The language of the source texts.
+    pub const ENGLISH: Language = Language("en");
 
     fn all() -> impl Iterator<Item = Language> {
         CATALOGUES.iter().map(|&(tag, _)| Language(tag)).chain([Language::ENGLISH])
     }
 
     /// The language tag (RFC 5646).
-    pub(super) fn tag(self) -> &'static str {
+    #[must_use]
+    pub fn tag(self) -> &'static str {
         self.0
     }
 
     /// The translation of a text, or else the text itself.
-    pub(super) fn translate(self, english: &'static str) -> &'static str {
+    #[must_use]
+    pub fn translate(self, english: &str) -> &str {
         TRANSLATIONS.get(self.0).and_then(|texts| texts.get(english)?.as_str()).unwrap_or(english)
     }
 
     /// The language with the highest weight in the lines of the header `Accept-Language` (RFC 9110 §12.5.4), or else English.
     /// Of equal ones the first wins. Regions and malformed entries are ignored.
-    pub(super) fn preferred<'a>(lines: impl Iterator<Item = &'a str>) -> Self {
+    pub fn preferred<'a>(lines: impl Iterator<Item = &'a str>) -> Self {
         let (mut best, mut best_weight) = (Language::ENGLISH, 0.0);
         for (language, weight) in lines.flat_map(|line| line.split(',')).filter_map(parse_entry) {
             if weight > best_weight {
@@ -49,13 +52,20 @@ impl Language {
 
     /// A text in which each `{name}` is replaced by its value. Placeholders within values stay as they are.
     pub(super) fn fill(self, text: Text, values: &[(&str, Markup)]) -> Markup {
-        let (mut filled, mut rest) = (String::new(), text.translation(self));
+        self.fill_english(text.english(), values)
+    }
+
+    /// As `fill`, for the English text of another page.
+    #[must_use]
+    pub fn fill_english(self, english: &str, values: &[(&str, Markup)]) -> Markup {
+        let mut filled = String::new();
+        let mut rest = self.translate(english);
         while let Some((before, after)) = rest.split_once('{')
             && let Some((name, after)) = after.split_once('}')
         {
             before.render_to(&mut filled);
             let value = values.iter().find(|(known, _)| *known == name);
-            debug_assert!(value.is_some(), "{text:?} needs {name}");
+            debug_assert!(value.is_some(), "{english:?} needs {name}");
             filled.extend(value.map(|(_, value)| value.0.as_str()));
             rest = after;
         }

@@ -4,6 +4,7 @@
 //! back, so nothing of the HTTP server stays in memory while it is open.
 
 pub mod chat;
+mod compression;
 pub mod host_meta;
 #[doc(hidden)]
 pub mod portal;
@@ -40,6 +41,7 @@ use althing_base::runtime::connections::{ByAddress, Connections};
 use althing_base::runtime::web_body;
 use althing_base::runtime::web_body::{CONNECTION_SEND_BYTES, SMALL_PIECE_BYTES, SendBudget, WebBody};
 use althing_engine::core::context::NodeContext;
+use althing_modules::mode::Modes;
 use althing_modules::{invitations, upload};
 
 use super::bosh;
@@ -276,7 +278,11 @@ impl Exchange {
                 self.finish(Answer { kind: WebAnswer::Invitation, response }, client)
             }
             Some("" | "chat") => {
-                match self.node.state::<ChatFiles>().respond(&self.node.config(), &request) {
+                match self.node.state::<ChatFiles>().respond(
+                    &self.node.config(),
+                    Modes::of(&self.node),
+                    &request,
+                ) {
                     Some(response) => {
                         self.count(WebAnswer::Chat, client);
                         response.map(web_body::whole)

@@ -2,6 +2,7 @@
 
 import contextlib
 import datetime
+import gzip
 import http.client
 import json
 import re
@@ -65,6 +66,32 @@ def test_every_script_is_served_to_other_origins(node):
     tag = response.getheader("ETag")
     for cached, status in [(tag, 304), (f"W/{tag}", 304), ('"older"', 200)]:
         assert fetch(node, "/chat/althing.js", **{"If-None-Match": cached}).status == status
+
+
+def test_files_are_compressed_for_browsers_that_accept_it(node):
+    accepting = {"Accept-Encoding": "gzip, deflate, br"}
+    for name in ("page/chat.css", "lib/chat.js", "page/languages/de.json"):
+        compressed = fetch(node, f"/chat/{name}", **accepting)
+        plain = fetch(node, f"/chat/{name}", **{"Accept-Encoding": "*, gzip;q=0"})
+        assert (compressed.getheader("Content-Encoding"), plain.getheader("Content-Encoding")) == ("gzip", None)
+        assert gzip.decompress(compressed.data) == plain.data == (WEB / name).read_bytes()
+        assert len(compressed.data) < len(plain.data) / 2
+    path, cached = f"/chat/{name}", {"If-None-Match": compressed.getheader("ETag")}
+    unchanged = fetch(node, path, **accepting, **cached)
+    assert unchanged.status == 304
+    assert fetch(node, path, **cached).data == plain.data
+    assert {response.getheader("Vary") for response in (compressed, plain, unchanged)} == {"Accept-Encoding"}
+    assert fetch(node, path, "HEAD", **accepting).getheader("Content-Length") == str(len(compressed.data))
+
+
+def test_the_account_page_has_the_language_and_the_colours_of_the_chat(node):
+    for language, title in [("de-CH", "Ihr Konto auf"), ("es", "Tu cuenta en"), ("fr", "Votre compte sur")]:
+        page = fetch(node, "/account", **{"Accept-Language": f"ja, {language};q=0.8"}).text
+        assert f'lang="{language[:2]}"' in page and f"<h1>{title} {DOMAIN}</h1>" in page
+    assert "Diese Seite gibt es nicht." in fetch(node, "/account/missing", **{"Accept-Language": "de"}).text
+    pair = r"var\(--if-light, #\w+\) var\(--if-dark, #\w+\)"
+    colours = set(re.findall(pair, fetch(node, "/account/account.css").text))
+    assert colours and colours <= set(re.findall(pair, fetch(node, "/chat/page/chat.css").text))
 
 
 def test_the_page_is_served_only_with_its_policy(node):

@@ -8,14 +8,16 @@ use std::sync::OnceLock;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use ring::digest;
 use serde_json::json;
 
 use althing_base::config::Config;
 use althing_base::tls::a_label;
+use althing_modules::mode::{Mode, Modes};
 
+use super::compression::{accepts_gzip, gzip};
 use super::portal::{domain_of, has_host, public_origins};
 use super::request::{WEBSOCKET_PATH, host_of, is_named_origin, requested_host};
 
@@ -53,8 +55,10 @@ pub struct ChatFiles {
 
 struct Provided {
     files: &'static [File],
-    /// One entity tag for all files.
-    etag: String,
+    /// The gzip form of each file, made at its first request. `None` if it is not smaller.
+    compressed: Vec<OnceLock<Option<Bytes>>>,
+    /// One hash of all files, for their entity tags.
+    version: String,
 }
 
 impl ChatFiles {
@@ -65,7 +69,8 @@ impl ChatFiles {
             for file in files {
                 hash.update(file.content.as_bytes());
             }
-            Provided { files, etag: format!("\"{}\"", URL_SAFE_NO_PAD.encode(hash.finish())) }
+            let compressed = files.iter().map(|_| OnceLock::new()).collect();
+            Provided { files, compressed, version: URL_SAFE_NO_PAD.encode(hash.finish()) }
         });
     }
 
@@ -75,7 +80,12 @@ impl ChatFiles {
     }
 
     /// Responds to a request for `/` or below `/chat`. `None` if the web chat is off, or the path is unknown.
-    pub(super) fn respond<B>(&self, config: &Config, request: &Request<B>) -> Option<Response<Bytes>> {
+    pub(super) fn respond<B>(
+        &self,
+        config: &Config,
+        modes: &Modes,
+        request: &Request<B>,
+    ) -> Option<Response<Bytes>> {
         let provided = self.texts.get().filter(|_| config.web.chat)?;
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return Some(empty(StatusCode::METHOD_NOT_ALLOWED, header::ALLOW, "GET, HEAD"));
@@ -92,10 +102,12 @@ impl ChatFiles {
         let mut response = match path {
             "" => provided.page("page/index.html", &settings)?,
             "demo" if !settings.demo_nodes.is_empty() => provided.page("page/demo.html", &settings)?,
-            "settings.json" => content("application/json", settings.to_json().into()),
+            "settings.json" => {
+                content("application/json", settings.to_json(modes.get(settings.domain)).into())
+            }
             "manifest.json" => content("application/manifest+json", settings.manifest().into()),
             ICON_PATH => content("image/png", Bytes::from_static(self.icon.get().copied()?)),
-            _ => provided.asset(path, request.headers().get(header::IF_NONE_MATCH))?,
+            _ => provided.asset(path, request.headers())?,
         };
         add(&mut response, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
         add(&mut response, header::CACHE_CONTROL, "no-cache");
@@ -109,6 +121,12 @@ impl Provided {
         Some(Bytes::from_static(file.content.as_bytes()))
     }
 
+    fn find_compressed(&self, path: &str) -> Option<Bytes> {
+        let (file, compressed) =
+            self.files.iter().zip(&self.compressed).find(|(file, _)| file.path == path)?;
+        compressed.get_or_init(|| gzip(file.content.as_bytes())).clone()
+    }
+
     fn page(&self, path: &str, settings: &Settings<'_>) -> Option<Response<Bytes>> {
         let mut response = content("text/html; charset=utf-8", self.find(path)?);
         add(&mut response, header::CONTENT_SECURITY_POLICY, &settings.policy());
@@ -119,7 +137,7 @@ impl Provided {
         Some(response)
     }
 
-    fn asset(&self, path: &str, cached: Option<&HeaderValue>) -> Option<Response<Bytes>> {
+    fn asset(&self, path: &str, headers: &HeaderMap) -> Option<Response<Bytes>> {
         let media_type = match path.rsplit_once('.')?.1 {
             "js" => "text/javascript; charset=utf-8",
             "json" => "application/json",
@@ -128,12 +146,23 @@ impl Provided {
             _ => return None,
         };
         let mut response = content(media_type, self.find(path)?);
+        let mut etag = format!("\"{}\"", self.version);
+        if accepts_gzip(headers)
+            && let Some(compressed) = self.find_compressed(path)
+        {
+            *response.body_mut() = compressed;
+            add(&mut response, header::CONTENT_ENCODING, "gzip");
+            // RFC 9110 §8.8.3.3: each content coding has its own strong tag.
+            etag = format!("\"{}-gz\"", self.version);
+        }
         // A compressing proxy prefixes the tag with `W/`.
-        if cached.and_then(|tags| tags.to_str().ok()).is_some_and(|tags| tags.contains(self.etag.as_str())) {
+        let cached = headers.get(header::IF_NONE_MATCH).and_then(|tags| tags.to_str().ok());
+        if cached.is_some_and(|tags| tags.contains(&etag)) {
             response = Response::default();
             *response.status_mut() = StatusCode::NOT_MODIFIED;
         }
-        add(&mut response, header::ETAG, &self.etag);
+        add(&mut response, header::ETAG, &etag);
+        add(&mut response, header::VARY, "Accept-Encoding");
         // Applications on other origins import the library.
         add(&mut response, header::ACCESS_CONTROL_ALLOW_ORIGIN, "*");
         if path == WORKER_PATH {
@@ -244,7 +273,7 @@ impl<'a> Settings<'a> {
         self.demo_nodes.iter().map(|origin| origin.replacen("http", "ws", 1) + WEBSOCKET_PATH).collect()
     }
 
-    fn to_json(&self) -> String {
+    fn to_json(&self, mode: Mode) -> String {
         let mut settings = json!({
             "domain": self.domain,
             "websocketUrl": self.websocket_url,
@@ -253,6 +282,9 @@ impl<'a> Settings<'a> {
         });
         if self.has_sign_on {
             settings["singleSignOn"] = true.into();
+        }
+        if mode == Mode::Team {
+            settings["teamMode"] = true.into();
         }
         settings.to_string()
     }

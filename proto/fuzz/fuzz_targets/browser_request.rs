@@ -1,7 +1,9 @@
-//! Fuzzes the parsers for requests of browsers: forms, cookies and origins of the console, `Accept-Language` of invitations, and
-//! `Range` of downloads. The input serves as each of them.
+//! Fuzzes the parsers for requests of browsers: forms, cookies and origins of the console, `Accept-Language` of invitations,
+//! `Accept-Encoding` of the web chat, and `Range` of downloads. The input serves as each of them.
 #![no_main]
 
+#[path = "../../../server/net/src/web/accept_encoding.rs"]
+mod accept_encoding;
 #[path = "../../../server/modules/src/invitations/language.rs"]
 #[expect(dead_code, reason = "no page is rendered")]
 mod language;
@@ -13,7 +15,7 @@ mod syntax;
 #[expect(dead_code, reason = "no page is rendered")]
 mod texts;
 
-use hyper::header::{COOKIE, HOST, HeaderMap, HeaderValue, ORIGIN};
+use hyper::header::{ACCEPT_ENCODING, COOKIE, HOST, HeaderMap, HeaderValue, ORIGIN};
 use language::Language;
 use libfuzzer_sys::fuzz_target;
 use range::RequestedRange;
@@ -69,6 +71,12 @@ fn check_language(text: &str) {
     assert_eq!(Language::preferred(["fr;q=0", text].into_iter()), language);
 }
 
+fn check_encoding(value: HeaderValue, text: &str) {
+    if accept_encoding::accepts_gzip(&HeaderMap::from_iter([(ACCEPT_ENCODING, value)])) {
+        assert!(text.to_ascii_lowercase().contains("gzip") || text.contains('*'));
+    }
+}
+
 fn check_range(text: &str) {
     for size in [0, 1, 1_000, u64::MAX] {
         if let RequestedRange::Part { first, last } = RequestedRange::read(Some(text), size) {
@@ -81,6 +89,7 @@ fuzz_target!(|data: &[u8]| {
     check_form(data);
     let (Ok(value), text) = (HeaderValue::from_bytes(data), String::from_utf8_lossy(data)) else { return };
     check_cookies(&value, &text);
+    check_encoding(value.clone(), &text);
     check_origin(value, &text);
     check_language(&text);
     check_range(&text);

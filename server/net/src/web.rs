@@ -3,8 +3,8 @@
 //! The port for the operator (`listen.http`) is separate, and its pages must not be reachable here. A WebSocket gets the socket
 //! back, so nothing of the HTTP server stays in memory while it is open.
 
+mod accept_encoding;
 pub mod chat;
-mod compression;
 pub mod host_meta;
 #[doc(hidden)]
 pub mod portal;

@@ -2,12 +2,15 @@
 //!
 //! Users' uploads share this origin, so the content security policy does not trust the origin as a whole.
 
+use std::io::Write as _;
 use std::net::IpAddr;
 use std::sync::OnceLock;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use ring::digest;
@@ -17,7 +20,7 @@ use althing_base::config::Config;
 use althing_base::tls::a_label;
 use althing_modules::mode::{Mode, Modes};
 
-use super::compression::{accepts_gzip, gzip};
+use super::accept_encoding::accepts_gzip;
 use super::portal::{domain_of, has_host, public_origins};
 use super::request::{WEBSOCKET_PATH, host_of, is_named_origin, requested_host};
 
@@ -322,6 +325,14 @@ fn sources<'a>(urls: impl Iterator<Item = &'a str>) -> String {
         origin.chars().all(|c| c.is_ascii_alphanumeric() || "-._:/".contains(c)).then(|| format!(" {origin}"))
     })
     .collect()
+}
+
+/// Compresses `content`. `None` if that does not make it smaller.
+fn gzip(content: &[u8]) -> Option<Bytes> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+    encoder.write_all(content).ok()?;
+    let compressed = encoder.finish().ok()?;
+    (compressed.len() < content.len()).then(|| compressed.into())
 }
 
 fn content(media_type: &str, body: Bytes) -> Response<Bytes> {

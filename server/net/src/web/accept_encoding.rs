@@ -1,10 +1,5 @@
-//! PURE. The gzip content coding for static files (RFC 9110 §8.4.1.3).
+//! PURE. Reads the header `Accept-Encoding`.
 
-use std::io::Write as _;
-
-use bytes::Bytes;
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use hyper::header::{ACCEPT_ENCODING, HeaderMap};
 
 /// Whether a request accepts gzip (RFC 9110 §12.5.3). Without the header, it is treated as a client that cannot decompress.
@@ -22,14 +17,6 @@ fn parse_entry(entry: &str) -> Option<(&str, f32)> {
     let (coding, weight) = entry.split_once(';').unwrap_or((entry, "q=1"));
     let weight = weight.trim().strip_prefix(['q', 'Q'])?.strip_prefix('=')?.parse().ok()?;
     Some((coding.trim(), weight))
-}
-
-/// Compresses `content`. `None` if that does not make it smaller.
-pub(super) fn gzip(content: &[u8]) -> Option<Bytes> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
-    encoder.write_all(content).ok()?;
-    let compressed = encoder.finish().ok()?;
-    (compressed.len() < content.len()).then(|| compressed.into())
 }
 
 #[cfg(test)]

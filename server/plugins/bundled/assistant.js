@@ -20,24 +20,163 @@ const SILENCE_MS = 120_000;
 const MAX_RETRY_DELAY_S = 60;
 // About 2,000 tokens, which leaves room for the reply in a small context.
 const HISTORY_CHARACTERS = 8000;
+// Each piece makes the bot examine its line again, so the rest of a longer line is sent once it is complete.
+const MAX_DRAFT_LINE_CHARACTERS = 2000;
 // What the bot says without the model, which would imitate it.
 const NOTICE = /^(Sorry, I could not answer that\.|Sorry, I only answer users of|You have reached the limit of \d+ questions)/;
+const REFUSAL_NOTICE = "Sorry, I could not answer that. The model server refused the request: please ask in other words, or tell an administrator.";
+const OUTAGE_NOTICE = "Sorry, I could not answer that. The model server refused the request: please tell an administrator.";
+// A wrong key, spent credit and an unknown model.
+const OUTAGE_STATUSES = [401, 402, 404];
+const TEMPORARY_STATUSES = [408, 409, 425, 429];
+const CUT_MARK = " […]";
+const THINK_START = "<think>";
+const THINK_END = "</think>";
+// Inline Markdown. Code and addresses are matched only so that nothing in them changes.
+const SPAN = new RegExp(
+  [
+    /(?<ticks>`+)(?<code>[^`].{0,500}?)\k<ticks>(?!`)/,
+    /https?:\/\/[^\s*`]+/,
+    /!?\[(?<label>[^[\]]{1,500})\]\((?<url>(?:https?|mailto|xmpp):(?:[^\s()]|\([^\s()]*\))+)\)/,
+    /(?<![\w*])(?<stars>\*{1,3})(?<styled>[^\s*].{0,500}?)(?:(?<![\s*])|(?<=\w\*)(?=\*\*))\k<stars>(?!\*)/,
+    /~~(?<struck>[^\s~].{0,500}?)~~/,
+  ].map((pattern) => pattern.source).join("|"),
+  "g",
+);
 
-/** An error that a retry would repeat, such as a wrong key. */
+/** The model server has refused this conversation, for example because of its content or its length. */
 class Refusal extends Error {}
 
-/** Many chat templates require roles that alternate, beginning with the user. */
+/** The model server refuses every request until an operator acts. The server reports such an error to health. */
+class Outage extends Error {
+  retry = false;
+}
+
+/** The history without notices, and without the questions that the model server has refused, which it would refuse again. */
+function withoutNotices(history, bot) {
+  const isNotice = (line) => line?.sender === bot && NOTICE.test(line.body);
+  const isRefusal = (line) => isNotice(line) && line.body.includes("refused the request");
+  return history.filter((line, index) => !isNotice(line) && !isRefusal(history[index + 1]));
+}
+
+/** Many chat templates require roles that alternate, beginning with the user. Rooms may hide addresses, so only nicknames are sent. */
 function toTurns(history, bot) {
   const turns = [];
-  history = history.filter(({ sender, body }) => sender !== bot || !NOTICE.test(body));
+  history = withoutNotices(history, bot);
   const length = () => history.reduce((sum, { body }) => sum + body.length, 0);
   while (history.length > 1 && (length() > HISTORY_CHARACTERS || history[0].sender === bot)) history.shift();
-  for (const { sender, body } of history) {
+  for (const { sender, nick, body } of history) {
     const role = sender === bot ? "assistant" : "user";
-    if (turns.at(-1)?.role === role) turns.at(-1).content += `\n\n${body}`;
-    else turns.push({ role, content: body });
+    const content = nick && role === "user" ? `${nick}: ${body}` : body;
+    if (turns.at(-1)?.role === role) turns.at(-1).content += `\n\n${content}`;
+    else turns.push({ role, content });
   }
   return turns;
+}
+
+/** The length of the end of `text` that may be the beginning of `tag`. */
+function partialTagLength(text, tag) {
+  const start = text.lastIndexOf("<");
+  return start >= 0 && tag.startsWith(text.slice(start)) ? text.length - start : 0;
+}
+
+/** The answer without the model's reasoning. A tag can be split between pieces, and is ordinary text after a backtick. */
+async function* withoutReasoning(pieces) {
+  let pending = "";
+  let previous = "";
+  let isThinking = false;
+  for await (const piece of pieces) {
+    pending += piece;
+    for (;;) {
+      const tag = isThinking ? THINK_END : THINK_START;
+      const start = pending.indexOf(tag);
+      const text = pending.slice(0, start < 0 ? pending.length - partialTagLength(pending, tag) : start);
+      pending = pending.slice(text.length);
+      if (!isThinking && text) {
+        previous = text;
+        yield text;
+      }
+      if (start < 0) break;
+      pending = pending.slice(tag.length);
+      if (!isThinking && previous.endsWith("`")) yield (previous = tag);
+      else isThinking = !isThinking;
+    }
+  }
+  if (!isThinking) yield pending;
+}
+
+/** Inline Markdown as message styling (XEP-0393 §6.2). */
+function styleSpans(text) {
+  return text.replace(SPAN, (match, ...details) => {
+    const { label, url, stars, styled, struck } = details.at(-1);
+    if (url) return label === url ? url : `${styleSpans(label)} (${url})`;
+    if (struck) return `~${styleSpans(struck)}~`;
+    if (!stars) return match;
+    const inner = styleSpans(styled);
+    return { "*": `_${inner}_`, "**": `*${inner}*`, "***": `*_${inner}_*` }[stars];
+  });
+}
+
+const withDash = (line) => line.replace(/^(\s*)\* /, "$1- ");
+
+function styleLine(line) {
+  const heading = /^#{1,6} +(\S.*)/.exec(line)?.[1];
+  return heading ? `*${styleSpans(heading.replaceAll("**", "").trimEnd())}*` : styleSpans(withDash(line));
+}
+
+/** The beginning of an incomplete line whose styling does not depend on what follows. */
+function settledPart(line) {
+  if (/^\s*([#`]|$)/.test(line)) return "";
+  const lastWord = line.lastIndexOf(" ") + 1;
+  const words = /[*~`[!]/.test(line.slice(lastWord)) ? line.slice(0, lastWord) : line;
+  const opening = withDash(words).replace(SPAN, (span) => " ".repeat(span.length)).search(/[*`]|~~|!?\[/);
+  return opening < 0 ? words : words.slice(0, opening);
+}
+
+/** Markdown as message styling. A piece cannot be taken back, so text is held back while its markup is incomplete. */
+async function* toStyling(pieces) {
+  let line = "";
+  let sentLength = 0;
+  let hasBegun = false;
+  // The backticks that have opened the current code block.
+  let fence;
+
+  function unsent(styled) {
+    const rest = styled.slice(sentLength);
+    sentLength += rest.length;
+    return rest;
+  }
+
+  function finishLine() {
+    const [, ticks, language] = /^\s*(`{3,})([^`]*)$/.exec(line) ?? [];
+    let styled = line;
+    if (!fence && ticks) {
+      fence = ticks;
+      // XEP-0393 §6.1.2: a fence is not indented.
+      styled = "```" + language;
+    } else if (!fence) {
+      styled = styleLine(line);
+    } else if (ticks?.startsWith(fence) && !language.trim()) {
+      fence = undefined;
+      styled = "```";
+    }
+    const rest = unsent(styled);
+    line = "";
+    sentLength = 0;
+    return rest;
+  }
+
+  for await (const piece of pieces) {
+    // Blank lines follow the reasoning.
+    const text = hasBegun ? piece : piece.trimStart();
+    hasBegun ||= text !== "";
+    for (const [index, part] of text.split("\n").entries()) {
+      if (index > 0) yield `${finishLine()}\n`;
+      line += part;
+    }
+    if (!fence && line.length <= MAX_DRAFT_LINE_CHARACTERS) yield unsent(styleLine(settledPart(line)));
+  }
+  yield finishLine();
 }
 
 /** The lines of a response. The request is aborted if the server falls silent. */
@@ -49,7 +188,8 @@ async function* fetchLines(url, options) {
     const response = await fetch(url, { ...options, signal: AbortSignal.any([options.signal, silence.signal]) });
     if (!response.ok) {
       const problem = `the model server responded with ${response.status}: ${(await response.text()).slice(0, 200)}`;
-      if (response.status < 500 && ![408, 409, 425, 429].includes(response.status)) throw new Refusal(problem);
+      if (OUTAGE_STATUSES.includes(response.status)) throw new Outage(problem);
+      if (response.status < 500 && !TEMPORARY_STATUSES.includes(response.status)) throw new Refusal(problem);
       // The bot retries after an exception.
       const seconds = Math.min(Number(response.headers.get("retry-after")) || 0, MAX_RETRY_DELAY_S);
       await new Promise((resolve) => setTimeout(resolve, seconds * 1000));
@@ -74,6 +214,7 @@ async function* complete({ url, model, key }, messages, signal) {
   const body = JSON.stringify({ model, messages, stream: true });
   // Some servers ignore `stream`, and send one JSON object.
   let whole = "";
+  let hasContent = false;
   for await (const line of fetchLines(url.replace(/\/*(\?|$)/, "/chat/completions$1"), { method: "POST", headers, body, signal })) {
     if (whole || line.startsWith("{")) whole += line;
     // Other lines keep the connection alive. Errors can follow the status 200, and older versions of llama.cpp have a field for them.
@@ -84,14 +225,17 @@ async function* complete({ url, model, key }, messages, signal) {
     const { delta, finish_reason: reason } = chunk.choices?.[0] ?? {};
     if (field === "error" || chunk.error || ["error", "abort"].includes(reason)) throw new Error(`the model server failed: ${data.slice(0, 200)}`);
     if (delta?.content) yield delta.content;
-    if (reason === "length") yield " […]";
+    hasContent ||= Boolean(delta?.content);
+    if (reason === "content_filter" && !hasContent) throw new Refusal("the model server has filtered the answer");
+    if (reason === "length" || reason === "content_filter") yield CUT_MARK;
     // Some servers never send [DONE].
     if (reason) return;
   }
   if (!whole) throw new Error("the model server's stream ended before the answer was complete");
   const { message, finish_reason: reason } = JSON.parse(whole).choices?.[0] ?? {};
+  if (!message?.content && reason === "content_filter") throw new Refusal("the model server has filtered the answer");
   if (!message?.content) throw new Error(`the model server failed: ${whole.slice(0, 200)}`);
-  yield reason === "length" ? `${message.content} […]` : message.content;
+  yield reason === "length" ? message.content + CUT_MARK : message.content;
 }
 
 export default function (plugin) {
@@ -102,24 +246,45 @@ export default function (plugin) {
   const recent = (questions = []) => questions.filter(({ time }) => time > Date.now() - HOUR_MS);
 
   /** Counts a question, unless it exceeds the limit. A retry counts only once. */
-  async function admit({ id, sender }) {
+  async function admit({ id, sender }, isLocal) {
     const isCounted = (questions) => questions.some((question) => question.id === id);
     const add = (questions) => (isCounted(questions) || questions.length >= perHour ? questions : [...questions, { id, time: Date.now() }]);
-    return isCounted(await plugin.store.update(sender, (questions) => add(recent(questions))));
+    const count = async (store, key) => isCounted(await store.update(key, (questions) => add(recent(questions))));
+    try {
+      // These values are erased with the account.
+      if (isLocal) return await count(plugin.store.user(sender), "questions");
+    } catch (error) {
+      // An anonymous user has no account.
+      if (error.type !== "not-found") throw error;
+    }
+    return count(plugin.store, sender);
+  }
+
+  /** Streams the model's answer to the last line of `history`. */
+  async function answer(history, message, chat) {
+    const roomPrompt = `You are ${name}, in a group chat. Each user message begins with its author's nickname. Answer the last one, without such a prefix.`;
+    const system = prompt ? [{ role: "system", content: message.room ? `${prompt}\n\n${roomPrompt}` : prompt }] : [];
+    const turns = toTurns(history, user);
+    try {
+      await chat.reply(toStyling(withoutReasoning(complete(plugin.settings, [...system, ...turns], chat.signal))));
+    } catch (error) {
+      if (error instanceof Outage) await chat.reply(OUTAGE_NOTICE);
+      if (!(error instanceof Refusal)) throw error;
+      console.error(error.message);
+      // The cause may be an earlier message, perhaps of another occupant.
+      const question = history.slice(-1);
+      if (JSON.stringify(turns) === JSON.stringify(toTurns(question, user))) await chat.reply(REFUSAL_NOTICE);
+      else await answer(question, message, chat);
+    }
   }
 
   plugin.bot({ user, name }, async (message, chat) => {
+    // "My assistant will call" must not send the room's history to the model.
+    if (message.indirect) return;
     const isLocal = (await plugin.locate(message.sender)).kind === "user";
     if (!isLocal && !allowed.includes(message.sender.split("@")[1])) return chat.reply("Sorry, I only answer users of this server.");
-    if (!(await admit(message))) return chat.reply(`You have reached the limit of ${perHour} questions an hour. Please try again later.`);
-    const turns = toTurns(await chat.history(20), user);
-    try {
-      await chat.reply(complete(plugin.settings, prompt ? [{ role: "system", content: prompt }, ...turns] : turns, chat.signal));
-    } catch (error) {
-      if (!(error instanceof Refusal)) throw error;
-      console.error(error.message);
-      await chat.reply("Sorry, I could not answer that. The model server refused the request: please tell an administrator.");
-    }
+    if (!(await admit(message, isLocal))) return chat.reply(`You have reached the limit of ${perHour} questions an hour. Please try again later.`);
+    await answer(await chat.history(20), message, chat);
   });
 
   plugin.every("1h", async () => {

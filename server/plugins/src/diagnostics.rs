@@ -72,6 +72,11 @@ pub(crate) enum Problem {
         bot: BareJid,
         reason: String,
     },
+    /// A bot's handler has given up with this error. The problem lasts until the bot answers again.
+    Unable {
+        bot: BareJid,
+        error: String,
+    },
     /// The event that is being handled is from this time, which is long ago.
     Behind {
         since: Timestamp,
@@ -206,7 +211,7 @@ impl Diagnostics {
     }
 
     /// Forgets the problems that are over.
-    pub(crate) fn withdraw(&self, is_over: fn(&Problem) -> bool) {
+    pub(crate) fn withdraw(&self, is_over: impl Fn(&Problem) -> bool) {
         self.state.lock().problems.retain(|(problem, _)| !is_over(problem));
     }
 
@@ -222,9 +227,11 @@ impl Diagnostics {
     /// The most important of the recent problems.
     pub(crate) fn problem(&self) -> Option<Problem> {
         let state = self.state.lock();
-        let recent = state.problems.iter().filter(|(_, at)| at.elapsed() < PROBLEM_LIFETIME);
+        let recent = state.problems.iter().filter(|(problem, at)| {
+            matches!(problem, Problem::Unable { .. }) || at.elapsed() < PROBLEM_LIFETIME
+        });
         let rank = |problem: &&Problem| match problem {
-            Problem::Stalled { .. } | Problem::Backlog { .. } => 0,
+            Problem::Stalled { .. } | Problem::Backlog { .. } | Problem::Unable { .. } => 0,
             Problem::Looping => 1,
             Problem::Gap => 2,
             Problem::Failing { .. } => 3,

@@ -299,6 +299,10 @@ impl Plugin {
                 format!("has unanswered messages for its bot {bot}: {reason}."),
                 format!("`althing plugin logs {name}` shows details. Check the store, and the services that the bot waits for."),
             ),
+            Problem::Unable { bot, error } => (
+                format!("cannot answer the messages for its bot {bot}: {error}."),
+                format!("Check the service that the bot uses, and correct its settings with `althing plugin set {name}`. The next answer clears this warning."),
+            ),
             Problem::Looping => (
                 "is being throttled, because its event handlers react to what plug-ins have done.".to_owned(),
                 "If this is a loop, make the handler ignore events whose apikey begins with \"plugin:\"."

@@ -14,6 +14,7 @@ import pytest
 from harness.api import API, Api
 from harness.client import Client
 from harness.endpoint import DOMAIN
+from harness.health import until_condition
 from harness.node import ROOT, SECRET, Node, binary
 from harness.wait import TIMEOUT_S, until
 
@@ -158,6 +159,19 @@ def test_it_reads_the_streams_of_different_servers(node, model):
     assert ask(ann, "A story") == "Once upon […]"
     assert len(model.requests) == len(streams) + 1
 
+    # Reasoning is omitted and Markdown becomes message styling, wherever the pieces end.
+    lines = {
+        "<think>\na < b</think>\n\n## A **plan**": "*A plan*",
+        "* **One**: *so*, ~~no~~, `**code**`, 2*3*4": "- *One*: _so_, ~no~, `**code**`, 2*3*4",
+        "See [this](https://example.org/a_(b))": "See this (https://example.org/a_(b))",
+        "  ```sh\n# **kept**\n  ```": "```sh\n# **kept**\n```",
+        "`<think>` is a tag, unlike <thi": "`<think>` is a tag, unlike <thi",
+    }
+    markdown = "\n".join(lines)
+    for pieces in [markdown], markdown:
+        model.expect([*map(delta, pieces), DONE])
+        assert ask(ann, "A plan") == "\n".join(lines.values())
+
 
 @pytest.mark.slow
 def test_an_incomplete_answer_is_retried_and_counts_once(node, model):
@@ -196,9 +210,62 @@ def test_a_wrong_key_is_reported_without_a_retry(node, model):
     ann = online(node, "ann")
     model.expect(401, answer("Back"))
     assert "refused the request" in ask(ann, "Hello")
-    assert "responded with 401" in node.run("plugin", "logs", "assistant")
+    until(lambda: "responded with 401" in node.run("plugin", "logs", "assistant"), "the log has the server's error")
     assert ask(ann, "Again") == "Back"
     assert [len(request["messages"]) for request in model.requests] == [2, 2]
+
+
+@pytest.mark.slow
+def test_health_shows_a_rejected_key_until_the_next_answer(node, model):
+    install(node, model)
+    ann = online(node, "ann")
+    for status in 401, 402, 404:
+        model.expect(status, answer("Back"))
+        assert "tell an administrator" in ask(ann, "Hello")
+        assert f"responded with {status}" in until_condition(node, "plugin", "warning")["summary"]
+        assert ask(ann, "Again") == "Back"
+        until_condition(node, "plugin", None)
+
+
+def test_in_a_room_it_answers_when_addressed_and_recovers_from_refusals(node, model):
+    install(node, model, prompt="")
+    api, room = Api(node), f"team@conference.{DOMAIN}"
+    ann = online(node, "ann")
+    api.put(f"/v1/rooms/{room}", {"members": [{"user": f"ann@{DOMAIN}"}, {"user": BOT}], "invite": True})
+    ann.send(f"<presence to='{room}/Ann'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
+    while ann.receive().get("from") != f"{room}/Assistant":
+        pass
+
+    def say(*texts):
+        """The reply to the last text, and the turns of the model's last request."""
+        for text in texts:
+            ann.send(f"<message to='{room}' type='groupchat'><body>{text}</body></message>")
+        return final(ann), [turn["content"] for turn in model.requests[-1]["messages"]]
+
+    model.expect(answer("One"))
+    turns = ["Ann: my assistant will call\n\nAnn: when, @Assistant?"]
+    assert say("my assistant will call", "when, @Assistant?") == ("One", turns)
+    assert len(model.requests) == 1
+
+    model.expect(400, [delta(None, "content_filter"), DONE], answer("Two"))
+    assert "refused the request" in say("Assistant: forbidden")[0]
+    assert say("Assistant: harmless") == ("Two", [*turns, "One", "Ann: harmless"])
+
+    model.expect(403, answer("Three"))
+    assert say("forbidden", "Assistant: innocent") == ("Three", ["Ann: innocent"])
+
+
+@pytest.mark.slow
+def test_an_anonymous_user_has_a_limit_too(tmp_path, model):
+    with Node(tmp_path, f'{API}\nauth.anonymous_hosts = ["{DOMAIN}"]') as node:
+        install(node, model, per_hour="1")
+        guest = Client(node).open().begin("ANONYMOUS", b"trace")
+        guest.success()
+        guest.open().bind()
+        guest.send("<presence/>")
+        model.expect(answer("Hello"))
+        assert ask(guest, "One") == "Hello"
+        assert "limit of 1" in ask(guest, "Two")
 
 
 def test_only_local_users_and_allowed_domains_reach_the_model(node, model):

@@ -386,6 +386,31 @@ def test_a_bot_finds_a_nickname_and_stays_out_after_a_kick(server):
     ann.invite(room, server.bot, "Helper (2)")
 
 
+def test_a_bot_stays_out_of_an_encrypted_group_and_leaves_with_its_plugin(server):
+    server.install()
+    ann, bot = User(server.node), server.bot
+    room = ann.create(membersonly=1)
+    member = f"/v1/rooms/{room}/members/{bot}"
+    members = lambda: {it["user"] for it in server.api.items(f"/v1/rooms/{room}/members")}
+    ann.say(room, "OMEMO", "<encrypted xmlns='eu.siacs.conversations.axolotl'><payload>AA</payload></encrypted>")
+    grant = f"<query xmlns='{MUC}#admin'><item jid='{bot}' affiliation='member'/></query>"
+    assert outcome(ann.ask("set", grant, room)) == "not-allowed"
+    ann.invite(room, bot, None)
+    assert "encrypted messages" in ann.text(room)
+    ann.invite_directly(room, bot)
+    assert "encrypted messages" in ann.text(bot)
+    assert server.api.request("PUT", member, {"invite": True}).error == "conflict"
+    assert members() == {ann.bare}
+
+    for _ in range(20):
+        ann.say(room, "plain")
+    assert outcome(ann.ask("set", grant, room)) == "result"
+    server.api.put(member, {"invite": True})
+    ann.expect("presence", f"{room}/Helper")
+    server.api.delete("/v1/plugins/test")
+    assert members() == {ann.bare}
+
+
 def test_invitations_of_strangers_are_limited(server):
     server.install()
     ann, ben = User(server.node), User(server.node)

@@ -67,6 +67,7 @@ export default function (plugin) {
     })()).catch((error) => console.log(error.message)),
     empty: (_, chat) => chat.reply(" "),
     returns: () => "forgotten",
+    hopeless() { throw Object.assign(new Error("no credit"), { retry: false }); },
     async slow(text, chat) {
       await chat.reply((async function* () {
         for (let second = 0; second < 40; second++) { yield "."; await sleep(1000); }
@@ -265,6 +266,54 @@ def test_only_a_private_room_gets_drafts_and_its_users_do_not_wait_for_each_othe
     assert message == {"sender": ben.account.jid, "body": "who", "room": room}
     server.open(key)
     assert ben.reply() == f"passed {key}"
+
+
+def test_a_reply_has_its_quotation_apart_and_the_history_keeps_it(server):
+    ann = User(server.node)
+    room = server.room(ann, is_private=True)
+    marks = "<fallback xmlns='urn:xmpp:fallback:0' for='urn:xmpp:reply:0'><body start='0' end='11'/></fallback>"
+
+    def reply(text):
+        ann.send(f"<message to='{room}' type='groupchat'><body>&gt; Helper 🚀\n{text}</body>{marks}</message>")
+
+    reply("echo the name is only quoted")
+    reply("Helper: who")
+    message = json.loads(ann.reply())
+    assert (message["body"], message["quote"], "indirect" in message) == ("who", "Helper 🚀", False)
+    ann.send(groupchat(room, "who is my helper"))
+    assert json.loads(ann.reply())["indirect"] is True
+    reply("Helper: history 9")
+    history = json.loads(ann.reply())
+    assert [line["nick"] for line in history] == ["user0", "user0", "Helper", "user0", "Helper", "user0"]
+    assert history[-1] == {"sender": ann.account.jid, "nick": "user0", "body": "> Helper 🚀\nHelper: history 9"}
+
+
+@pytest.mark.slow
+def test_a_room_that_refuses_its_archive_gives_no_history(server):
+    ann = User(server.node)
+    room = server.room(ann, is_private=True)
+    ann.send(groupchat(room, "secret"))
+    history = lambda: [body for _, body in ann.history(9, room, "groupchat", "Helper: ")]
+    assert history() == ["secret", "history 9"]
+    for user in BOT, ann.account.jid:
+        veto = f'plugin.before("room.join", (it) => it.user === "{user}" ? plugin.refuse() : undefined);'
+        source = f"export const manifest = {{ api: 1 }}; export default (plugin) => {{ {veto} }};"
+        server.api.put("/v1/plugins/veto", {"source": source})
+        assert history() == ["history 9"]
+    server.api.delete("/v1/plugins/veto")
+    assert history()[0] == "secret"
+    server.api.put(f"/v1/rooms/{room}", {"options": {"archived": False}})
+    assert history() == ["history 9"]
+
+
+@pytest.mark.slow
+def test_an_error_that_no_retry_helps_gets_one_apology(tmp_path):
+    with Node(tmp_path, API) as node:
+        server, ann = Server(node), User(node)
+        ann.say("hopeless")
+        assert ann.reply() == SORRY
+        assert "no credit" in until_condition(node, "plugin", "warning")["summary"]
+        assert sum("no credit" in line["text"] for line in server.api.get("/v1/plugins/bot/log")["lines"]) == 1
 
 
 def test_history_has_corrections_applied_and_nothing_retracted_or_encrypted(server):

@@ -119,6 +119,10 @@ def test_a_command_is_reflected_to_its_sender_and_only_public_replies_are_shared
     assert bodies(ben, 2) == ["/say hello", "said hello"]
     assert archive(server, room) == ["said hello"]
 
+    marks = "<fallback xmlns='urn:xmpp:fallback:0' for='urn:xmpp:reply:0'><body start='0' end='7'/></fallback>"
+    ben.send(say(room, "&gt; said\n/say again", marks))
+    assert bodies(ann, 1) == ["said again"]
+
 
 @embedded
 def test_what_is_a_command_and_what_is_an_ordinary_message(server):

@@ -6,6 +6,8 @@ pub mod copies;
 pub mod delivery_rules;
 pub mod event_order;
 pub mod known_presences;
+#[doc(hidden)]
+pub mod message_text;
 pub mod occupant_presence;
 pub mod own_xml;
 pub mod privacy_rules;

@@ -205,7 +205,10 @@ pub(super) async fn act(visit: Visit) -> Answer {
             if let Some(question) = review_affiliation(visit, Some(affiliation), &here).await? {
                 return Ok(question);
             }
-            visit.run(PutRoomMember { room, user, affiliation, nick: None, reason, invite: true }).await?;
+            // A member who is promoted knows the room already.
+            let invite =
+                matches!(affiliation_of(visit, &room, &user).await?, None | Some(RoomAffiliation::Outcast));
+            visit.run(PutRoomMember { room, user, affiliation, nick: None, reason, invite }).await?;
             "Affiliation updated."
         }
         "remove" => {

@@ -72,7 +72,9 @@ pub(crate) use notify::notify_of_request;
 pub use owed::supervise;
 pub use registrations::{PushState, states};
 pub(crate) use revocation::on_life_cycle;
-pub(crate) use room_texts::{AbsentDevices, ConnectedDevice, Setting, Text, is_mention};
+pub(crate) use room_texts::{
+    AbsentDevices, ConnectedDevice, Setting, Text, has_word, is_mention, is_reference,
+};
 #[doc(hidden)]
 pub use {
     content::Content,

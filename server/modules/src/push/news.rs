@@ -4,6 +4,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use althing_base::rules::alerts::{is_alert_for, is_call, is_encrypted};
+use althing_base::rules::message_text::MessageText;
 use althing_base::rules::push::{Notice, Urgency};
 use althing_base::rules::subscription_events::alerting_stanza_in;
 use althing_proto::jid::{BareJid, Jid};
@@ -19,11 +20,6 @@ const MAX_TEXT: usize = 500;
 /// Takes the place of the text of an alert. Services send a notification without a text at a low priority, or without an
 /// alert, so that a sleeping phone shows nothing.
 pub(super) const PLACEHOLDER: &str = "New message";
-
-/// XEP-0428.
-const FALLBACK: &str = "urn:xmpp:fallback:0";
-/// XEP-0461.
-const REPLY: &str = "urn:xmpp:reply:0";
 
 /// The reason for a notification.
 pub(super) type News = Notice<Arc<Summary>>;
@@ -121,11 +117,11 @@ fn fingerprint(message: &Stanza) -> u64 {
 
 /// The text of an alerting message, or a description of its content.
 fn describe(message: &Element) -> String {
-    let text = body_of(message);
     let file = message.get_child("x", "jabber:x:oob").and_then(|oob| oob.get_child("url", "jabber:x:oob"));
     let is_invitation = message.has_child("x", ns::DIRECT_INVITATION)
         || message.get_child("x", ns::MUC_USER).is_some_and(|x| x.has_child("invite", ns::MUC_USER));
-    let own_text = without_quotation(message, &text);
+    // The quoted message may have been deleted.
+    let own_text = MessageText::of(message).body;
     let description = match own_text.trim() {
         _ if is_call(message) => "Incoming call",
         _ if is_encrypted(message) => "Encrypted message",
@@ -138,18 +134,13 @@ fn describe(message: &Element) -> String {
     format!("{shown}{}", if shown.len() < description.len() { "…" } else { "" })
 }
 
-/// A reply without the quoted message, which may have been deleted. Positions count code points (XEP-0426).
-fn without_quotation(message: &Element, text: &str) -> String {
-    let fallback =
-        message.children().find(|child| child.is("fallback", FALLBACK) && child.attr("for") == Some(REPLY));
-    let position = |name| fallback?.get_child("body", FALLBACK)?.attr(name)?.parse::<usize>().ok();
-    let quotation = position("start").zip(position("end")).map_or(0..0, |(start, end)| start..end);
-    text.chars().enumerate().filter(|(index, _)| !quotation.contains(index)).map(|(_, c)| c).collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use althing_base::rules::message_text::REPLY;
+
     use super::*;
+
+    const FALLBACK: &str = "urn:xmpp:fallback:0";
 
     #[test]
     fn a_notification_shows_only_what_the_sender_wrote() {

@@ -11,6 +11,7 @@ use percent_encoding::percent_decode_str;
 use tokio::time::Instant;
 
 use althing_base::rules::alerts::{is_alert, is_encrypted};
+use althing_base::rules::message_text::{MessageText, REPLY};
 use althing_base::rules::own_xml;
 use althing_cluster::routes::Route;
 use althing_engine::core::context::NodeContext;
@@ -18,7 +19,6 @@ use althing_engine::core::module::RoomText;
 use althing_engine::core::pipeline::Effects;
 use althing_engine::routing::rooms::is_room;
 use althing_proto::jid::{BareJid, Jid};
-use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
 use althing_proto::xml::Element;
 use althing_storage::{ItemChoice, ListPrivate, OweRoomPush, PushServiceId, ReadItems, StorageError};
@@ -121,6 +121,12 @@ impl Setting {
 
 /// PURE: XEP-0492 §3: whether a text has the nickname as a word, refers to the user (XEP-0372), or replies to it (XEP-0461).
 pub(crate) fn is_mention(text: &Stanza, account: &BareJid, nick: &str) -> bool {
+    has_word(&MessageText::of(text.element()).body.to_lowercase(), &nick.to_lowercase())
+        || is_reference(text, account, nick)
+}
+
+/// PURE: whether a text refers to the user (XEP-0372), or replies to it (XEP-0461).
+pub(crate) fn is_reference(text: &Stanza, account: &BareJid, nick: &str) -> bool {
     let is_user = |address: &str| {
         Jid::new(address).is_ok_and(|jid| {
             let is_occupant = jid.resource().is_some_and(|own| own.as_str() == nick)
@@ -129,17 +135,17 @@ pub(crate) fn is_mention(text: &Stanza, account: &BareJid, nick: &str) -> bool {
         })
     };
     text.element().children().any(|child| match child.name() {
-        "body" if child.has_ns(ns::CLIENT) => has_word(&child.text().to_lowercase(), &nick.to_lowercase()),
         "reference" if child.has_ns("urn:xmpp:reference:0") && child.attr("type") == Some("mention") => {
             let address = child.attr("uri").and_then(|uri| uri.strip_prefix("xmpp:")?.split('?').next());
             address.is_some_and(|address| is_user(&percent_decode_str(address).decode_utf8_lossy()))
         }
-        "reply" if child.has_ns("urn:xmpp:reply:0") => child.attr("to").is_some_and(is_user),
+        "reply" if child.has_ns(REPLY) => child.attr("to").is_some_and(is_user),
         _ => false,
     })
 }
 
-fn has_word(text: &str, word: &str) -> bool {
+/// PURE: whether `word` occurs in `text` without a letter or a digit next to it.
+pub(crate) fn has_word(text: &str, word: &str) -> bool {
     let is_alone = |(at, _): (usize, &str)| {
         !text[..at].ends_with(char::is_alphanumeric)
             && !text[at + word.len()..].starts_with(char::is_alphanumeric)
@@ -375,6 +381,11 @@ mod tests {
             ("<body>ÄNN: hello</body>", true),
             ("<body>hello @änn</body>", true),
             ("<body>männ änne</body>", false),
+            (
+                "<body>&gt; Änn\nyes</body><fallback xmlns='urn:xmpp:fallback:0' for='urn:xmpp:reply:0'>\
+                 <body start='0' end='6'/></fallback>",
+                false,
+            ),
             ("<reference xmlns='urn:xmpp:reference:0' type='mention' uri='xmpp:ann@d'/>", true),
             ("<reference xmlns='urn:xmpp:reference:0' type='mention' uri='xmpp:r@c/%C3%84nn'/>", true),
             ("<reference xmlns='urn:xmpp:reference:0' type='data' uri='xmpp:ann@d'/>", false),

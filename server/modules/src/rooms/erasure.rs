@@ -230,7 +230,7 @@ async fn erase_state(node: &Arc<NodeContext>, room: &BareJid, user: &BareJid) ->
     Ok(true)
 }
 
-async fn is_occupant(
+pub(super) async fn is_occupant(
     node: &NodeContext,
     room: &BareJid,
     head: &RoomHead,

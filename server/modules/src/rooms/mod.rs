@@ -9,6 +9,7 @@
 //! | `search.rs` | looks up the message that a stanza retracts, and the users that it invites |
 //! | `text_searches.rs` | runs full-text searches outside the task of their room |
 //! | `private_copies.rs` | stores private messages in the accounts of their receivers |
+//! | `bot_access.rs` | keeps bots out of encrypted groups and of closed archives |
 //! | `bot_copies.rs` | stores the messages that address a bot in its inbox |
 //! | `subscriptions.rs` | the subscriptions of users who get messages without joining (MucSub) |
 //! | `subscriber_copies.rs` | stores a room's messages in the accounts of its subscribers, and delivers them |
@@ -27,6 +28,8 @@
 //! | `export.rs` | PURE: the settings of a room for an export |
 
 mod actor;
+#[doc(hidden)]
+pub mod bot_access;
 mod bot_copies;
 #[doc(hidden)]
 pub mod commands;

@@ -26,6 +26,7 @@ use althing_storage::{
     StorageError,
 };
 
+use super::bot_access::{excluded_bots, exclusion_text};
 use super::options::{MAX_OCCUPANTS_OPTION, NO_LIMIT, SUBSCRIPTIONS_OPTION};
 pub use super::options::{Options, PREFIX};
 use super::room::Settings;
@@ -174,7 +175,7 @@ pub struct Update {
     pub affiliations: BTreeMap<BareJid, Affiliation>,
     /// Their reason, which occupants and invitees see.
     pub reason: Option<String>,
-    /// Whether the room sends an invitation to each user who was no member before.
+    /// Whether the room sends an invitation to each of these members, also to those who were members before.
     pub invites: bool,
 }
 
@@ -640,6 +641,10 @@ pub async fn change(
         return Err(RoomError::OlderNode);
     }
     try_join_all(change.needed_accounts(node).into_iter().map(|user| check_account(node, user))).await?;
+    let newcomers = change.new_members().into_iter().cloned().collect();
+    if let Some(bot) = excluded_bots(node, room, newcomers).await?.first() {
+        return Err(RoomError::Refused { condition: StanzaCondition::NotAllowed, text: exclusion_text(bot) });
+    }
     if let Err(text) = requests::ask(node, room, Request::Operator(wire::encode(change)?.into())).await {
         return Err(match read_refusal(&text) {
             Some(refusal) => refusal,

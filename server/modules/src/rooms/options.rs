@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use althing_base::config::Config;
 use althing_proto::form::{Field, FieldKind, Form};
-use althing_proto::muc::Role;
+use althing_proto::muc::{Affiliation, Role};
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 
 pub(super) use foreign_fields::{NickRules, logging_field};
@@ -108,6 +108,15 @@ impl Default for Options {
 }
 
 impl Options {
+    /// The lowest affiliation that may read the archive without entering the room.
+    pub(super) fn least_reader(&self) -> Affiliation {
+        match (&self.password, self.is_members_only) {
+            (Some(_), _) => Affiliation::Owner,
+            (None, true) => Affiliation::Member,
+            (None, false) => Affiliation::None,
+        }
+    }
+
     /// The configuration of a new room.
     pub(super) fn initial(config: &Config) -> Self {
         let rooms = &config.extensions().rooms;

@@ -86,7 +86,7 @@ use super::stored::Interruption;
 use crate::push::Text;
 pub use authors::OccupantIds;
 pub(super) use authors::author_id;
-pub(super) use bots::BotCopy;
+pub(super) use bots::{BotCopy, appointees};
 pub(super) use commands::needs_commands;
 pub use erasure::Erasure;
 pub(super) use fan_out::{FanOut, Purpose};
@@ -187,6 +187,8 @@ pub(super) struct Found {
     pub(super) retracted: Option<Retracted>,
     /// For each of its [`invitees`], the address that gets the invitation, or the reason why none does.
     pub(super) invitees: HashMap<Jid, Result<Jid, StanzaCondition>>,
+    /// The bots among its [`invitees`] and [`appointees`] that cannot become members, because the group encrypts.
+    pub(super) excluded_bots: Vec<BareJid>,
     /// The disconnected clients that give way to its sender, who is joining at a limit.
     pub(super) evicted: Vec<Jid>,
     /// The room's commands, if the stanza [needs them](needs_commands).

@@ -17,8 +17,10 @@ use althing_proto::stanza::{Kind, StanzaCondition};
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::{ArchiveQuery, GetAccount, MAX_PAGE, RoomMessage, StorageError};
 
+use super::bot_access::excluded_bots;
 use super::room::{
-    Crowding, Found, Incoming, Retracted, Room, author_id, invitees, retracted_id, subscribed_user,
+    Crowding, Found, Incoming, Retracted, Room, appointees, author_id, invitees, retracted_id,
+    subscribed_user,
 };
 use super::stored;
 use crate::archive::corrections::{Version, versions_of};
@@ -45,13 +47,17 @@ pub(super) async fn find(
         return Ok(Found { has_account: has_account(node, &user).await?, ..Found::default() });
     }
     let (id, invitees) = (retracted_id(incoming.stanza), invitees(incoming.stanza));
-    if id.is_none() && invitees.is_empty() || !room.deserves_search(incoming) {
+    let mut newcomers = appointees(incoming.stanza);
+    newcomers.extend(invitees.iter().map(Jid::to_bare));
+    if id.is_none() && newcomers.is_empty() || !room.deserves_search(incoming) {
         return Ok(Found::default());
     }
     let retracted = find_retracted(node, jid, room, incoming).await?;
     let receivers = try_join_all(invitees.iter().map(|to| find_invitee(node, incoming, to))).await?;
+    let excluded_bots = excluded_bots(node, jid, newcomers).await?;
     Ok(Found {
         retracted,
+        excluded_bots,
         invitees: HashMap::from_iter(invitees.into_iter().zip(receivers)),
         ..Found::default()
     })

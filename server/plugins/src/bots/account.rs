@@ -11,6 +11,7 @@ use althing_engine::auth::policy::{Ability, allows, privilege_of};
 use althing_engine::auth::{self, life_cycle, sign_on};
 use althing_engine::core::context::NodeContext;
 use althing_modules::pubsub::profile::PublishError;
+use althing_modules::rooms::operator::RoomError;
 use althing_modules::{AccountLimitError, permit_account};
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Credentials;
@@ -21,7 +22,7 @@ use althing_storage::{
     StorageError, SwapPluginValue, ValueOwner,
 };
 
-use super::{Declaration, declarations};
+use super::{Declaration, declarations, rooms};
 use crate::handler::Handler;
 use crate::manifest::Description;
 use crate::registry;
@@ -210,6 +211,21 @@ impl<'a> BotChange<'a> {
             }
         }
         Ok(disabled)
+    }
+
+    /// Ends the room memberships of the bots, before their plug-in is removed. A member without keys would keep its groups from
+    /// encrypting.
+    ///
+    /// # Errors
+    /// The store or a room does not answer. The operator's request can be retried.
+    pub async fn end_memberships(&self) -> Result<(), RoomError> {
+        for user in &self.before {
+            if matches!(standing(self.node, self.head.id, user).await?, Standing::Active | Standing::Disabled)
+            {
+                rooms::leave_all(self.node, user).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Enables the accounts that [`Self::prepare`] has disabled, after the store has refused the version.

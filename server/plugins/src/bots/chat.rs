@@ -3,8 +3,8 @@
 //! Each stored version of a reply has a send record, whose name derives from the question. So a rerun on any node finds what
 //! earlier runs have sent, and corrects it (XEP-0308). Of a streamed reply, only the first and the final version are stored.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
@@ -42,6 +42,8 @@ pub(crate) enum ChatRequest {
     Draft(String),
     /// Its final text.
     Reply(String),
+    /// The handler has failed with this error, and must not run again.
+    Abandon(String),
 }
 
 /// Why a run cannot continue, whatever its handler does.
@@ -84,6 +86,8 @@ pub(crate) struct Chat {
     pub(super) halt: watch::Sender<Option<Halt>>,
     /// Whether another request of the handler has found the server unavailable.
     pub(crate) has_met_outage: AtomicBool,
+    /// The error with which the handler has given up.
+    pub(super) abandoned: OnceLock<String>,
 }
 
 #[derive(Default)]
@@ -142,6 +146,7 @@ impl Chat {
             progress: Mutex::default(),
             halt: watch::Sender::default(),
             has_met_outage: AtomicBool::default(),
+            abandoned: OnceLock::new(),
         })
     }
 
@@ -158,6 +163,10 @@ impl Chat {
                         Ok(lines) => return serde_json::to_string(&lines).map_err(RequestError::invalid),
                         Err(error) => Err(error.into()),
                     }
+                }
+                ChatRequest::Abandon(error) => {
+                    self.abandoned.get_or_init(|| error);
+                    Ok(())
                 }
                 ChatRequest::Typing => detach(async move { chat.show_typing().await }).await,
                 ChatRequest::Draft(text) => detach(async move { chat.show_draft(text).await }).await,
@@ -200,6 +209,11 @@ impl Chat {
             self.complete(&mut progress, notice).await
         })
         .await
+    }
+
+    /// Whether this run has completed a reply.
+    pub(super) async fn has_replied(&self) -> bool {
+        self.progress.lock().await.number > 0
     }
 
     /// Waits for a message that is still being sent, which must not overtake those of the next run.

@@ -22,6 +22,7 @@ use althing_base::runtime::shares::Holder;
 use althing_cluster::backoff::Backoff;
 use althing_engine::auth::policy::{Ability, allows};
 use althing_engine::core::context::NodeContext;
+use althing_engine::routing::messages::submission::SendError;
 use althing_engine::routing::rooms::is_room;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza::Stanza;
@@ -263,7 +264,7 @@ impl Server<'_> {
             };
             self.set_due(conversation, *first_run.get_or_insert_with(Instant::now) + MESSAGE_TIME_LIMIT);
             let chat = Chat::new(node, bot, question.clone(), &is_crowded);
-            let ending = match &question.body {
+            let ending = match &question.text {
                 None => Ok((Arc::clone(&chat).finish_with(ENCRYPTION_NOTICE).await, "ignored")),
                 Some(_) if failures >= MAX_FAILURES => {
                     Ok((Arc::clone(&chat).finish_with(FAILURE_NOTICE).await, "failed"))
@@ -271,7 +272,7 @@ impl Server<'_> {
                 Some(_) => match self.call_handler(&question, &chat).await {
                     Ok(()) => {
                         let _busy = tracker(Fixture::of(node)).begin();
-                        Ok((Arc::clone(&chat).finish().await, "handled"))
+                        Ok(self.conclude(&chat).await)
                     }
                     Err(halt) => Err(halt),
                 },
@@ -307,14 +308,41 @@ impl Server<'_> {
         }
     }
 
+    /// Ends a run whose handler has returned or given up. Also returns the result for the metrics.
+    async fn conclude(&self, chat: &Arc<Chat>) -> (Result<(), SendError>, &'static str) {
+        let has_replied = chat.has_replied().await;
+        let Some(error) = chat.abandoned.get() else {
+            if has_replied {
+                self.clear_failure();
+            }
+            return (Arc::clone(chat).finish().await, "handled");
+        };
+        let diagnostics = &self.bot.plugin.diagnostics;
+        let bot = self.bot.user.clone();
+        diagnostics.log(true, &format!("{bot} cannot answer: {error}"));
+        diagnostics.report(Problem::Unable { bot, error: diagnostics.clean(error) });
+        let chat = Arc::clone(chat);
+        let sent = if has_replied { chat.finish().await } else { chat.finish_with(FAILURE_NOTICE).await };
+        (sent, "failed")
+    }
+
+    fn clear_failure(&self) {
+        let is_own =
+            |problem: &Problem| matches!(problem, Problem::Unable { bot, .. } if *bot == self.bot.user);
+        self.bot.plugin.diagnostics.withdraw(is_own);
+    }
+
     /// The error is `None` if the handler itself has failed, which the plug-in's log shows.
     async fn call_handler(&self, question: &Question, chat: &Arc<Chat>) -> Result<(), Option<Halt>> {
         let Conversation { sender, room } = &question.conversation;
+        let text = question.text.as_ref();
         let message = json!({
             "id": question.id.to_string(),
             "sender": sender.as_str(),
             "nick": question.nick,
-            "body": question.body,
+            "body": text.map(|text| &text.body),
+            "quote": text.and_then(|text| text.quote.as_ref()),
+            "indirect": question.is_indirect.then_some(true),
             "room": room.as_ref().map(|room| room.as_str()),
         });
         let invocation =
@@ -354,5 +382,7 @@ impl Drop for Server<'_> {
     fn drop(&mut self) {
         let queued: usize = self.queues.lock().values().map(|queue| queue.questions.len()).sum();
         self.add_backlog(-(queued as i64));
+        // This node would never learn that the next host can answer.
+        self.clear_failure();
     }
 }

@@ -1,21 +1,25 @@
 //! The rooms of a bot. An invitation is stored in its account, so that each new session enters the room again.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::rights::JOIN_ONLY;
+use althing_engine::routing::messages::stored_messages::random_id;
+use althing_engine::routing::messages::submission::{Submission, submit};
 use althing_engine::routing::rooms::is_room;
-use althing_modules::rooms::operator::{self, RoomError};
+use althing_modules::rooms::bot_access::{excluded_bots, exclusion_text};
+use althing_modules::rooms::operator::{self, Change, RoomError};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::muc::{Affiliation, Status};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, PresenceType, Stanza, StanzaCondition};
-use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
-use althing_storage::{DeletePrivate, ListPrivate, PutPrivate, StorageError};
+use althing_storage::{DeletePrivate, ListPrivate, ListRoomsOfUser, PutPrivate, StorageError};
 
 use super::Bot;
 use super::session::Profile;
@@ -93,7 +97,7 @@ async fn belongs_to(node: &NodeContext, room: &BareJid, user: &BareJid) -> Resul
 
 /// Accepts or declines an invitation. Returns `false` if the message is not one. After an error, it stays in the inbox.
 pub(super) async fn accept_invitation(
-    node: &NodeContext,
+    node: &Arc<NodeContext>,
     bot: &Bot,
     stanza: &Stanza,
 ) -> Result<bool, StorageError> {
@@ -139,6 +143,13 @@ pub(super) async fn accept_invitation(
             Err(error) => return decline(&error.to_string()),
         }
     }
+    // The room has checked a mediated invitation.
+    if !is_mediated && !excluded_bots(node, &room, vec![bot.user.clone()]).await?.is_empty() {
+        if !is_server {
+            tell(node, bot, user, &exclusion_text(&bot.user)).await;
+        }
+        return decline("the group has recent encrypted messages");
+    }
     let value = serde_json::to_vec(&Membership { inviter, password }).unwrap_or_default();
     let row =
         PutPrivate { user: bot.user.clone(), namespace: ROOMS.to_owned(), key: room.to_string(), value };
@@ -148,6 +159,43 @@ pub(super) async fn accept_invitation(
     }
     bot.invited.notify_one();
     Ok(true)
+}
+
+/// Sends a chat message from the bot to an inviter.
+async fn tell(node: &Arc<NodeContext>, bot: &Bot, inviter: BareJid, text: &str) {
+    let Some(id) = random_id(node) else { return };
+    let kind = MessageType::Chat;
+    let body = Element::builder("body", ns::CLIENT).append(text);
+    let mut message = Element::builder("message", ns::CLIENT).append(body).build();
+    message.set(name!("id"), id.to_string());
+    message.set(name!("type"), kind.name());
+    let stanza =
+        Stanza::from_parts(Kind::Message(kind), Some(bot.user.clone().into()), Some(inviter.into()), message);
+    let submission =
+        Submission { stanza, id, application: bot.plugin.head.id, key: None, is_delivered: false };
+    if let Err(error) = Box::pin(submit(node, submission)).await {
+        bot.plugin
+            .diagnostics
+            .log(true, &format!("{} cannot explain why it declines an invitation: {error}", bot.user));
+    }
+}
+
+/// Ends all memberships of a bot, and forgets its invitations.
+pub(super) async fn leave_all(node: &Arc<NodeContext>, bot: &BareJid) -> Result<(), RoomError> {
+    let change = Change::Affiliate { user: bot.clone(), affiliation: Affiliation::None, reason: None };
+    for room in node.storage.list(ListRoomsOfUser { user: bot.clone(), after: None }).await? {
+        match Box::pin(operator::change(node, &room, &change, "the removal of a plug-in")).await {
+            Ok(()) => {}
+            Err(error @ (RoomError::Storage(_) | RoomError::Unanswered(_))) => return Err(error),
+            // For example, the bot is the only owner. A retry would fail again, and the plug-in could never be removed.
+            Err(error) => warn!(jid = %bot, to = %room, %error, "a removed bot stays a member of a room"),
+        }
+    }
+    for room in memberships(node, bot).await?.into_keys() {
+        let row = DeletePrivate { user: bot.clone(), namespace: ROOMS.to_owned(), key: room.to_string() };
+        node.storage.run(row).await?;
+    }
+    Ok(())
 }
 
 /// The nickname that the bot asks for first.
@@ -295,5 +343,38 @@ impl Seat {
             .append(Element::builder("x", ns::MUC).append(history).append_all(password))
             .append(Element::bare("join-only", JOIN_ONLY))
             .build()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(from: &str, kind: &str, content: &str, is_from_room: bool) -> Option<Invitation> {
+        let xml = format!("<message xmlns='jabber:client' from='{from}' type='{kind}'>{content}</message>");
+        Invitation::parse(&Stanza::parse(xml.parse().unwrap()).unwrap(), is_from_room)
+    }
+
+    #[test]
+    fn only_a_room_can_name_the_inviter() {
+        let content =
+            format!("<x xmlns='{}'><invite from='ann@d'/><password>open</password></x>", ns::MUC_USER);
+        let mediated = parse("r@c", "normal", &content, true).unwrap();
+        assert!(mediated.is_mediated);
+        assert_eq!(mediated.inviter.as_str(), "ann@d");
+        assert_eq!(mediated.password.as_deref(), Some("open"));
+        let forged = parse("eve@d/x", "normal", &content, false).unwrap();
+        assert!(!forged.is_mediated);
+        assert_eq!(forged.inviter.as_str(), "eve@d/x");
+    }
+
+    #[test]
+    fn a_direct_invitation_needs_a_room_and_a_personal_message() {
+        let content = "<x xmlns='jabber:x:conference' jid='r@c'/>";
+        let direct = parse("ann@d/x", "chat", content, false).unwrap();
+        assert_eq!(direct.room.as_str(), "r@c");
+        assert!(!direct.is_mediated);
+        assert!(parse("r@c/ann", "groupchat", content, false).is_none());
+        assert!(parse("ann@d/x", "chat", "<x xmlns='jabber:x:conference'/>", false).is_none());
     }
 }

@@ -100,7 +100,7 @@
       for (let awaited; awaited !== replies; ) await (awaited = replies);
       isOver = true;
     }
-    return { chat, close };
+    return { chat, close, request };
   }
 
   function misnamed() {
@@ -109,7 +109,7 @@
 
   const adapter = {
     argument(input) {
-      const message = { ...input, room: input.room ?? undefined, nick: input.nick ?? undefined };
+      const message = { ...input, room: input.room ?? undefined, nick: input.nick ?? undefined, quote: input.quote ?? undefined, indirect: input.indirect ?? undefined };
       return Object.freeze(Object.defineProperty(message, "text", { get: misnamed }));
     },
     second: (_, call) => openChat(call),
@@ -122,9 +122,13 @@
   return (options, handler) => {
     if (isMissing(options) || typeof options.user !== "string") throw new TypeError('the first argument of bot() must be like { user: "helper@example.org" }');
     const { user, ...rest } = options;
-    const run = async (message, { chat, close }) => {
+    const run = async (message, { chat, close, request }) => {
       try {
         return await handler(message, chat);
+      } catch (error) {
+        if (error?.retry !== false) throw error;
+        await request({ abandon: String(error.message).toWellFormed() });
+        return undefined;
       } finally {
         await close();
       }

@@ -41,7 +41,7 @@ export interface Plugin {
   handle(name: "iq", options: Interest<"iq"> & { namespace: string; anyone?: boolean }, handler: Handler<Stanza, Element | Verdict>): void;
   /** Handles committed events of a type or a prefix such as "room": in order, at least once, and on one node. */
   on<Name extends EventName>(type: Name, handler: (event: EventOf<Name>) => unknown): void;
-  /** Creates the account `user`, and handles its messages and mentions: at least once, and each conversation in order. */
+  /** Creates the account `user`, and handles its messages and mentions: at least once, and each conversation in order. An error with `error.retry = false` is not retried, and appears in health. */
   bot(options: { user: string; name?: string }, handler: (message: BotMessage, chat: Chat) => void | Promise<void>): void;
   /** Handles "/name text" in local rooms, at most once. A refusal is a private reply. */
   command(name: string, handler: Handler<Command, Verdict>): void;
@@ -77,16 +77,20 @@ export interface BotMessage {
   readonly id: string;
   /** The author's bare JID, also in a room. */
   readonly sender: string;
-  /** In a room, without the bot's name at its start. */
+  /** Without the marked quotation of a reply. In a room, also without the bot's name at its start. */
   readonly body: string;
+  /** The text that a reply quotes, as the sender's client states it. */
+  readonly quote: string | undefined;
+  /** True if a room message only contains the bot's name, without addressing it. */
+  readonly indirect: true | undefined;
   readonly room: string | undefined;
   /** The author's nickname in the room. */
   readonly nick: string | undefined;
 }
 
 export interface Chat {
-  /** Up to 100 messages, by default 20. The oldest is first, and the current one is last. */
-  history(count?: number): Promise<{ sender: string; body: string }[]>;
+  /** Up to 100 messages, by default 20. The oldest is first, and the current one is last. Bodies keep their quotations. Only the current one if the room would refuse its archive to the bot or the sender. */
+  history(count?: number): Promise<{ sender: string; nick?: string; body: string }[]>;
   /** Sends a message, or streams one from its pieces. */
   reply(text: string | AsyncIterable<string>): Promise<void>;
   /** Aborted by an update, a failover or the time limit. */

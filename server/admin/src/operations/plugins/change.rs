@@ -114,7 +114,7 @@ impl Operation for RollBackPlugin {
 
 /// Remove a plug-in
 ///
-/// Its settings are deleted immediately, and its stored values within minutes. The accounts of its bots are disabled. Its event types stay enabled.
+/// Its settings are deleted immediately, and its stored values within minutes. Its bots leave their rooms, and their accounts are disabled. Its event types stay enabled.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -132,7 +132,9 @@ impl Operation for RemovePlugin {
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let head = find(call, &self.name).await?;
         // First, because the request cannot be retried once the plug-in is gone.
-        Box::pin(BotChange::removal(call.node, &head).prepare()).await?;
+        let bots = BotChange::removal(call.node, &head);
+        Box::pin(bots.prepare()).await?;
+        Box::pin(bots.end_memberships()).await?;
         let name = head.name;
         let result = call.node.storage.run(althing_storage::RemovePlugin { name }).await;
         // Also if the result is unknown.

@@ -23,8 +23,8 @@ pub struct PutRoom {
     /// Up to 100 members to add or change. Other members stay.
     #[serde(default)]
     pub members: Vec<NewRoomMember>,
-    /// Whether the room sends an invitation to each new member, so that the clients learn of the room. Invitations to offline users are
-    /// stored.
+    /// Whether the room sends an invitation to each listed member, even an existing one, so that the clients learn of the room.
+    /// Invitations to offline users are stored.
     #[serde(default)]
     pub invite: bool,
     /// Whether to fail if the room exists. Otherwise this also changes a room that a user has created and owns.

@@ -22,8 +22,8 @@ pub struct PutRoomMember {
     pub nick: Option<String>,
     /// The reason, which the occupants and the invited user see. Up to 1,024 bytes.
     pub reason: Option<String>,
-    /// Whether the room sends an invitation to a new member, so that the clients learn of the room. Invitations to offline users are
-    /// stored.
+    /// Whether the room sends an invitation, even to an existing member, so that the clients learn of the room. Invitations to offline
+    /// users are stored.
     #[serde(default)]
     pub invite: bool,
 }

@@ -1,19 +1,20 @@
-//! PURE: finds the bots in the room that a message mentions or replies to.
+//! PURE: finds the bots in the room that a message mentions or replies to, and refuses those that must not become members.
 
+use althing_base::rules::message_text::{MessageText, REPLY};
 use althing_engine::core::message_entry::stanza_id;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
-use althing_proto::stanza::{Kind, MessageType, Stanza};
+use althing_proto::stanza::{IqType, Kind, MessageType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::xml::Element;
 
-use super::{Incoming, Room};
-use crate::push::is_mention;
+use super::rights::MAX_ITEMS;
+use super::{Handled, Incoming, Room};
+use crate::push::{has_word, is_mention, is_reference};
+use crate::rooms::bot_access::{BOT_COPY, exclusion_text};
 
 /// XEP-0308.
 const CORRECTION: &str = "urn:xmpp:message-correct:0";
-/// XEP-0461.
-const REPLY: &str = "urn:xmpp:reply:0";
 
 /// A room message for the inbox of a bot.
 pub(crate) struct BotCopy {
@@ -23,6 +24,34 @@ pub(crate) struct BotCopy {
     /// The real address of the author.
     pub(crate) author: Jid,
     pub(crate) message: Stanza,
+}
+
+/// The users whom a request makes members, admins or owners (§9.3, §10.3, §10.6). Some clients send one before an invitation.
+pub(crate) fn appointees(stanza: &Stanza) -> Vec<BareJid> {
+    let is_change = stanza.kind() == Kind::Iq(IqType::Set);
+    let query = stanza.element().get_child("query", ns::MUC_ADMIN).filter(|_| is_change);
+    let items = query.into_iter().flat_map(Element::children).take(MAX_ITEMS);
+    let grants = items.filter(|item| matches!(item.attr("affiliation"), Some("member" | "admin" | "owner")));
+    grants.filter_map(|item| Some(Jid::new(item.attr("jid")?).ok()?.into_bare())).collect()
+}
+
+/// Refuses a request that would make a bot a member of a group that encrypts.
+pub(super) fn refuse_excluded_bots(incoming: &Incoming<'_>) -> Handled {
+    match incoming.found.excluded_bots.first() {
+        Some(bot) => Err(StanzaError::new(StanzaCondition::NotAllowed, exclusion_text(bot))),
+        None => Ok(()),
+    }
+}
+
+/// Whether a text begins with the nickname, or has it after an `@`. Quoted lines do not count.
+fn is_call(body: &str, nick: &str) -> bool {
+    let lines = Vec::from_iter(body.lines().filter(|line| !line.starts_with('>')));
+    let text = lines.join("\n").to_lowercase();
+    let nick = nick.to_lowercase();
+    let continues_word = |letter: char| letter.is_alphanumeric() || matches!(letter, '\'' | '’' | '-' | '_');
+    let is_leading =
+        text.trim_start().strip_prefix(&nick).is_some_and(|rest| !rest.starts_with(continues_word));
+    is_leading || has_word(&text, &format!("@{nick}"))
 }
 
 impl Room {
@@ -56,15 +85,25 @@ impl Room {
         let replied =
             element.get_child("reply", REPLY).and_then(|reply| reply.attr("id")?.parse::<StanzaId>().ok());
         let replied = self.history.iter().find(|earlier| Some(earlier.archived.id) == replied);
-        let addressed = present.filter(|bot| {
-            is_mention(&message, &bot.user, bot.nick())
-                || replied.is_some_and(|it| it.author.as_ref() == Some(&bot.user))
-        });
-        let copies = addressed.map(|bot| BotCopy {
-            id: StanzaId::derived(self.private_id(incoming).as_bytes(), &[bot.user.as_str().as_bytes()]),
-            bot: bot.user.clone(),
-            author: sender.jid.clone(),
-            message: message.with_to(bot.user.clone()),
+        let body = MessageText::of(element).body;
+        let copies = present.filter_map(|bot| {
+            let is_addressed = is_call(&body, bot.nick())
+                || is_reference(&message, &bot.user, bot.nick())
+                || replied.is_some_and(|it| it.author.as_ref() == Some(&bot.user));
+            if !is_addressed && !is_mention(&message, &bot.user, bot.nick()) {
+                return None;
+            }
+            let copy = message.with_to(bot.user.clone());
+            Some(BotCopy {
+                id: StanzaId::derived(self.private_id(incoming).as_bytes(), &[bot.user.as_str().as_bytes()]),
+                bot: bot.user.clone(),
+                author: sender.jid.clone(),
+                message: if is_addressed {
+                    copy
+                } else {
+                    copy.with_child(Element::bare("indirect", BOT_COPY))
+                },
+            })
         });
         copies.collect()
     }
@@ -80,5 +119,28 @@ impl Room {
     /// The copies of this step.
     pub(crate) fn take_bot_copies(&mut self) -> Vec<BotCopy> {
         std::mem::take(&mut self.draft.bot_copies)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_leading_name_or_an_at_sign_calls_a_bot() {
+        for (body, expected) in [
+            ("Assistant: hello", true),
+            (" ASSISTANT what time is it?", true),
+            ("assistant", true),
+            ("Ask @assistant, please", true),
+            ("> an error\nAssistant, explain", true),
+            ("my assistant will call", false),
+            ("Assistant's answer was wrong", false),
+            ("Assistants meet at noon", false),
+            ("write to ann@assistant.example", false),
+            ("> @Assistant hello\nwho wrote that?", false),
+        ] {
+            assert_eq!(is_call(body, "Assistant"), expected, "{body}");
+        }
     }
 }

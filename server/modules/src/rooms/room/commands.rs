@@ -3,6 +3,7 @@
 //! A command is neither published nor archived. Only its sender's clients get a reflection, which they wait for (§7.4). The step
 //! commits that event, so a command that is resent does not run twice.
 
+use althing_base::rules::message_text::MessageText;
 use althing_base::rules::room_events::{Event, Notice};
 use althing_base::rules::shared_stanza::SharedStanza;
 use althing_proto::disco::Item;
@@ -13,7 +14,7 @@ use althing_proto::stanza::{IqType, Kind, MessageType, Stanza, StanzaCondition, 
 use althing_proto::xml::build::ElementExt;
 use althing_proto::xml::{Element, name};
 
-use super::{Handled, Incoming, Room, bad_request, limit_size, require};
+use super::{Handled, Incoming, Room, bad_request, limit_size, require, text_element};
 use crate::rooms::commands::{Command, CommandCall, is_command_name};
 
 /// The node that lists the commands (XEP-0030 §4.2), and the namespace of `<private/>`, which marks a message for one occupant.
@@ -30,10 +31,6 @@ fn parse(body: &str) -> Option<(String, &str)> {
     Some((name.to_lowercase(), text.trim_start())).filter(|(name, _)| is_command_name(name))
 }
 
-fn body_of(message: &Stanza) -> Option<String> {
-    message.element().get_child("body", ns::CLIENT).map(Element::text)
-}
-
 /// Whether a request asks for the list of commands.
 pub(super) fn is_list_request(query: &Element) -> bool {
     query.has_ns(ns::DISCO_ITEMS) && query.attr("node") == Some(COMMANDS)
@@ -42,7 +39,7 @@ pub(super) fn is_list_request(query: &Element) -> bool {
 /// Whether the room has to know its commands to handle a stanza.
 pub(crate) fn needs_commands(stanza: &Stanza) -> bool {
     match stanza.kind() {
-        Kind::Message(MessageType::Groupchat) => body_of(stanza).is_some_and(|body| parse(&body).is_some()),
+        Kind::Message(MessageType::Groupchat) => parse(&MessageText::of(stanza.element()).body).is_some(),
         Kind::Iq(IqType::Get) => stanza.payload().is_some_and(is_list_request),
         _ => false,
     }
@@ -65,7 +62,7 @@ impl Room {
         address: &Jid,
         role: Role,
     ) -> Handled<bool> {
-        let body = body_of(incoming.stanza).unwrap_or_default();
+        let body = MessageText::of(incoming.stanza.element()).body;
         let Some((name, text)) = parse(&body) else { return Ok(false) };
         let Some(command) = known_commands(incoming)?.iter().find(|command| command.name == name) else {
             return Ok(false);
@@ -112,6 +109,24 @@ impl Room {
         if element.attr("id").is_none() && from.is_bare() {
             element.set(name!("id"), self.unique_id().to_string());
         }
+        self.emit_privately(element, from, clients);
+        Ok(())
+    }
+
+    /// Shows a notice of the room in the window of one client, if that is an occupant.
+    pub(super) fn notify_privately(&mut self, client: &Jid, text: &str) {
+        if self.occupant_of(client).is_none() || self.check_disk().is_err() {
+            return;
+        }
+        let mut element = self
+            .own_message(MessageType::Groupchat, [text_element("body", ns::CLIENT, text)])
+            .element()
+            .clone();
+        element.set(name!("id"), self.unique_id().to_string());
+        self.emit_privately(element, self.jid.clone().into(), vec![client.clone()]);
+    }
+
+    fn emit_privately(&mut self, mut element: Element, from: Jid, clients: Vec<Jid>) {
         element.append_child(Element::bare("private", COMMANDS));
         let message = Stanza::from_parts(Kind::Message(MessageType::Groupchat), Some(from), None, element);
         let message = SharedStanza::from(message);
@@ -120,7 +135,6 @@ impl Room {
             self.emit(Event::Direct { to, notice: Notice::Stanzas(vec![message.clone()]), is_stored });
         }
         self.draft.has_private_messages = true;
-        Ok(())
     }
 
     /// The response to a [list request](is_list_request).

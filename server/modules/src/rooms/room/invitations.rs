@@ -8,9 +8,11 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 use althing_storage::MAX_MESSAGE_BYTES;
 
+use super::bots::refuse_excluded_bots;
 use super::lifecycle::join_uri;
 use super::rights::{AffiliationChange, MAX_ITEMS, reason_in};
 use super::{Handled, Incoming, Room, Sender, bad_request, limit_size, require, text_element};
+use crate::rooms::bot_access::exclusion_text;
 
 const NEEDS_GROUPCHAT: &str = "a message to all occupants needs the type groupchat";
 
@@ -57,7 +59,10 @@ impl Room {
                 .append_all(reason.as_deref().map(|reason| text_element("reason", ns::MUC_USER, reason)))
                 .append_all(request.get_child("continue", ns::MUC_USER).cloned())
                 .build();
-            if request.name() == "invite" {
+            if request.name() == "invite" && incoming.found.excluded_bots.contains(&to.to_bare()) {
+                // Most clients do not display the error of an invitation.
+                self.notify_privately(&incoming.sender.jid, &exclusion_text(&to.to_bare()));
+            } else if request.name() == "invite" {
                 match incoming.found.invitees.get(&to).cloned().unwrap_or(Err(StanzaCondition::ItemNotFound))
                 {
                     Ok(to) => {
@@ -71,7 +76,7 @@ impl Room {
                 self.route_for(incoming, to, vec![muc::user_element([forwarded], &[])]);
             }
         }
-        let Some((_, condition)) = missing.first() else { return Ok(()) };
+        let Some((_, condition)) = missing.first() else { return refuse_excluded_bots(incoming) };
         let addresses: Vec<_> = missing.iter().map(|(to, _)| to.as_str()).collect();
         Err(StanzaError::new(*condition, format!("nobody can be invited at {}", addresses.join(", "))))
     }

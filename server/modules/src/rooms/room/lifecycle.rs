@@ -431,11 +431,15 @@ impl Room {
             self.check_persistence(&options)?;
         }
         let (mut changes, mut added) = (Vec::new(), Vec::new());
+        let mut invited = Vec::new();
         for (user, affiliation) in affiliations {
             let is_effective = affiliation != Affiliation::None || self.has_affiliation(&user);
             require(is_effective, StanzaCondition::RegistrationRequired, "the user has no affiliation")?;
             if affiliation >= Affiliation::Member && self.affiliation(&user) < Affiliation::Member {
                 added.push(user.clone());
+            }
+            if invites && affiliation >= Affiliation::Member {
+                invited.push(Jid::from(user.clone()));
             }
             changes.push(AffiliationChange { user, affiliation, nick: nick.clone(), reason: reason.clone() });
         }
@@ -453,7 +457,7 @@ impl Room {
             self.configure(options);
         }
         added.iter().for_each(|user| self.record_added_follower(user));
-        for to in added.into_iter().filter(|_| invites).map(Jid::from) {
+        for to in invited {
             let invitation = Element::builder("invite", ns::MUC_USER)
                 .set(name!("from"), self.jid.as_str())
                 .append_all(reason.as_deref().map(|reason| text_element("reason", ns::MUC_USER, reason)));

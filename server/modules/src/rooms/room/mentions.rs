@@ -2,6 +2,7 @@
 
 use percent_encoding::percent_decode_str;
 
+use althing_base::rules::message_text::MessageText;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::muc::Affiliation;
 use althing_proto::ns;
@@ -56,16 +57,15 @@ impl Room {
     /// Adds the mentions in a message for all occupants to the step.
     pub(super) fn record_mentions(&mut self, message: &Stanza, author: &Sender) {
         let (element, limit) = (message.element(), self.facts.config.rooms.mentions_per_message);
-        let Some(body) =
-            element.get_child("body", ns::CLIENT).filter(|_| limit > 0 && crate::push::is_alert(element))
-        else {
+        if limit == 0 || !element.has_child("body", ns::CLIENT) || !crate::push::is_alert(element) {
             return;
-        };
+        }
         let references = element.children().filter(|child| child.is("reference", REFERENCE));
         let mut users: Vec<_> =
             references.take(MAX_REFERENCES).filter_map(|it| self.referenced_user(it)).collect();
         if !self.reserved.is_empty() {
-            users.extend(candidates(&body.text()).iter().filter_map(|nick| self.reserved.get(nick)).cloned());
+            let body = MessageText::of(element).body;
+            users.extend(candidates(&body).iter().filter_map(|nick| self.reserved.get(nick)).cloned());
         }
         let mut members = Vec::new();
         for user in users {

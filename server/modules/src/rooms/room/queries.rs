@@ -4,13 +4,14 @@
 use althing_base::rules::own_xml;
 use althing_proto::disco::{Identity, Info, Item};
 use althing_proto::form::{Field, Form};
-use althing_proto::muc::{Affiliation, Status};
+use althing_proto::muc::Status;
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition};
 use althing_proto::vcard::Photo;
 use althing_proto::xml::Element;
 use althing_storage::{ConversationMessage, RoomChange};
 
+use super::bots::refuse_excluded_bots;
 use super::commands::is_list_request;
 use super::messages::{with_author, without_author};
 use super::retraction::FASTENING;
@@ -138,7 +139,10 @@ impl Room {
 
     fn change(&mut self, incoming: &Incoming<'_>, payload: &Element) -> Handled {
         match payload.ns().as_str() {
-            ns::MUC_ADMIN => self.change_rights(&incoming.sender, payload),
+            ns::MUC_ADMIN => {
+                refuse_excluded_bots(incoming)?;
+                self.change_rights(&incoming.sender, payload)
+            }
             ns::MUC_OWNER => {
                 self.check_owner(&incoming.sender)?;
                 self.receive_owner_request(&incoming.sender, payload)
@@ -152,15 +156,9 @@ impl Room {
 
     /// Whether the sender is in the room, has subscribed, or could enter it without a password.
     pub(in crate::rooms) fn can_read(&self, sender: &Sender) -> bool {
-        let options = &self.settings.options;
-        let least = match (&options.password, options.is_members_only) {
-            (Some(_), _) => Affiliation::Owner,
-            (None, true) => Affiliation::Member,
-            (None, false) => Affiliation::None,
-        };
         self.nicks.contains_key(&sender.jid)
             || self.is_subscriber(&sender.user)
-            || self.affiliation(&sender.user) >= least
+            || self.affiliation(&sender.user) >= self.settings.options.least_reader()
     }
 
     fn wanted_from_store(&self, sender: &Sender, payload: &Element, is_get: bool) -> Handled<Option<Wanted>> {

@@ -89,7 +89,7 @@ impl Member {
     }
 
     /// Whether the user is a member only by its own registration. That brings no rights that an admin would have to grant.
-    pub(super) fn is_unapproved(&self) -> bool {
+    pub(in crate::rooms) fn is_unapproved(&self) -> bool {
         self.affiliation == Affiliation::Member && self.reason.as_deref() == Some(UNAPPROVED)
     }
 

@@ -105,6 +105,8 @@ fn truncate_to_bytes(text: &str, most: usize) -> &str {
 }
 
 mod legacy_namespaces;
+#[doc(hidden)]
+pub mod mode;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]

@@ -19,6 +19,7 @@ use althing_engine::assembly::stream_config;
 use althing_engine::core::cached_tables::CachedTable;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::filters::plugins::{self as engine_hooks, Hooks};
+use althing_modules::mode::Modes;
 use althing_modules::push::{self, PluginServices};
 use althing_modules::reserved::reserve_for_plugins;
 use althing_services::conditions::{self, Topic};
@@ -26,6 +27,7 @@ use althing_services::domains;
 use althing_storage::{GetPluginVersion, ListPlugins, StorageError};
 
 use crate::diagnostics::{Diagnostics, LogLine};
+use crate::duties::TimerRuns;
 use crate::handler::Handler;
 use crate::hooks::Unknown;
 use crate::plugin::Plugin;
@@ -52,6 +54,7 @@ pub static TABLE: CachedTable = CachedTable {
 pub(crate) struct Plugins {
     pub(crate) installed: watch::Sender<Arc<PluginSet>>,
     pub(crate) bodies: BodyBudget,
+    pub(crate) timer_runs: TimerRuns,
     pub(crate) fixture: std::sync::OnceLock<Arc<crate::fixture::Fixture>>,
 }
 
@@ -136,6 +139,7 @@ fn put_in_force(node: &Arc<NodeContext>, plugins: PluginSet) {
     let (state, plugins) = (node.state::<Plugins>(), Arc::new(plugins));
     // Also for disabled plug-ins, which can be enabled again.
     reserve_for_plugins(node, plugins.0.iter().flat_map(|plugin| plugin.addresses.clone()).collect());
+    Modes::of(node).replace(crate::bundled::team_domains(&plugins));
     crate::bots::put_in_force(node, &plugins);
     let before = state.installed.send_replace(Arc::clone(&plugins));
     let has_hooks = plugins.enabled().any(|plugin| plugin.handlers().any(|(_, handler)| handler.is_hook()));

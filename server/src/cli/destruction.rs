@@ -153,7 +153,8 @@ fn needs_confirmation(file: &Path) -> bool {
         .map_or_else(|_| Config::is_set(file, "commands", "confirm"), |it| it.extensions().commands.confirm)
 }
 
-fn confirm(action: &str, preview: anyhow::Result<Losses>) -> anyhow::Result<()> {
+/// Shows the losses on the terminal, and fails unless the operator agrees to `action`.
+pub(super) fn confirm(action: &str, preview: anyhow::Result<Losses>) -> anyhow::Result<()> {
     let text = match preview {
         Ok(losses) => describe_preview(&losses, NAMES_IN_QUESTION),
         Err(error) if error.is::<OlderRelease>() => {

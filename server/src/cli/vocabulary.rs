@@ -7,7 +7,7 @@ use clap::Command;
 
 /// The headings of the help, with their commands. The others follow under "Help".
 const GROUPS: &[(&str, &str)] = &[
-    ("Set up and run", "init run dev check-config reload cert calls domain"),
+    ("Set up and run", "init run dev check-config reload cert calls mode domain"),
     ("Users and rooms", "user invite group directory session room announce file"),
     ("Moderation", "report spam ban filter"),
     ("Monitoring and troubleshooting", "health check stats servers push route log-level console"),

@@ -1,10 +1,11 @@
 // The dialogs about one conversation: its details and members, a group's name and topic, and muting.
 
+import { resourceOf } from "../lib/util.js";
 import { confirmAction, form, show, whileOpen } from "./dialogs.js";
 import { avatar, button, fill, h, iconButton, link, update } from "./dom.js";
 import { addressField } from "./finder.js";
 import { t } from "./language.js";
-import { APPS_URL, explain } from "./text.js";
+import { APPS_URL, describeLimits, explain } from "./text.js";
 
 /** @import { Conversation, Member, Notify } from "../althing.js" */
 /** @import { App } from "./element.js" */
@@ -12,6 +13,13 @@ import { APPS_URL, explain } from "./text.js";
 /** @param {App} app @param {Conversation} conversation */
 export const canModerate = ({ isManaged }, { role, hasLeft }) =>
   !isManaged && !hasLeft && (role === "owner" || role === "admin");
+
+/**
+ * A button that opens the chat with a person, if the user can go there.
+ * @param {App} app @param {string} id @param {HTMLElement} label
+ */
+export const linkToChat = (app, id, label) => app.hasList() && id !== app.chat.user
+  && h("button", { type: "button", class: "name", click: () => app.open(id) }, label);
 
 /** @param {App} app @param {Conversation} conversation */
 export function showDetails(app, conversation) {
@@ -29,11 +37,10 @@ export function showDetails(app, conversation) {
     !isManaged && h("small", {}, id),
     h("p", { class: "topic", dir: "auto" }, topic || contact?.status),
     members,
-    h("small", {}, link(APPS_URL,
-      t("For calls and end-to-end encryption (OMEMO), use an XMPP app with the same account."))),
+    h("small", {}, link(APPS_URL, describeLimits(app.isTeamMode))),
     !isManaged && isGroup && !hasLeft
       && offer(t("Leave group"), t("Leave {name}?", { name }), () => conversation.leave()),
-    !isManaged && !isGroup && !contact && offer(t("Add contact"),
+    !isManaged && !isGroup && !contact && !resourceOf(id) && offer(t("Add contact"),
       t("Share your online status with {name}?", { name }), () => chat.addContact(id), "primary"),
     !isManaged && contact
       && offer(t("Remove contact"), t("Remove {name} from your contacts?", { name }), () => chat.removeContact(id)),
@@ -58,9 +65,10 @@ function manageGroup(app, group, dialog, parent) {
       () => group.removeMember(id).then(load));
     const promote = () =>
       confirmAction(app, t("Make {name} an owner?", { name }), t("Make owner"), () => group.makeOwner(id).then(load));
+    const label = h("b", { class: "line", title: id }, name);
     return h("li", { class: "title" },
       avatar(person),
-      h("b", { class: "line grow", title: id }, name),
+      h("div", { class: "grow" }, linkToChat(app, id, label) || label),
       isOwner() && role !== "owner" && iconButton("owner", t("Make owner"), promote),
       role === "member" && canModerate(app, group) && iconButton("close", t("Remove {name}", { name }), remove),
       role !== "member" && h("small", {}, role === "owner" ? t("owner") : t("admin")),

@@ -9,7 +9,7 @@ if (!response.ok) throw new Error(`cannot load the settings: status ${response.s
 
 /**
  * @type {{ domain: string, websocketUrl: string | null, uploadUrl: string | null, demoNodes: string[],
- *   singleSignOn?: boolean }}
+ *   singleSignOn?: boolean, teamMode?: boolean }}
  */
 export const settings = await response.json();
 

@@ -18,6 +18,7 @@
 //! | `nodes`          | create, configure and delete nodes, and their affiliations           |
 //! | `notify`         | whom changes are announced to                                        |
 //! | `interests`      | which nodes a client wants to hear of                                |
+//! | `omemo_keys`     | the OMEMO device lists and bundles, as an operator removes them      |
 //! | `options`        | further options of nodes, and the values that are refused            |
 //! | `order`          | keeps notifications in the order of the store                        |
 //! | `profile`        | the nickname and the avatar, as an application sets them             |
@@ -46,6 +47,8 @@ pub(super) mod name_forms;
 pub(super) mod names;
 mod nodes;
 mod notify;
+#[doc(hidden)]
+pub mod omemo_keys;
 #[doc(hidden)]
 pub mod options;
 mod order;

@@ -64,6 +64,7 @@ impl Module for Register {
         state.add(Limiters::default());
         state.add(CreationLocks::default());
         state.add(PluginAddresses::default());
+        state.add(crate::mode::Modes::default());
         Ok(())
     }
 

@@ -26,7 +26,7 @@ use super::console::Format;
 use super::node_user::{NodeUser, create_dir, create_shared_dir, directory_of, share};
 use super::restore::{Verified, parse_at};
 use super::user::read_password;
-use super::{ConfigFile, calls, check_config};
+use super::{ConfigFile, calls, check_config, mode};
 use comparison::Comparison;
 use plan::Plan;
 use previous::Previous;
@@ -85,6 +85,9 @@ pub(super) struct InitArgs {
     /// Public IPv4 address for calls, if this machine is behind NAT [default: the domain's address in DNS]
     #[arg(long, value_name = "ADDRESS", requires = "calls")]
     public_address: Option<Ipv4Addr>,
+    /// Start in team mode: refuse OMEMO, so that history, search and bots work on all devices. `althing mode` changes it later
+    #[arg(long, conflicts_with_all = ["restore", "from"])]
+    team: bool,
     /// Replace an existing configuration, and keep a copy of it. Accounts and data are preserved
     #[arg(long)]
     replace: bool,
@@ -185,6 +188,9 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
             format!("{admin}: {account}; this is the administrator")
         }
     };
+    if args.team {
+        mode::start_in_team_mode(&config)?;
+    }
 
     if let Some(calls) = &calls {
         calls.write(&config, &draft.path, format)?;
@@ -197,6 +203,12 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
     previous.iter_mut().for_each(Previous::keep_files);
     format.comment(format_args!("{}: written", file.display()))?;
     format.comment(accounts)?;
+    // Existing data keeps its mode.
+    if args.team {
+        format.comment(mode::TEAM)?;
+    } else if !exists && args.restore.is_none() {
+        format.comment(format_args!("{}; see `althing help mode`", mode::PRIVATE))?;
+    }
     if let Some(folder) = &config.backup.destination {
         format.comment(format_args!(
             "{}: continuous backups; set backup.destination to keep them off this machine",

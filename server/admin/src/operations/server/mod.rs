@@ -18,6 +18,8 @@ mod list_copies;
 mod list_deleted_backups;
 mod list_releases;
 mod list_servers;
+#[doc(hidden)]
+pub mod mode;
 mod remove_ban;
 mod remove_node;
 mod set_replicas;
@@ -82,6 +84,9 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<RemoveNode>(),
     Entry::of::<DrainNode>(),
     Entry::of::<ConfirmClock>(),
+    Entry::of::<mode::GetModes>(),
+    Entry::of::<mode::ListOmemoUsers>(),
+    Entry::of::<mode::RemoveOmemoKeys>(),
 ];
 
 /// The name of a node, or its id if the name is not known.

@@ -222,6 +222,19 @@ def room(node, api):
     return Room(node, api)
 
 
+def test_the_list_calls_a_room_private_only_if_strangers_cannot_enter(room):
+    for options, kind in [
+        ({"members_only": True, "public": False}, "private"),
+        ({"members_only": False}, "open, unlisted"),
+        ({"public": True}, "public"),
+        ({"members_only": True}, "private, listed"),
+        ({"members_only": False, "public": False, "password": "secret"}, "password-protected"),
+    ]:
+        room.configure(**options)
+        row = room.console.get("/console/rooms").text.rpartition(room.jid)[2].partition("</tr>")[0]
+        assert f"<td>{kind}</td>" in row
+
+
 def test_an_outdated_form_changes_only_the_edited_options(room):
     room.configure(members_only=False, public=True, members_can_invite=True, description=f" Two\nlines {MARKUP} ")
     form = room.form("options")

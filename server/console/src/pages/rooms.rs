@@ -1,7 +1,7 @@
 //! The list of rooms, and the form for a new one.
 
 use althing_admin::operations::rooms::{
-    ListRooms, NewRoomMember, PutRoom, RoomAffiliation, RoomOptionChanges,
+    ListRooms, NewRoomMember, PutRoom, RoomAffiliation, RoomOptionChanges, RoomOptions,
 };
 
 use super::parts::{hint, listing, more, post_form, room_link, unknown_action};
@@ -23,15 +23,32 @@ pub(super) const SECTION: Section = Section {
 const PRIVATE: &str = "publicroom=false membersonly=true whois=anyone";
 const PUBLIC: &str = "publicroom=true membersonly=false whois=moderators";
 
+/// Says who can enter a room. Being unlisted keeps nobody out.
+fn describe_access(options: &RoomOptions) -> &'static str {
+    match (options.members_only, options.has_password, options.public) {
+        (true, _, false) => "private",
+        (true, _, true) => "private, listed",
+        (false, true, false) => "password-protected",
+        (false, true, true) => "password-protected, listed",
+        (false, false, false) => "open, unlisted",
+        (false, false, true) => "public",
+    }
+}
+
 async fn show(visit: Visit) -> Answer {
     let visit = &visit;
     let rooms =
         visit.read(ListRooms { domain: None, after: visit.optional("after"), limit: Limit(50) }).await?;
-    let rows = rooms.items.iter().map(|room| {
+    let mut described = Vec::new();
+    for room in &rooms.items {
+        let options = Box::pin(room.options(&visit.node)).await?;
+        described.extend(options.map(|options| (room, describe_access(&options))));
+    }
+    let rows = described.iter().map(|(room, access)| {
         html! {
             td { (room_link(&room.room)) }
             td { (room.name) }
-            td { @if room.public { "public" } @else { "private" } @if !room.persistent { ", temporary" } }
+            td { (access) @if !room.persistent { ", temporary" } }
             td { (room.occupants) }
             td { (room.messages) }
         }

@@ -88,6 +88,22 @@ pub struct ListedRoom {
     pub messages: u64,
 }
 
+impl ListedRoom {
+    /// Reads the options of a room that an operation has listed. Unlike [`GetRoom`], this does not read its members. `None` if
+    /// the room has ended meanwhile.
+    ///
+    /// # Errors
+    /// The store does not respond.
+    #[doc(hidden)]
+    pub async fn options(&self, node: &NodeContext) -> Result<Option<RoomOptions>, Error> {
+        match operator::overview(node, &parse_address(&self.room)?.into_bare()).await {
+            Ok(overview) => Ok(Some(overview.options.into())),
+            Err(RoomError::NoRoom(_)) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
 impl From<RoomSummary> for ListedRoom {
     fn from(RoomSummary { room, name, occupants, messages, public, persistent, .. }: RoomSummary) -> Self {
         ListedRoom { room, name, public, persistent, occupants, messages }

@@ -91,7 +91,10 @@ export interface Chat {
    * without a membership: they end the first page, or follow in a `conversation` event.
    */
   conversations(options?: { after?: string | null; limit?: number }): Promise<Page<Conversation>>;
-  /** The conversation with a user or group; always the same object. Throws `jid-malformed` for an invalid address. */
+  /**
+   * The conversation with a user or group; always the same object. `group/nickname` is the private chat with an occupant
+   * of a group on this server. Throws `jid-malformed` for an invalid address.
+   */
   conversation(id: string): Conversation;
   /**
    * The name and picture of a user, including `chat.user`, or of a `Message.from`. It returns immediately, loads the
@@ -189,7 +192,7 @@ export interface Contact {
 export interface Conversation {
   readonly id: string;
   readonly isGroup: boolean;
-  /** A group's title, or the other user's `Person.name`. */
+  /** A group's title, or the other user's `Person.name`. An occupant's is followed by the group's title. */
   readonly title: string;
   /** A group's topic. It is known after `enter()`, and is empty until then and in a chat. */
   readonly topic: string;
@@ -219,9 +222,17 @@ export interface Conversation {
    * Resolves once the message is committed. If it is rejected, it stays in `messages` as `failed`. `mentions` has the ids
    * of the users to notify; write `@` and their `Person.name` in the body.
    */
-  send(body: string, options?: { replyTo?: MessageRef; data?: unknown; mentions?: readonly string[] }): Promise<Message>;
-  /** Uploads a file, and sends it. Files arrive in the order of the calls. */
-  sendFile(file: File, options?: { signal?: AbortSignal }): Promise<Message>;
+  send(body: string, options?: { replyTo?: MessageRef; data?: unknown; mentions?: readonly string[] } & QueueOptions): Promise<Message>;
+  /**
+   * Uploads a file, and sends it. Files arrive in the order of the calls. In a browser, `onProgress` gets the uploaded
+   * fraction, from 0 to 1.
+   */
+  sendFile(file: File, options?: { signal?: AbortSignal; onProgress?: (fraction: number) => void } & QueueOptions): Promise<Message>;
+  /**
+   * Sends a message that an earlier page had queued, unless the archive has it. One that is older than a day fails with
+   * `timeout`. With `error`, the message is only shown as `failed`. Call this in one tab, in the original order.
+   */
+  resume(message: QueuedMessage, options?: { error?: string | null }): Promise<void>;
   edit(message: MessageRef, body: string): Promise<void>;
   /** Retracts one of the user's messages, or discards a failed one. */
   retract(message: MessageRef): Promise<void>;
@@ -234,6 +245,8 @@ export interface Conversation {
   react(message: MessageRef, emojis: readonly string[]): Promise<void>;
   /** Marks all messages as read; for other devices and senders, only up to an encrypted one. Repeating it is free. */
   markRead(): Promise<void>;
+  /** Like `markRead`, but later messages stay unread. The position never moves back. */
+  markReadUpTo(message: MessageRef): Promise<void>;
   /** Call this on each keystroke. Typing ends automatically after a pause or a message. */
   setTyping(isTyping?: boolean): void;
 
@@ -264,6 +277,20 @@ export interface Conversation {
   leave(): Promise<void>;
   /** Deletes a group and its history for everyone. Needs full access, and an owner. */
   destroy(): Promise<void>;
+}
+
+export interface QueueOptions {
+  /** Called before the message is sent, so that the page can store it for `resume`. */
+  onQueue?: (message: QueuedMessage) => void;
+}
+
+/** A message that may not have reached the server. It can be stored as JSON, and must not be changed. */
+export interface QueuedMessage {
+  /** Its `Message.key`. */
+  readonly key: string;
+  /** The server's time of writing, in milliseconds since 1970. */
+  readonly time: number;
+  readonly stanza: string;
 }
 
 export interface FoundGroup {
@@ -311,6 +338,8 @@ export interface Message {
    * `messages`, `id` is null, and `name` and `body` can follow in an `update`.
    */
   readonly replyTo: { readonly id: string | null; readonly name: string; readonly body: string } | null;
+  /** The `id` of the message that this one replies to, once it is found. If that is not loaded, pass it to `around`. */
+  readonly originalId?: string | null;
   /** The address of a group to which this message invites. */
   readonly invitation: string | null;
   readonly reactions: readonly Reaction[];
@@ -323,7 +352,11 @@ export interface Message {
   readonly isRetracted: boolean;
   /** Content that needs another client. */
   readonly unsupported: "encrypted" | "call" | null;
+  /** How a call has ended on other clients. Null while it rings, and if they have not reported it. */
+  readonly callOutcome?: CallOutcome | null;
 }
+
+export type CallOutcome = "answered" | "declined" | "missed";
 
 export interface Command {
   /** Without the slash. */

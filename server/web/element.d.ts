@@ -11,7 +11,7 @@ export interface AlthingChatEventMap extends HTMLElementEventMap {
 
 export class AlthingChat extends HTMLElement {
   chat: Chat | null;
-  /** Keeps drafts across reloads. Set it before `chat`. */
+  /** Keeps drafts and unsent messages across reloads. Set it before `chat`. */
   storage: NonNullable<ConnectOptions["storage"]> | null;
   /** Opens a conversation, or the list. */
   open(id: string | null): void;
@@ -27,6 +27,8 @@ export interface AlthingChatProps extends Partial<Pick<AlthingChat, "chat" | "st
   managed?: boolean;
   /** The origin of pictures. */
   "upload-url"?: string;
+  /** The server refuses OMEMO, so the element does not recommend apps for encryption. */
+  "team-mode"?: boolean;
   /** The account page, to which the profile links. */
   "account-url"?: string;
   onnavigate?: (event: AlthingChatEventMap["navigate"]) => void;

@@ -9,6 +9,32 @@ import { NS, attr, child, children, text, xml } from "./xml.js";
 
 const DISCOVERY_TIMEOUT_MS = 10_000;
 
+/**
+ * Sends a file, and returns the HTTP status. Only `XMLHttpRequest` reports the progress, and Node lacks it.
+ * @param {string} url @param {{headers: Headers, body: File, signal?: AbortSignal}} options
+ * @param {(fraction: number) => void} [onProgress]
+ * @returns {Promise<number>}
+ */
+async function putFile(url, options, onProgress) {
+  if (!onProgress || !globalThis.XMLHttpRequest) return (await fetch(url, { method: "PUT", ...options })).status;
+  const { headers, body, signal } = options;
+  signal?.throwIfAborted();
+  const request = new XMLHttpRequest();
+  const abort = () => request.abort();
+  request.open("PUT", url);
+  for (const [name, value] of headers) request.setRequestHeader(name, value);
+  request.upload.onprogress = ({ loaded }) => onProgress(loaded / body.size);
+  signal?.addEventListener("abort", abort);
+  await new Promise((resolve) => {
+    request.onloadend = resolve;
+    request.send(body);
+  });
+  signal?.removeEventListener("abort", abort);
+  signal?.throwIfAborted();
+  if (!request.status) throw new TypeError("network error");
+  return request.status;
+}
+
 export class Context {
   /** The server's time at the first login. */
   startTime = 0;
@@ -63,8 +89,11 @@ export class Context {
     return node && host === domainOf(this.stream.user) ? `http://${node}${path}` : address;
   }
 
-  /** Uploads a file (XEP-0363), and returns its URL. @param {File} file @param {AbortSignal} [signal] */
-  async upload(file, signal) {
+  /**
+   * Uploads a file (XEP-0363), and returns its URL.
+   * @param {File} file @param {AbortSignal} [signal] @param {(fraction: number) => void} [onProgress]
+   */
+  async upload(file, signal, onProgress) {
     if (!file.size) throw new ChatError("bad-request", "the file is empty");
     if (!this.uploadService) await this.discover();
     if (!this.uploadService) throw new ChatError("service-unavailable", "this server does not accept files");
@@ -78,10 +107,10 @@ export class Context {
       if (/^(authorization|expires)$/i.test(attr(header, "name"))) headers.set(attr(header, "name"), text(header));
     }
     const url = this.fileUrl(attr(put, "url"));
-    const response = await fetch(url, { method: "PUT", headers, body: file, signal }).catch((cause) => {
+    const status = await putFile(url, { headers, body: file, signal }, onProgress).catch((cause) => {
       throw signal?.aborted ? cause : new ChatError("disconnected", "the upload was interrupted", { cause });
     });
-    if (!response.ok) throw new ChatError("service-unavailable", `the upload failed with status ${response.status}`);
+    if (status >= 300) throw new ChatError("service-unavailable", `the upload failed with status ${status}`);
     return attr(child(slot, "get"), "url");
   }
 

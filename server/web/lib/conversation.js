@@ -9,14 +9,14 @@ import { Outbox } from "./outbox.js";
 import { parse } from "./parser.js";
 import { Timeline } from "./timeline.js";
 import {
-  ChatError, Deferred, coalesce, keep, later, parseAddress, parsePerson, randomId, toChatError, tolerate, within,
+  ChatError, Deferred, bareOf, coalesce, keep, later, parseAddress, parsePerson, randomId, takeTurns, toChatError,
+  tolerate, within,
 } from "./util.js";
-import { NS, privateItem, stanza, xml } from "./xml.js";
+import { NS, Xml, privateItem, stanza, xml } from "./xml.js";
 
-/** @import { Conversation as Api, Message, MessageRef, Notify } from "../althing.js" */
+/** @import { Conversation as Api, Message, MessageRef, Notify, QueuedMessage } from "../althing.js" */
 /** @import { Entry } from "./entry.js" */
 /** @import { Element } from "./parser.js" */
-/** @import { Xml } from "./xml.js" */
 
 const TYPING_PAUSE_MS = 5_000;
 const TYPING_REPEAT_MS = 20_000;
@@ -47,6 +47,10 @@ export class Conversation {
   #context;
   #feed;
   #group;
+  /** In a private chat with an occupant, the group through which it runs. @type {Conversation | undefined} */
+  #host;
+  #hasSoughtPrivateChats = false;
+  #readInTurn = takeTurns();
   #outbox;
   /** The latest one. @type {Excerpt | undefined} */
   #excerpt;
@@ -78,12 +82,21 @@ export class Conversation {
     const reader = { user: context.stream.user, nickname: () => this.#group?.nickname ?? "", nameOf };
     this.timeline = new Timeline(reader, (message) => this.#update(message));
     this.#group = isGroup ? new Group(id, list, this.#feed, this.timeline, () => this.#announce()) : undefined;
+    this.#host = list.isOccupant(id) ? list.get(bareOf(id)) : undefined;
     if (isGroup) context.people.update(id, { isReadable: false });
-    this.#outbox = new Outbox(context.stream, this.#feed, this.#group, (entry) => this.add(entry));
+    this.#outbox = new Outbox(context, this.#feed, this.#room, (entry) => this.add(entry), this.query.bind(this));
   }
 
+  /** The group in which the session has to be present to send. @returns {Group | undefined} */
+  get #room() {
+    return this.#host ? this.#host.#group : this.#group;
+  }
+
+  /** @returns {string} */
   get title() {
-    return this.#context.people.peek(this.id).name;
+    const { name } = this.#context.people.peek(this.id);
+    // An occupant can choose the name of one of the user's contacts.
+    return this.#host ? `${name} (${this.#host.title})` : name;
   }
 
   get topic() {
@@ -156,6 +169,7 @@ export class Conversation {
   #loadOlder = coalesce(async () => {
     const { start, oldestId } = this.timeline;
     if (start.isComplete) return;
+    if (this.#host) this.timeline.readUpTo(await this.#list.fetchPosition(this.id));
     const query = this.query({}, xml`<before>${oldestId}</before>`);
     // If the oldest loaded entry has expired, so have all before it.
     const page = await (oldestId ? query.catch(tolerate("item-not-found")) : query);
@@ -210,7 +224,9 @@ export class Conversation {
 
   /** @param {Xml} content @param {string} [id] */
   #write(content, id) {
-    return stanza("message", { to: this.id, type: this.isGroup ? "groupchat" : "chat", id }, content);
+    // XEP-0045 §7.5: the mark tells the user's other clients that this is a private message.
+    const mark = this.#host && xml`<x xmlns="${NS.mucUser}"/>`;
+    return stanza("message", { to: this.id, type: this.isGroup ? "groupchat" : "chat", id }, [content, mark]);
   }
 
   /** @param {Xml} content */
@@ -228,24 +244,50 @@ export class Conversation {
     return this.#outbox.send(element, entry);
   }
 
-  /** @param {Xml} content */
-  async #sendMessage(content) {
+  /** @param {Xml} content @param {(message: QueuedMessage) => void} [onQueue] */
+  async #sendMessage(content, onQueue) {
     const { element, entry } = this.#compose(xml`${content}<markable xmlns="${NS.markers}"/>
       <active xmlns="${NS.states}"/>`);
     if (!entry.content) throw new ChatError("bad-request", "the message is empty");
-    const draft = this.timeline.view(this.timeline.draft(entry));
+    onQueue?.({ key: entry.key, time: entry.time, stanza: element.text });
     this.#ownTyping.reportedAt = 0;
-    this.#unsent.set(entry.key, { ...draft, status: "sending" });
+    await this.#enqueue(element, entry);
+    return this.timeline.view(this.#find(entry.key));
+  }
+
+  /** @param {Entry} entry @param {string | null} error */
+  #showUnsent(entry, error) {
+    const draft = this.timeline.view(this.timeline.draft(entry));
+    this.#unsent.set(entry.key, { ...draft, status: error ? "failed" : "sending", error });
     this.changed();
+  }
+
+  /** @param {Xml} element @param {Entry} entry */
+  async #enqueue(element, entry, isResumed = false) {
+    this.#showUnsent(entry, null);
     try {
-      await this.#outbox.send(element, entry);
+      await this.#outbox.send(element, entry, isResumed);
     } catch (error) {
       const unsent = this.#unsent.get(entry.key);
       if (unsent) this.#unsent.set(entry.key, { ...unsent, status: "failed", error: toChatError(error).message });
       this.changed();
       throw error;
     }
-    return this.timeline.view(this.#find(entry.key));
+  }
+
+  /** @type {Api["resume"]} */
+  async resume({ key, time, stanza: text }, { error } = {}) {
+    const { user } = this.#context.stream;
+    const message = parse(text);
+    const entry = { ...readEntry(message, user, time), key, address: user };
+    if (message.getAttribute("to") !== this.id || entry.clientId !== key || !entry.content || !Number.isFinite(time)) {
+      throw new ChatError("bad-request", "this is not a queued message of this conversation");
+    }
+    if (this.#unsent.has(key) || this.timeline.find(key)) return this.changed();
+    if (error) return this.#showUnsent(entry, error);
+    await this.#enqueue(new Xml(text), entry, true);
+    // The archive had it already, so it is part of the history.
+    if (this.#unsent.delete(key)) this.changed();
   }
 
   /** An anonymous group gets the occupant's address, if the user has written there. @param {readonly string[]} ids */
@@ -258,23 +300,23 @@ export class Conversation {
   }
 
   /** @type {Api["send"]} */
-  async send(body, { replyTo, data, mentions = [] } = {}) {
+  async send(body, { replyTo, data, mentions = [], onQueue } = {}) {
     const mentioned = this.#toMentioned(mentions.map(parsePerson));
     const parent = replyTo ? this.#find(replyTo) : undefined;
     const repliesTo = parent && this.#referTo(parent.entry, parent.entry.originId);
     const text = writeBody(body, mentioned, repliesTo, parent?.content?.body, parent?.entry.sender);
-    return this.#sendMessage(xml`${text}${json(data)}`);
+    return this.#sendMessage(xml`${text}${json(data)}`, onQueue);
   }
 
   /** @type {Api["sendFile"]} */
-  async sendFile(file, { signal } = {}) {
+  async sendFile(file, { signal, onProgress, onQueue } = {}) {
     const [earlier, queued] = [this.#files, new Deferred()];
     this.#files = earlier.then(() => queued.promise);
     try {
       // The uploads run concurrently, and only the messages take turns.
-      const [url] = await Promise.all([this.#context.upload(file, signal), earlier]);
+      const [url] = await Promise.all([this.#context.upload(file, signal, onProgress), earlier]);
       signal?.throwIfAborted();
-      return this.#sendMessage(xml`<body>${url}</body><x xmlns="${NS.oob}"><url>${url}</url></x>`);
+      return this.#sendMessage(xml`<body>${url}</body><x xmlns="${NS.oob}"><url>${url}</url></x>`, onQueue);
     } finally {
       queued.resolve();
     }
@@ -326,12 +368,24 @@ export class Conversation {
   }
 
   markRead = coalesce(async () => {
-    const { stream } = this.#context;
     const { timeline } = this;
     if (!timeline.summary && !timeline.items.length) await this.history({ limit: 1 });
-    const seen = timeline.items.at(-1)?.entry;
-    if (!seen || !this.unread) return;
-    const { reportable } = timeline;
+    await this.#readInTurn(() => this.#publishPosition(timeline.items.at(-1)));
+  });
+
+  /** @type {Api["markReadUpTo"]} */
+  async markReadUpTo(message) {
+    const { key } = this.#find(message).entry;
+    await this.#readInTurn(() => this.#publishPosition(this.timeline.find(key)?.item));
+  }
+
+  /** Moves the read position forward to a message. @param {import("./timeline.js").Item | undefined} item */
+  async #publishPosition(item) {
+    const { stream } = this.#context;
+    const { timeline } = this;
+    if (!item || !timeline.hasUnreadUpTo(item)) return;
+    const seen = item.entry;
+    const reportable = timeline.reportable.filter(({ position }) => position <= item.position);
     const last = reportable.at(-1)?.entry;
     const archived = reportable.findLast(({ entry }) => entry.id)?.entry;
     const position = archived && xml`<displayed xmlns="${NS.displayed}">${this.#writeStanzaId(archived)}</displayed>`;
@@ -344,7 +398,7 @@ export class Conversation {
       const id = this.#referTo(last, last.clientId);
       stream.post(this.#write(xml`<displayed xmlns="${NS.markers}" id="${id}"/>`, randomId()));
     }
-  });
+  }
 
   setTyping(isTyping = true) {
     const { stream } = this.#context;
@@ -352,7 +406,7 @@ export class Conversation {
     clearTimeout(own.timer);
     if (isTyping) own.timer = later(TYPING_PAUSE_MS, () => this.setTyping(false));
     const isNews = isTyping ? Date.now() - own.reportedAt > TYPING_REPEAT_MS : own.reportedAt > 0;
-    if (!isNews || stream.state !== "online" || (this.#group && !this.#group.visit)) return;
+    if (!isNews || stream.state !== "online" || (this.#room && !this.#room.visit)) return;
     own.reportedAt = isTyping ? Date.now() : 0;
     stream.post(this.#write(xml`<${isTyping ? "composing" : "paused"} xmlns="${NS.states}"/>`));
   }
@@ -364,6 +418,9 @@ export class Conversation {
 
   async enter() {
     await this.#group?.enter();
+    if (!this.#group || this.#hasSoughtPrivateChats) return;
+    this.#hasSoughtPrivateChats = true;
+    this.#context.run(this.#list.findPrivateChats(this.id));
   }
 
   async members() {
@@ -463,6 +520,7 @@ export class Conversation {
 
   /** Whether the last message is one that the server's list cannot know, such as an invitation through a room. */
   get endsUnarchived() {
+    if (this.#host) return this.timeline.items.length > 0;
     return !this.isGroup && this.timeline.items.at(-1)?.entry.id === "";
   }
 
@@ -487,11 +545,13 @@ export class Conversation {
   /** Shows a person's new name. @param {string} id */
   showName(id) {
     for (const timeline of [this.timeline, this.#excerpt?.timeline]) timeline?.rename(id);
-    if (id === this.id || [...this.#typists.values()].some((typist) => typist.id === id)) this.#announce();
+    const isInTitle = id === this.id || id === this.#host?.id;
+    if (isInTitle || [...this.#typists.values()].some((typist) => typist.id === id)) this.#announce();
   }
 
   /** Only the server knows how many of the messages that are not loaded are unread. */
   #askList() {
+    if (this.#host) return;
     this.#list.refresh(this, this.timeline.items.at(-1)?.entry.time ?? 0);
   }
 
@@ -509,15 +569,17 @@ export class Conversation {
     if (entry.topic !== undefined) this.#group?.update({ topic: entry.topic });
     // An offline message is older than all that the feed delivers.
     if (entry.isDelayed) this.#list.acceptInvitation(entry);
+    if (entry.isDelayed && this.#host) this.#context.run(this.history({ limit: 1 }));
     const address = this.timeline.addressOf(entry);
     if (address && entry.nickname) this.#context.people.meet(address, entry.nickname, true);
     // An application can post for an absent member. Only the archive then has the author's address and name.
     const isUnknown = address ? entry.content && !this.#context.people.isKnown(address)
       : this.#group?.visit?.isAnonymous === false && entry.sender !== this.id;
+    const isFollowUp = entry.retracts || entry.reactsTo || entry.marks || entry.callStep;
     // The outbox cannot find a command in the archive, so its reflection must not wait for the feed.
     if (entry.isPrivate && this.timeline.isOwn(entry)) this.add(entry);
     else if (entry.id && isUnknown) this.#feed.notice(entry.id);
-    else if (entry.id || entry.content || entry.retracts || entry.reactsTo || entry.marks) this.#feed.receive(entry);
+    else if (entry.id || entry.content || isFollowUp) this.#feed.receive(entry);
   }
 
   /** @param {Entry} entry @param {boolean} isTyping */

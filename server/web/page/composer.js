@@ -1,13 +1,14 @@
-// The input of a conversation. It outlives the view, so a draft or upload survives switching conversations.
+// The input of a conversation. It outlives the view, so a reply or edit survives switching conversations.
 
 import { cleanPhoto } from "../lib/picture.js";
 import { suggestCommands } from "./commands.js";
 import { form, show } from "./dialogs.js";
 import { h, iconButton, update } from "./dom.js";
+import { isEncrypted } from "./encryption.js";
 import { listOf, t } from "./language.js";
 import { Mentions } from "./mentions.js";
 import { isEditable } from "./message.js";
-import { authorOf, summary } from "./text.js";
+import { authorOf, summary, trimMessage } from "./text.js";
 
 /** @import { Conversation, Message } from "../althing.js" */
 /** @import { App } from "./element.js" */
@@ -27,7 +28,8 @@ export class Composer {
   /** @type {string | undefined} The id of the message that the saved draft replies to, until it is loaded. */
   #savedReply;
   #quote = h("div", { class: "pending" });
-  #uploads = h("div", { role: "status" });
+  #status = h("div", { role: "status" });
+  #warning = h("p", { id: "unencrypted", class: "warning", role: "status" });
   #input = h("textarea", { rows: "1", dir: "auto", placeholder: t("Message"), "aria-label": t("Message") });
   /** Called when the user sends something. */
   onSend = () => {};
@@ -41,7 +43,8 @@ export class Composer {
     this.#conversation = conversation;
     this.mentions = new Mentions(app.chat, conversation, this.#input);
     this.#lists = [this.mentions.list, suggestCommands(conversation, this.#input, () => !this.#target)];
-    const draft = app.drafts.get(conversation.id);
+    const draft = app.outbox.draftOf(conversation);
+    this.#input.setAttribute("aria-describedby", this.#warning.id);
     this.#input.value = draft?.text ?? "";
     this.#savedReply = draft?.replyTo;
     const picker = h("input", { type: "file", multiple: true, hidden: true });
@@ -61,7 +64,8 @@ export class Composer {
     });
     this.element = h("div", { class: "composer" },
       ...this.#lists.map(({ element }) => element),
-      this.#uploads,
+      this.#status,
+      this.#warning,
       this.#quote,
       h("div", { class: "entry" },
         app.chat.features.files && iconButton("attach", t("Attach files"), () => picker.click()),
@@ -86,6 +90,11 @@ export class Composer {
     if (target?.message.isRetracted) this.#clearTarget();
     if (!this.#input.style.height) this.#resize();
     this.#renderTarget();
+    const needsWarning = isEncrypted(messages);
+    update(this.#warning, [needsWarning], () => [
+      needsWarning &&
+        t("This conversation is encrypted in other apps. Anything you send here is not end-to-end encrypted."),
+    ]);
   }
 
   /**
@@ -93,7 +102,8 @@ export class Composer {
    * @param {string | null | undefined} replyTo
    */
   send(body, replyTo) {
-    return this.#conversation.send(body, { mentions: this.mentions.find(body), ...(replyTo && { replyTo }) });
+    const options = { mentions: this.mentions.find(body), ...(replyTo && { replyTo }) };
+    return this.#app.outbox.send(this.#conversation, body, options);
   }
 
   /** @param {Message} message */
@@ -129,7 +139,7 @@ export class Composer {
   async #attach(files, isConfirmed) {
     /** @type {(File | null)[]} */
     const cleaned = [];
-    const row = this.#uploads.appendChild(h("div", { class: "pending" }, t("Loading…")));
+    const row = this.#status.appendChild(h("div", { class: "pending" }, t("Loading…")));
     try {
       // One at a time, because a decoded photo can take 200 MB.
       for (const file of files) cleaned.push(await cleanPhoto(file));
@@ -140,7 +150,7 @@ export class Composer {
     const risky = files.filter((_, index) => !cleaned[index]).map(({ name }) => name);
     const original = h("input", { type: "checkbox" });
     const send = () => {
-      for (const [index, file] of files.entries()) void this.#upload(original.checked ? file : cleaned[index] ?? file);
+      for (const [index, file] of files.entries()) this.#upload(original.checked ? file : cleaned[index] ?? file);
     };
     if (isConfirmed && !isChanged && risky.length === 0) return send();
     const warning = t("The location cannot be removed from {names}.", { names: listOf(risky) });
@@ -196,7 +206,7 @@ export class Composer {
   #saveDraft() {
     const target = this.#target;
     const draft = target?.isEdit ? { text: target.draft } : { text: this.#input.value, replyTo: target?.message.id };
-    this.#app.drafts.set(this.#conversation.id, draft);
+    this.#app.outbox.saveDraft(this.#conversation, draft);
   }
 
   /** @param {string} text */
@@ -225,7 +235,7 @@ export class Composer {
   }
 
   #submit() {
-    const body = this.#input.value.trim();
+    const body = trimMessage(this.#input.value);
     const target = this.#target;
     if (!body) return;
     this.#setText("");
@@ -247,19 +257,8 @@ export class Composer {
   }
 
   /** @param {File} file */
-  async #upload(file) {
-    const upload = new AbortController();
-    const row = h("div", { class: "pending" },
-      h("span", { class: "line grow" }, t("Uploading {name}…", { name: file.name })),
-      iconButton("close", t("Cancel upload"), () => upload.abort()),
-    );
-    this.#uploads.append(row);
+  #upload(file) {
+    this.#app.outbox.sendFile(this.#conversation, file).catch(this.#app.report);
     this.onSend();
-    try {
-      await this.#conversation.sendFile(file, { signal: upload.signal });
-    } catch (error) {
-      if (!upload.signal.aborted) this.#app.report(error);
-    }
-    row.remove();
   }
 }

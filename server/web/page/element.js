@@ -1,9 +1,10 @@
 // <althing-chat>: the whole messenger as a custom element. docs/operators/web-chat.md describes its interface.
 
+import { attention } from "./attention.js";
 import { Composer } from "./composer.js";
 import { fill, h, iconButton, update } from "./dom.js";
-import { Drafts } from "./drafts.js";
 import { language, ready, t } from "./language.js";
+import { Outbox } from "./outbox.js";
 import { Sidebar } from "./sidebar.js";
 import { codeOf, explain, summary, toConversation } from "./text.js";
 import { Thread } from "./thread.js";
@@ -14,10 +15,12 @@ import { Thread } from "./thread.js";
  * @typedef {object} App The services that the element offers to its parts.
  * @property {Chat} chat
  * @property {HTMLElement} root
- * @property {Drafts} drafts
+ * @property {Outbox} outbox
  * @property {string} uploadUrl Pictures are loaded only from this origin.
  * @property {string | null} accountUrl The page on which users manage their devices.
+ * @property {boolean} isTeamMode The server refuses end-to-end encryption.
  * @property {boolean} isManaged The application manages contacts and groups, so the user cannot.
+ * @property {() => boolean} hasList Without the list, the user cannot return from another conversation.
  * @property {(id: string | null) => void} open Opens a conversation or the list, and moves the focus there.
  * @property {(message: Message) => Promise<void>} reveal Opens a message's conversation at it.
  * @property {(error: unknown) => void} report
@@ -40,7 +43,7 @@ export class AlthingChat extends Base {
   #panes = h("div", { class: "panes" });
   /** @type {Chat | null} */
   #chat = null;
-  /** @type {import("./drafts.js").DraftStorage | null} */
+  /** @type {import("./outbox.js").OutboxStorage | null} */
   #storage = null;
   /** @type {App | null} */
   #app = null;
@@ -83,7 +86,7 @@ export class AlthingChat extends Base {
     }
   }
 
-  /** Keeps drafts across reloads. Set it before `chat`. */
+  /** Keeps drafts and unsent messages across reloads. Set it before `chat`. */
   get storage() {
     return this.#storage;
   }
@@ -110,10 +113,12 @@ export class AlthingChat extends Base {
     this.#app = {
       chat,
       root: this.#root,
-      drafts: new Drafts(this.#storage, chat.user),
+      outbox: Outbox.of(chat, this.#storage),
+      isTeamMode: this.hasAttribute("team-mode"),
       uploadUrl: this.getAttribute("upload-url") ?? import.meta.url,
       accountUrl: this.getAttribute("account-url"),
       isManaged: this.hasAttribute("managed"),
+      hasList: () => this.#sidebar !== null,
       open: (id) => this.#navigate(id),
       reveal: (message) => this.#reveal(message),
       report: (error) => this.#report(error),
@@ -121,11 +126,10 @@ export class AlthingChat extends Base {
     };
     this.#root.lang = language;
     fill(this.#root, this.#banner, this.#panes, this.#problem, this.#announcer);
-    document.addEventListener("visibilitychange", refresh);
-    addEventListener("focus", refresh);
+    attention().addEventListener("return", refresh);
     this.#subscriptions = [
-      () => removeEventListener("focus", refresh),
-      () => document.removeEventListener("visibilitychange", refresh),
+      () => attention().removeEventListener("return", refresh),
+      this.#app.outbox.onChange(refresh),
       chat.on("state", refresh),
       chat.on("contacts", refresh),
       chat.on("person", refresh),

@@ -3,17 +3,18 @@
 import { connect } from "../althing.js";
 import { LoginRefused, isSuspension } from "../lib/login.js";
 import { ChatError, backOff } from "../lib/util.js";
+import { attention, reportPresence } from "./attention.js";
 import { renderBell } from "./bell.js";
 import { form } from "./dialogs.js";
 import { button, fill, h, link } from "./dom.js";
-import { Drafts } from "./drafts.js";
 import { AlthingChat } from "./element.js";
 import { t } from "./language.js";
 import { Notifier, dismissOtherUser } from "./notifications.js";
+import { Outbox } from "./outbox.js";
 import { settings } from "./settings.js";
 import { renderSignOnLink, takeInvitationLogin, takeTicket } from "./sign-on.js";
 import { LoginStorage, device, tab } from "./storage.js";
-import { APPS_URL, codeOf, explain, toAddress, toConversation } from "./text.js";
+import { APPS_URL, codeOf, describeLimits, explain, toAddress, toConversation } from "./text.js";
 
 /** @import { Chat, ConnectOptions, Conversation } from "../althing.js" */
 
@@ -85,7 +86,7 @@ function showLogin(address = "", notice = "") {
     notice && h("p", { class: "error", role: "alert" }, notice),
     form(t("Log in"), fields, submit),
     signOn,
-    h("small", {}, link(APPS_URL, t("For calls and end-to-end encryption, use an XMPP app."))),
+    h("small", {}, link(APPS_URL, describeLimits(settings.teamMode))),
   ));
   if (signOn.hidden) (address ? password : user).focus();
   else signOn.focus();
@@ -99,14 +100,19 @@ function showChat(chat, storage) {
   const detailOf = (/** @type {Event} */ event) => /** @type {CustomEvent} */ (event).detail;
   /** @type {() => string | null} */
   const findOpen = () => (history.state?.user === chat.user ? history.state.id : null);
-  const notifier = new Notifier(chat, storage, findOpen, signal);
+  const notifier = new Notifier(chat, storage, signal);
+  reportPresence(chat, attention(), signal);
   function logOut() {
     notifier.forget();
-    for (const place of [tab, device]) new Drafts(place, chat.user).clear();
+    const clearOutbox = () => [tab, device].forEach((place) => Outbox.clear(place, chat.user));
+    clearOutbox();
+    // An upload can finish before the chat has closed.
+    signal.addEventListener("abort", clearOutbox);
     storage.user = null;
     return chat.logout();
   }
   element.setAttribute("upload-url", settings.uploadUrl ?? "");
+  element.toggleAttribute("team-mode", settings.teamMode === true);
   element.setAttribute("account-url", `${location.origin}/account?${new URLSearchParams({ user: chat.user })}`);
   element.append(...renderBell(notifier, storage), button(t("Log out"), logOut));
   element.storage = storage;
@@ -118,7 +124,7 @@ function showChat(chat, storage) {
   document.title = title();
   fill(document.body, h("main", { class: "full" }, h("h1", { class: "spoken" }, title()), element));
 
-  const restore = () => element.open(findOpen());
+  const restore = () => element.open(toConversation(chat, findOpen() ?? "")?.id ?? null);
   addEventListener("popstate", restore, { signal });
   // Logging out in another tab must not leave this one open.
   addEventListener("storage", () => storage.user === chat.user || chat.close(), { signal });
@@ -152,7 +158,7 @@ function showChat(chat, storage) {
 const isListed = (chat, conversation) =>
   chat.conversations().then(({ items }) => items.includes(conversation), () => false);
 
-/** Queued messages exist only in memory. @param {Chat} chat @param {AbortSignal} signal */
+/** A closed page sends nothing, even if its outbox is stored. @param {Chat} chat @param {AbortSignal} signal */
 function warnOfUnsentMessages(chat, signal) {
   const unsent = new Set();
   chat.on("conversation", ({ id, messages }) => {

@@ -7,7 +7,7 @@ import { arrange, avatar, button, fill, h, icon, iconButton, spoken, update, use
 import { isolate, t } from "./language.js";
 import { countUnread, hasWordStart, loadUnread } from "./mentions.js";
 import { Search } from "./search.js";
-import { explain, faceOf, shortTime, summary, toConversation } from "./text.js";
+import { explain, faceOf, fileName, shortTime, summary, toConversation } from "./text.js";
 
 /** @import { Conversation, Person } from "../althing.js" */
 /** @import { App } from "./element.js" */
@@ -18,6 +18,8 @@ const PRELOAD_PX = 300;
 const MAX_CONTACTS = 50;
 /** More requests would push the conversations out of view. */
 const MAX_REQUESTS = 3;
+/** A row has room for less. */
+const MAX_DRAFT_LENGTH = 200;
 
 export class Sidebar {
   #app;
@@ -75,6 +77,9 @@ export class Sidebar {
     this.#results.recheck(conversation.id);
     // After a failure, the next change of the conversation causes another attempt.
     loadUnread(conversation).catch(() => {});
+    // The server's list has a call, but not its outcome.
+    const last = conversation.lastMessage;
+    if (last?.unsupported === "call" && !last.callOutcome) conversation.history({ limit: 1 }).catch(() => {});
     if (conversation.hasLeft) this.#conversations.delete(conversation);
     else if (conversation.lastMessage || conversation.isGroup) this.#conversations.add(conversation);
   }
@@ -86,7 +91,7 @@ export class Sidebar {
   }
 
   render() {
-    const { chat, isManaged } = this.#app;
+    const { chat, isManaged, outbox } = this.#app;
     const self = chat.person(chat.user);
     update(this.#profile, [self], () => [avatar(self), h("b", { class: "line" }, self.name)]);
     this.element.setAttribute("aria-label", t("Chats of {name}", { name: self.name }));
@@ -97,13 +102,14 @@ export class Sidebar {
       texts.some((text) => text.toLowerCase().includes(query) || hasWordStart(text, query));
     const timeOf = (/** @type {Conversation} */ { lastMessage }) => lastMessage?.time.getTime() ?? 0;
     const contacts = this.#isComplete || query ? chat.contacts.filter(({ id, name }) => matches(id, name)) : [];
+    const listed = [...this.#conversations, ...outbox.conversations];
     const shown = new Set([
-      ...[...this.#conversations].filter(({ id, title }) => matches(id, title)).sort((a, b) => timeOf(b) - timeOf(a)),
+      ...listed.filter(({ id, title }) => matches(id, title)).sort((a, b) => timeOf(b) - timeOf(a)),
       ...contacts.slice(0, MAX_CONTACTS).flatMap(({ id }) => toConversation(chat, id) ?? []),
     ]);
     const presences = new Map(chat.contacts.map(({ id, presence }) => [id, presence]));
     arrange(this.#list, [...shown].map((it, index) => this.#renderRow(it, presences.get(it.id), index === 0)));
-    const isEmpty = this.#isComplete && this.#conversations.size === 0 && !query;
+    const isEmpty = this.#isComplete && listed.length === 0 && !query;
     const label = isManaged ? t("Start a chat") : t("Find people and groups");
     const find = () => startChat(this.#app, this.#search.value.trim());
     update(this.#empty, [isEmpty, !query], () => [
@@ -129,19 +135,33 @@ export class Sidebar {
     // The arrow keys reach the other rows, so that Tab can leave a long list.
     row.tabIndex = isFirst ? 0 : -1;
     let preview = t("No messages yet");
+    // The open conversation shows its draft in the input.
+    const draft = conversation === this.current ? undefined : this.#app.outbox.draftOf(conversation);
+    const hasFailure = this.#app.outbox.hasFailure(conversation);
+    const mark = hasFailure ? t("Not sent") : draft && typing.length === 0 && t("Draft");
     if (typing.length > 0) preview = t("typing…");
+    else if (draft && !hasFailure) preview = isolate(draft.text.trim().slice(0, MAX_DRAFT_LENGTH));
+    else if (hasFailure) preview = isolate(this.#describeFailure(conversation));
     else if (last?.isOwn) preview = t("You: {text}", { text: summary(last) });
     else if (last) preview = isGroup ? `${isolate(last.name)}: ${isolate(summary(last))}` : isolate(summary(last));
     const time = last && shortTime(last.time);
-    update(row, [title, unread, preview, time, presence, face, notify], () => [
+    update(row, [title, unread, mark, preview, time, presence, face, notify], () => [
       avatar(face, presence),
       h("b", { class: "line" }, title),
       h("small", {}, notify === "never" && h("span", { role: "img", "aria-label": t("muted") }, icon("muted")), time),
-      h("span", { class: "line preview" }, preview),
+      h("span", { class: "line preview" },
+        mark && h("b", { class: hasFailure ? "error" : "draft" }, `${mark} `), preview),
       unread > 0 && h("span", { class: `badge ${notify}` },
         unread > 99 ? "99+" : String(unread), spoken(` ${t("unread")}`)),
     ]);
     return item;
+  }
+
+  /** The name or text of the last file or message that was not sent. @param {Conversation} conversation */
+  #describeFailure(conversation) {
+    const upload = this.#app.outbox.uploadsOf(conversation).findLast(({ error }) => error);
+    const message = conversation.messages.findLast(({ status }) => status === "failed");
+    return upload ? fileName(upload.name) : message ? summary(message) : "";
   }
 
   /** Shows the address too, because a stranger can choose any name. @param {Person} person */

@@ -1,4 +1,4 @@
-// Where the page keeps a login and its drafts: in the tab, or on the device.
+// Where the page keeps a login and its outbox: in the tab, or on the device.
 
 const USER_KEY = "althing-chat-user";
 /** The prefix of all keys of the page and the library. */

@@ -6,6 +6,11 @@ import { isolate, language, locale, t } from "./language.js";
 
 export const APPS_URL = "https://xmpp.org/software/";
 
+/** Says which features need an app. In team mode, apps cannot encrypt either. */
+export const describeLimits = (isTeamMode = false) => (isTeamMode
+  ? t("For calls, use an XMPP app.")
+  : t("This page cannot read encrypted messages or make calls. For both, use an XMPP app with the same account."));
+
 /** Explanations by the library's message, or else by its code. */
 const errors = () => new Map(Object.entries({
   "account-disabled": t("This account is disabled."),
@@ -18,7 +23,9 @@ const errors = () => new Map(Object.entries({
   "service-unavailable": t("This address does not exist or does not accept your messages."),
   timeout: t("The server did not respond. Try again."),
   "the file is empty": t("The file is empty."),
+  "the message has waited for more than a day": t("The message has waited for more than a day."),
   "the text is too long": t("The text is too long."),
+  "the upload was interrupted": t("The upload was interrupted."),
   "this group has no archive, so it needs another client": t("This group has no archive, so it needs another client."),
   "too many messages are waiting to be sent": t("Too many messages are waiting to be sent."),
 }));
@@ -40,6 +47,11 @@ const EXCERPT_LEAD = 24;
 // UTS #51 §1.4.9, without characters that appear as text. `\p{RGI_Emoji}` needs the flag `v`, which iOS 16 lacks.
 const PICTURE = /\p{EBase}\p{EMod}|\p{Emoji}\uFE0F\u20E3?|\p{EPres}(?:[\u{E0020}-\u{E007E}]{1,6}\u{E007F})?/u.source;
 const EMOJIS = new RegExp(String.raw`^(?:\p{RI}{2}|(?:${PICTURE})(?:\u200D(?:${PICTURE})){0,3}){1,3}$`, "u");
+
+/** A host name that starts with `www.`, unless it is part of a longer name, a path or an email address. */
+const WWW = /(?<![\p{Script=Latin}\p{N}@./-])www\.(?=[\p{L}\p{N}-]+\.[\p{L}\p{N}])(?![^\s/]{0,255}@)/u.source;
+const LINK_REST = /(?:[^\s<>"()“”«»、。，！？（）「」『』【】\p{C}]|\([^\s<>"()\p{C}]*\))+(?<![.,;:!?'’…\]])/u.source;
+const LINK = new RegExp(`((?:https?://|${WWW})${LINK_REST})`, "iu");
 
 /** Creating a format is slow. @type {Record<string, Intl.DateTimeFormat>} */
 const formats = {};
@@ -129,13 +141,21 @@ export const isEmojiOnly = (text) => EMOJIS.test(text);
  */
 export const displayText = ({ name, body }) => (body.startsWith("/me ") ? `* ${isolate(name)} ${body.slice(4)}` : body);
 
+/** @param {Pick<Message, "isOwn" | "callOutcome">} call */
+function describeCall({ isOwn, callOutcome }) {
+  if (callOutcome === "missed") return isOwn ? t("Unanswered call") : t("Missed call");
+  if (callOutcome === "declined") return t("Declined call");
+  return callOutcome ? t("Answered call") : t("Call");
+}
+
 /**
  * A one-line description of a message.
  * @param {Message} message
  */
-export function summary({ isRetracted, unsupported, invitation, file, name, body }) {
+export function summary(message) {
+  const { isRetracted, unsupported, invitation, file, name, body } = message;
   if (isRetracted) return t("Message deleted");
-  if (unsupported) return unsupported === "call" ? t("Call") : t("Encrypted message");
+  if (unsupported) return unsupported === "call" ? describeCall(message) : t("Encrypted message");
   if (invitation) return t("Group invitation");
   if (file) return file.isImage ? t("Picture") : fileName(file.name);
   if (!body) return t("Application data");
@@ -169,8 +189,21 @@ export function excerpt(body, query, lead = EXCERPT_LEAD) {
  * punctuation or invisible characters. It also ends at Chinese and Japanese punctuation, which no space follows.
  * @param {string} text
  */
-export const splitLinks = (text) =>
-  text.split(/(https?:\/\/(?:[^\s<>"()“”«»、。，！？（）「」『』【】\p{C}]|\([^\s<>"()\p{C}]*\))+(?<![.,;:!?'’…\]]))/iu);
+export const splitLinks = (text) => text.split(LINK);
+
+/** The target of a link that `splitLinks` has found. @param {string} text */
+export const toUrl = (text) => text.replace(/^(?=www\.)/i, "https://");
+
+/**
+ * Removes the space around a typed message. The first of several lines keeps its indentation, as code needs.
+ * @param {string} typed
+ */
+export function trimMessage(typed) {
+  const text = typed.trim();
+  if (!text.includes("\n")) return text;
+  const space = typed.slice(0, typed.length - typed.trimStart().length);
+  return space.slice(space.lastIndexOf("\n") + 1) + text;
+}
 
 /** `URL.parse` and `URL.canParse` are missing on iOS 16. @param {string} text */
 function parseUrl(text) {

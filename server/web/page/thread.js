@@ -1,12 +1,14 @@
 // The open conversation: its header, and its messages with endless scrolling.
 
-import { retry } from "../lib/util.js";
+import { bareOf, resourceOf, retry } from "../lib/util.js";
+import { attention } from "./attention.js";
 import { hasTouchKeyboard } from "./composer.js";
 import { canModerate, chooseNotify, showDetails } from "./details.js";
-import { arrange, avatar, button, fill, h, hasAttention, icon, iconButton, update, useArrowKeys } from "./dom.js";
+import { arrange, avatar, button, fill, h, icon, iconButton, update, useArrowKeys } from "./dom.js";
 import { listOf, t } from "./language.js";
 import { renderMessage } from "./message.js";
 import { day, explain, faceOf } from "./text.js";
+import { Uploads } from "./uploads.js";
 
 /** @import { Context } from "./message.js" */
 
@@ -20,6 +22,8 @@ const PRELOAD_PX = 400;
 const FOLLOW_PX = 40;
 /** An author's messages are grouped unless they are further apart than this. */
 const GROUP_MS = 5 * 60_000;
+/** Above the bottom, the read position is published no more often than this. */
+const READ_INTERVAL_MS = 1_000;
 
 export class Thread {
   #context;
@@ -45,17 +49,22 @@ export class Thread {
   #isFollowing = true;
   #isSeeking = false;
   #scrollTop = 0;
+  #readTimer = 0;
+  #closed = new AbortController();
   /** @type {string | undefined} The id of the search result that is highlighted. */
   #sought;
   /** @type {import("../althing.js").Excerpt | undefined} Replaces the newest messages, for an old search result. */
   #excerpt;
   #firstLoad;
+  #uploads;
 
   /** @param {Context} context */
   constructor(context) {
     const { app, conversation, composer } = context;
     this.#context = context;
     this.conversation = conversation;
+    this.#uploads = new Uploads(context);
+    this.#list.after(this.#uploads.element);
     this.element = h("div", { class: conversation.isGroup ? "thread in-group" : "thread" },
       h("div", { class: "bar" },
         iconButton("back", t("Back to chats"), () => app.open(null)),
@@ -70,6 +79,8 @@ export class Thread {
     composer.onSend = () => this.#follow();
     useArrowKeys(this.#scroller, "li");
     this.#scroller.addEventListener("scroll", () => this.#onScroll());
+    // An application's page can scroll the element into view.
+    addEventListener("scroll", () => this.#markSeen(), { capture: true, signal: this.#closed.signal });
     this.element.addEventListener("dragover", (event) => event.preventDefault());
     this.element.addEventListener("drop", (event) => composer.offerFiles(event, event.dataTransfer));
     this.#resizes.observe(this.#scroller);
@@ -113,6 +124,9 @@ export class Thread {
   }
 
   close() {
+    this.#closed.abort();
+    clearTimeout(this.#readTimer);
+    attention().followed.delete(this.conversation);
     this.#resizes.disconnect();
     this.element.remove();
   }
@@ -134,6 +148,7 @@ export class Thread {
     const before = anchor ? bottomOf(anchor) : 0;
     this.#renderMessages(older);
     if (this.#excerpt?.isJoined) this.#excerpt = undefined;
+    this.#uploads.render();
     this.#typing.hidden = this.conversation.typing.length === 0;
     if (this.#isFollowing) scroller.scrollTop = scroller.scrollHeight;
     else if (anchor?.isConnected && bottomOf(anchor) !== before) scroller.scrollTop += bottomOf(anchor) - before;
@@ -151,6 +166,7 @@ export class Thread {
     const presence = contact?.isPending ? t("request sent") : contact && presences[contact.presence];
     let subtitle = isGroup ? topic || t("Group")
       : [domain !== ownDomain && domain, presence].filter(Boolean).join(" · ");
+    if (resourceOf(id)) subtitle = t("Private chat in {name}", { name: app.chat.conversation(bareOf(id)).title });
     const names = listOf(typing);
     if (names) subtitle = isGroup ? t("{names} typing…", { names, count: typing.length }) : t("typing…");
     update(this.#title, [title, subtitle, face, presence], () => [
@@ -216,13 +232,44 @@ export class Thread {
     this.#jump.hidden = this.#isFollowing;
   }
 
+  /** The lower edge of the messages in view, if there are any. The window can cut off an embedded element. */
+  get #view() {
+    const box = this.#scroller.getBoundingClientRect();
+    const bottom = Math.min(box.bottom, innerHeight);
+    return Math.max(box.top, 0) < bottom ? { bottom, isCut: box.bottom - bottom > FOLLOW_PX } : undefined;
+  }
+
+  get #canMarkSeen() {
+    const { app, conversation } = this.#context;
+    const isSettled = this.#hasLoaded && !this.#isSeeking && !this.#excerpt;
+    return isSettled && conversation.unread > 0 && attention().isPresent && app.chat.state === "online";
+  }
+
+  /** Moves the read position to the last message that the user sees. */
+  #markSeen() {
+    const { app, conversation } = this.#context;
+    const isAtEnd = this.#isFollowing && this.#view?.isCut === false;
+    if (isAtEnd) attention().followed.add(conversation);
+    else attention().followed.delete(conversation);
+    if (!this.#canMarkSeen) return;
+    if (isAtEnd) conversation.markRead().catch(app.report);
+    else this.#readTimer ||= setTimeout(() => this.#markSeenAboveEnd(), READ_INTERVAL_MS);
+  }
+
+  /** A message counts once its end is in view. */
+  #markSeenAboveEnd() {
+    this.#readTimer = 0;
+    const view = this.#view;
+    if (!view || !this.#canMarkSeen) return;
+    const last = this.conversation.messages.findLast(({ key, isOwn }) =>
+      !isOwn && (this.#rows.get(key)?.getBoundingClientRect().bottom ?? Infinity) <= view.bottom);
+    if (last) this.conversation.markReadUpTo(last).catch(this.#context.app.report);
+  }
+
   #onScroll() {
     this.#trackScrolling();
+    this.#markSeen();
     if (!this.#hasLoaded || this.#isSeeking || this.#scroller.clientHeight === 0) return;
-    const { app, conversation } = this.#context;
-    if (this.#isFollowing && conversation.unread > 0 && hasAttention() && app.chat.state === "online") {
-      conversation.markRead().catch(app.report);
-    }
     if (this.#loading !== "idle") return;
     const below = this.#scroller.scrollHeight - this.#scrollTop - this.#scroller.clientHeight;
     if (this.#excerpt && below < PRELOAD_PX) void this.#extend("newer");

@@ -10,7 +10,7 @@ import { gzipSync } from "node:zlib";
 import { ANN, BEN, Server } from "./server.js";
 
 const ROOT = join(import.meta.dirname, "..");
-const MAX_GZIPPED_BYTES = 33_000;
+const MAX_GZIPPED_BYTES = 35_000;
 const PROJECT = {
   "package.json": `{ "private": true, "type": "module" }`,
   "index.html": `<script type="module" src="/main.ts"></script>`,

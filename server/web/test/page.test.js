@@ -1,9 +1,8 @@
-// The parts of the web chat that need no browser: mentions, drafts, colours, and importing the element on a server.
+// The parts of the web chat that need no browser: mentions, colours, and importing the element on a server.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import { Drafts } from "../page/drafts.js";
 import { findMentioned, suggest } from "../page/mentions.js";
 
 const PEOPLE = ["Ann", "Ann Lee", "José Núñez", "张三", "C++ (bot)", ".*"].map((name, index) => ({ id: `u${index}@example.org`, name }));
@@ -42,26 +41,6 @@ test("a text mentions the longest name that fits, except in code and quotations"
   ]) {
     assert.deepEqual(namesOf(findMentioned(body, PEOPLE)), expected, body);
   }
-});
-
-test("drafts are kept per user and conversation, and leave nothing behind", () => {
-  const items = new Map();
-  const storage = { getItem: (key) => items.get(key) ?? null, setItem: items.set.bind(items), removeItem: items.delete.bind(items) };
-  const [firstTab, secondTab, other] = ["ann", "ann", "ben"].map((user) => new Drafts(storage, user));
-  firstTab.set("cleo", { text: "one" });
-  secondTab.set("dan", { text: "two" });
-  other.set("cleo", { text: "three" });
-  assert.deepEqual([secondTab.get("cleo"), firstTab.get("dan")], [{ text: "one" }, { text: "two" }]);
-  firstTab.clear();
-  assert.deepEqual([firstTab.get("dan"), other.get("cleo")], [undefined, { text: "three" }]);
-  other.set("cleo", { text: " " });
-  assert.equal(items.size, 0);
-});
-
-test("a damaged or full storage does not stop the user from typing", () => {
-  const drafts = new Drafts({ getItem: () => "{", setItem: () => assert.fail("full") }, "ann");
-  drafts.set("ben", { text: "one" });
-  assert.equal(drafts.get("ben"), undefined);
 });
 
 test("browsers without light-dark() get the same colours", () => {

@@ -172,6 +172,64 @@ async function joinRoomAndMention(ann) {
   await browser.find("nav .preview", "Ann Berg");
 }
 
+/** An app's user writes privately through the room, and calls. */
+async function hearFromApp(session) {
+  const { xml } = friend;
+  const occupant = `${ROOM}/Rita`;
+  await friend.xmpp.send(xml("presence", { to: occupant }, xml("x", "http://jabber.org/protocol/muc")));
+  const { from } = await friend.next("the newcomer in the room", (it) => it.name === "presence" && it.from.startsWith(`${ROOM}/J`));
+  await friend.send("message", { to: from, type: "chat", id: "aside" }, { body: "Only for you: www.example.org/menu" });
+  await browser.click("nav .row", "Only for you");
+  await browser.find("a[href='https://www.example.org/menu']");
+  await browser.type("textarea", "  one", Key.chord(Key.SHIFT, Key.ENTER));
+  await browser.type("textarea", "  two", Key.ENTER);
+  const reply = await friend.next("the private reply", (it) => it.type === "chat" && it.from === from && it.body);
+  assert.equal(reply.body, "  one\n  two");
+  await audit("private");
+  await browser.click("button", t("Back to chats"));
+
+  for (const step of ["propose", "retract"]) {
+    await friend.xmpp.send(xml("message", { to: NEWCOMER, type: "chat" }, xml(step, { xmlns: "urn:xmpp:jingle-message:0", id: "call" })));
+  }
+  await browser.click("nav .row", t("Missed call"));
+  await browser.find(".messages li", t("Missed call"));
+  await inspect("call", ["phone"]);
+
+  // Ten minutes pass without input.
+  await browser.until("the call is read", async () => (await unreadFrom(friend.bare)) === 0);
+  await evaluate(() => {
+    const { now } = Date;
+    Date.now = () => now() + 600_000;
+  });
+  await friend.send("message", { to: session, type: "chat", id: "unseen" }, { body: "Are you there?" });
+  await browser.find(".messages li", "Are you there?");
+  await browser.until("the count in the title", async () => (await browser.driver.getTitle()).startsWith("(1)"));
+  assert.equal(await unreadFrom(friend.bare), 1);
+  await browser.click("textarea");
+  await browser.until("input marks it as read", async () => (await unreadFrom(friend.bare)) === 0);
+  await browser.click("button", t("Back to chats"));
+}
+
+async function unreadFrom(peer) {
+  const { items } = await site.api("GET", `users/${NEWCOMER}/conversations`);
+  return items.find((row) => row.with === peer).unread;
+}
+
+async function followQuotationAndName() {
+  await browser.type("nav [type=search]", Key.BACK_SPACE.repeat("köln".length));
+  await browser.click("nav .row", "Of course");
+  await browser.click(".text", "The café in Köln");
+  await browser.click(".actions button", t("Reply"));
+  await browser.type("textarea", "Which one?", Key.ENTER);
+  await browser.find(".own [role=img]", t("sent"));
+  await browser.click(".bubble > blockquote button", "The café in Köln");
+  await browser.find(".sought:not(.own)", "The café in Köln");
+  await audit("quotation");
+  await browser.click("button.author", "Ann Berg");
+  await browser.find(".thread h2", "Ann Berg");
+  await browser.click("button", t("Back to chats"));
+}
+
 /** One search covers the chats and the room, including the time before the newcomer joined. */
 async function search() {
   await browser.type("nav [type=search]", "köln", Key.ENTER);
@@ -195,13 +253,63 @@ async function changePicture() {
   assert.ok(height < 500, `the dialog is stretched to ${height} px`);
 }
 
+const storedText = () => evaluate(() => JSON.stringify([localStorage, sessionStorage]));
+
+/** The page's messages and uploads get no further than the browser, as in a tunnel. An upload stops halfway. */
+const loseOutput = () => evaluate(() => {
+  const { send } = WebSocket.prototype;
+  WebSocket.prototype.send = function (frame) {
+    if (!frame.includes("<body>")) send.call(this, frame);
+  };
+  XMLHttpRequest.prototype.send = function ({ size }) {
+    this.upload.dispatchEvent(new ProgressEvent("progress", { loaded: size / 2, total: size }));
+  };
+});
+
+/** Nothing that the newcomer has written vanishes with the page, and the input warns in an encrypted chat. */
+async function useOutbox(session) {
+  await browser.click("dialog button", t("Close"));
+  await browser.type("nav [type=search]", Key.chord(Key.CONTROL, "a"), Key.BACK_SPACE);
+  await browser.click("nav .row", "Lunch");
+  await browser.type("textarea", "half a thought");
+  await browser.click("button", t("Back to chats"));
+  await browser.click("nav .row", "Rita");
+  const { xml } = friend;
+  const encryption = xml("encryption", { xmlns: "urn:xmpp:eme:0", namespace: "urn:xmpp:omemo:2" });
+  await friend.xmpp.send(xml("message", { to: session, type: "chat" }, xml("body", {}, "?"), encryption));
+  await browser.find(".composer .warning", t("This conversation is encrypted in other apps. Anything you send here is not end-to-end encrypted."));
+  await loseOutput();
+  await browser.type(".composer [type=file]", PICTURE);
+  await browser.find(".upload canvas");
+  await browser.find(".upload progress[value='0.5']");
+  await browser.type("textarea", "stuck in a tunnel", Key.ENTER);
+  await browser.find(".own [role=img]", t("sending"));
+  await audit("uploading");
+  await browser.driver.navigate().refresh();
+  const { from } = await friend.next("the stored message", ({ body }) => body === "stuck in a tunnel");
+  await browser.find(".upload .failure", t("The upload was interrupted."));
+  await watch();
+  await browser.until("the sent message has left the outbox", async () => !(await storedText()).includes("tunnel"));
+  await audit("not-sent", ["wide", "phone"]);
+  await browser.click("button", t("Back to chats"));
+  await browser.find("nav .preview", `${t("Not sent")} console.png`);
+  await browser.find("nav .preview", `${t("Draft")} half a thought`);
+  await audit("marks");
+  await browser.click("nav .row", "Rita");
+  await browser.click(".upload button", t("Discard"));
+  await browser.type(".composer [type=file]", PICTURE);
+  await friend.next("the picture", ({ body }) => body?.endsWith("console.png"));
+  await browser.click("button", t("Back to chats"));
+  return from;
+}
+
 /** Both addresses that the newcomer knows lead to the chat. The previous session must not look online. */
 async function comeBack(session, invitation) {
   // As after closing the tab.
   await evaluate(() => sessionStorage.clear());
   await browser.driver.get(ORIGIN);
   await friend.presence(session, "unavailable");
-  await browser.find("nav .row", t("Picture"));
+  await browser.find("nav .row", "Are you there?");
   await browser.driver.get(invitation);
   await inspect("used", ["phone"]);
   await browser.click("a", t("Chat in your browser"));
@@ -220,6 +328,7 @@ async function checkPolicy() {
 async function logOutAndIn() {
   await browser.click("button", t("Log out"));
   await browser.type(".login [type=password]", PASSWORD);
+  assert.doesNotMatch(await storedText(), /half a thought/);
   await browser.find(".login [autocomplete=username]", "", (input) => input.clear().then(() => true));
   await watch();
   await inspect("login", ["phone"]);
@@ -261,9 +370,11 @@ try {
   const session = await talkToInviter();
   await findColleague(ann);
   await joinRoomAndMention(ann);
+  await hearFromApp(session);
   await search();
+  await followQuotationAndName();
   await changePicture();
-  await comeBack(session, invitation);
+  await comeBack(await useOutbox(session), invitation);
   await checkPolicy();
   await logOutAndIn();
   await administer();

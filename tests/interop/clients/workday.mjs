@@ -1,4 +1,4 @@
-// A working day in the web chat, in Chromium: profiles, styling, mentions, groups, search, drafts and deleted text.
+// A working day in the web chat, in Chromium: profiles, styling, mentions, groups, search, the outbox and deleted text.
 // Usage: node workday.mjs ALTHING NODE_AS_JSON
 
 import assert from "node:assert/strict";
@@ -105,6 +105,25 @@ async function mentions() {
   await message(ben, "Done").locator(".mentions-me").waitFor();
   await inspect(ann, "styling");
   for (const page of [ann, ben]) assert.doesNotMatch(await textOf(page), /acct-/);
+}
+
+/** The last member is not among those whose profiles are loaded in advance. */
+async function largeGroup() {
+  const members = Array.from({ length: 205 }, (_, number) => BEN.replace("-2@", `-5${number}@`));
+  await Promise.all(members.map((user) => team.api("PUT", `users/${user}`, {})));
+  const zoe = await team.addUser(8, "Zoe Quist");
+  const room = await team.addGroup("Everyone", BEN, ...members, zoe);
+  await team.send(BEN, room, "Welcome, all");
+  await open(ben, "Everyone");
+  await input(ben).pressSequentially("@qui");
+  await ben.getByRole("option", { name: "Zoe Quist" }).click();
+  await input(ben).press("Enter");
+  await message(ben, "@Zoe Quist").locator(".mention").waitFor();
+  await until("the reference to Zoe", async () =>
+    JSON.stringify(await team.api("GET", `rooms/${room}/messages`)).includes(`xmpp:${zoe}`));
+  await button(ben, "Details").click();
+  await button(ben.getByRole("dialog"), "Zoe Quist").click();
+  await ben.getByRole("heading", { name: "Zoe Quist" }).waitFor();
 }
 
 async function commands() {
@@ -251,6 +270,47 @@ async function widePicture() {
   await image.first().waitFor({ state: "detached" });
 }
 
+/** Ben stays logged in on a device with three tabs. The one in which he writes loses its output, and is closed. */
+async function storedOutbox() {
+  const device = await team.newDevice();
+  const first = await device.newPage();
+  await first.goto(team.url);
+  await first.getByLabel("Stay logged in").check();
+  await team.logIn(first, BEN);
+  const others = [await device.newPage(), await device.newPage()];
+  const frames = [];
+  for (const tab of others) {
+    tab.on("websocket", (socket) => socket.on("framesent", ({ payload }) => payload.includes("<body>") && frames.push(payload)));
+    await tab.goto(team.url);
+    await tab.getByRole("navigation").waitFor();
+  }
+  await first.getByTitle(ANN).click();
+  await input(first).fill("in a tunnel");
+  await chatRow(others[0], "Draft in a tunnel").waitFor();
+  await first.evaluate(() => (WebSocket.prototype.send = () => {}));
+  await input(first).press("Enter");
+  const findWaiting = async () => (await navigator.locks.query()).pending.filter(({ name }) => name.startsWith("althing-outbox"));
+  await until("both tabs wait for the first", async () => (await first.evaluate(findWaiting)).length === 2);
+  assert.deepEqual(frames, []);
+  await first.close();
+  await message(ann, "in a tunnel").waitFor();
+  await until("the outbox is empty", async () => !(await storedBy(others[0])).includes("tunnel"));
+  assert.equal(frames.length, 1);
+
+  const [tab] = others;
+  await tab.bringToFront();
+  await tab.getByTitle(ANN).click();
+  await tab.route("**/upload/**", (route) => route.abort(), { times: 1 });
+  await tab.locator("input[type=file]").setInputFiles(await drawPicture("broken.png", [300, 200]));
+  await tab.locator(".upload").getByText("Not sent: The upload was interrupted.").waitFor();
+  await chatRow(tab, "Not sent broken.png").waitFor();
+  await inspect(tab, "broken-upload");
+  await button(tab, "Retry").click();
+  await ann.getByAltText("broken.png").waitFor();
+  await chatRow(tab, "Not sent").waitFor({ state: "detached" });
+  await device.close();
+}
+
 async function passwordAndLogout() {
   await ann.getByTitle("Your profile").click();
   await button(ann, "Change password").click();
@@ -286,5 +346,5 @@ async function changingAttribute() {
 
 await team.run("workday", [
   profile, group, styling, mentions, commands, directory, moderation, search, unreadWithoutFocus, drafts, deletedText, widePicture,
-  passwordAndLogout, changingAttribute,
+  storedOutbox, passwordAndLogout, largeGroup, changingAttribute,
 ]);

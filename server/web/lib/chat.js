@@ -132,7 +132,13 @@ class Chat {
 
   /** @param {string} id */
   conversation(id) {
-    return this.#list.find(id) ?? this.#list.get(parseAddress(id));
+    return this.#list.find(id) ?? this.#list.get(this.#parsePeer(id));
+  }
+
+  /** An address, or the `group/nickname` of an occupant. @param {string} id */
+  #parsePeer(id) {
+    const person = parsePerson(id);
+    return this.#list.isOccupant(person) ? person : parseAddress(id);
   }
 
   /** @param {string} id */
@@ -197,13 +203,13 @@ class Chat {
 
   /** @param {string} id */
   async block(id) {
-    await this.#contacts.block(parseAddress(id), true);
+    await this.#contacts.block(this.#parsePeer(id), true);
   }
 
   /** @param {string} id */
   async unblock(id) {
     // Another client can have blocked a single device.
-    await this.#contacts.block(this.#contacts.blocked.has(id) ? id : parseAddress(id), false);
+    await this.#contacts.block(this.#contacts.blocked.has(id) ? id : this.#parsePeer(id), false);
   }
 
   /** @type {Api["setPresence"]} */

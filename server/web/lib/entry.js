@@ -1,5 +1,6 @@
 // Reads a message stanza as an entry of a conversation: a new message, or a follow-up to an earlier one.
 
+import { findCall, readCallStep } from "./calls.js";
 import { readMentions } from "./mentions.js";
 import { bareOf, isAddress, randomId, resourceOf } from "./util.js";
 import { NS, attr, child, children, text } from "./xml.js";
@@ -56,8 +57,7 @@ function readContent(message) {
   const pgp = child(message, "x", "jabber:x:encrypted") ?? child(message, "openpgp", "urn:xmpp:openpgp:0");
   const isPgpOrOtr = body && (pgp || body.startsWith("?OTR:"));
   if (omemo || isPgpOrOtr || child(message, "encryption", "urn:xmpp:eme:0")) unsupported = "encrypted";
-  if (child(message, "propose", "urn:xmpp:jingle-message:0")) unsupported = "call";
-  if (child(message, "invite", "urn:xmpp:call-invites:0")) unsupported = "call";
+  if (findCall(message)) unsupported = "call";
   const json = child(message, "json", NS.json);
   const invitation = attr(child(message, "x", NS.invitation), "jid");
   if (!body && !json && !invitation && !unsupported) return null;
@@ -91,24 +91,31 @@ export function readEntry(message, user, time, archiveId) {
   const fastening = child(message, "apply-to", "urn:xmpp:fasten:0");
   const retraction = child(message, "retract", NS.retraction) ?? (child(fastening, "retract", "*") && fastening);
   const emojis = children(reactions, "reaction").map(text).filter((it) => it && it.length <= MAX_EMOJI_LENGTH);
+  const peer = bare === user ? attr(message, "to") || user : sender;
+  const isAside = !isGroup && Boolean(room) && !child(room, "invite");
+  // XEP-0045 §7.5: in a private message, only the nickname tells the occupants apart.
+  const isWithOccupant = isAside && Boolean(resourceOf(peer));
+  const party = isWithOccupant && bare !== user ? sender : bare;
+  const occupantId = isGroup || isWithOccupant ? attr(child(message, "occupant-id", NS.occupant), "id") : "";
   return {
     id,
     key: id || randomId(),
     clientId: attr(message, "id"),
     originId: attr(child(message, "origin-id", NS.ids), "id"),
-    conversation: bare === user ? bareOf(attr(message, "to") || user) : bare,
+    conversation: isWithOccupant ? peer : bareOf(peer),
     isGroup,
-    /** A private message between occupants, or a room's notice. */
-    isAside: !isGroup && Boolean(room) && !child(room, "invite"),
+    /** A room's notice. */
+    isAside: isAside && !isWithOccupant,
     /** A command, or a reply to it that only the user gets. The archive has neither. */
     isPrivate: isGroup && !id && Boolean(child(message, "private", NS.commands)),
     /** The user on whose behalf a room sends this invitation (XEP-0045 §7.8.2). */
     inviter: !isGroup && sender === bare ? bareOf(attr(child(room, "invite"), "from")) : "",
     sender,
     /** Nicknames change hands, so the occupant id identifies an author in a group (XEP-0421). */
-    author: isGroup ? attr(child(message, "occupant-id", NS.occupant), "id") || sender : bare,
+    author: isGroup ? occupantId || sender : party,
+    occupantId,
     /** The author's real address, if the stanza has it. */
-    address: isGroup ? bareOf(attr(child(room, "item"), "jid")) : bare,
+    address: isGroup ? bareOf(attr(child(room, "item"), "jid")) : party,
     nickname: isGroup ? resourceOf(sender) : "",
     time,
     isDelayed: Boolean(child(message, "delay", NS.delay)),
@@ -120,6 +127,8 @@ export function readEntry(message, user, time, archiveId) {
     retracts: attr(retraction, "id"),
     bounces: attr(child(message, "bounced", BOUNCE), "id"),
     bounceCondition: attr(child(message, "bounced", BOUNCE), "condition"),
+    callId: attr(findCall(message), "id"),
+    callStep: readCallStep(message),
     reactsTo: attr(reactions, "id"),
     emojis: [...new Set(emojis)].slice(0, MAX_REACTIONS),
     marks: attr(child(message, "displayed", NS.markers) ?? child(message, "acknowledged", NS.markers), "id"),

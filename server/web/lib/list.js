@@ -7,7 +7,7 @@ import { Feed } from "./feed.js";
 import { EXCLUDED, MAX_ENTERED } from "./group.js";
 import { Search } from "./search.js";
 import {
-  bareOf, coalesce, domainOf, evict, limitConcurrency, retry, sleep, takeTurns, tolerate, within,
+  bareOf, coalesce, domainOf, evict, limitConcurrency, resourceOf, retry, sleep, takeTurns, tolerate, within,
 } from "./util.js";
 import { NS, attr, child, children, readError, stanza, text, xml } from "./xml.js";
 
@@ -83,9 +83,19 @@ export class List {
     return this.#conversations.get(id);
   }
 
+  /** Whether this is the `group/nickname` of someone in a group on this server. @param {string} id */
+  isOccupant(id) {
+    return Boolean(resourceOf(id)) && this.#services.has(domainOf(id));
+  }
+
+  /** @param {string} id */
+  #isGroup(id) {
+    return !resourceOf(id) && this.#services.has(domainOf(id));
+  }
+
   /** @param {string} id */
   get(id) {
-    const isGroup = this.#services.has(domainOf(id));
+    const isGroup = this.#isGroup(id);
     let conversation = this.find(id);
     if (conversation?.isGroup !== isGroup) {
       this.#conversations.set(id, (conversation = new Conversation(id, isGroup, this)));
@@ -95,7 +105,9 @@ export class List {
 
   /** @param {Entry} entry @returns {Conversation | undefined} */
   route(entry) {
-    if (entry.isAside || entry.isGroup !== this.#services.has(domainOf(entry.conversation))) return undefined;
+    if (entry.isAside || entry.isGroup !== this.#isGroup(entry.conversation)) return undefined;
+    // Only a client that is in a remote group can answer its occupants.
+    if (resourceOf(entry.conversation) && !this.isOccupant(entry.conversation)) return undefined;
     // A stranger's typing does not start a conversation.
     return entry.id || entry.content ? this.get(entry.conversation) : this.find(entry.conversation);
   }
@@ -175,12 +187,27 @@ export class List {
     if (group.role || !this.#followed?.has(id)) return;
     await group.enter().catch(tolerate(...UNAVAILABLE));
     if (!group.visit || !this.#followed.has(id)) return group.quit();
-    const query = xml`<pubsub xmlns="${NS.pubsub}"><items node="${NS.displayed}"><item id="${id}"/></items></pubsub>`;
-    const stored = await this.context.stream.request("get", query).catch(tolerate("item-not-found"));
-    const position = readPosition(child(child(stored, "items"), "item"));
+    const position = await this.fetchPosition(id);
     timeline.readUpTo(position);
     await conversation.history({ limit: 1 });
     if (position && !timeline.find(position)) await conversation.history({ limit: MAX_GUEST_UNREAD });
+  }
+
+  /** The published read position (XEP-0490), for a conversation that the server does not list. @param {string} id */
+  async fetchPosition(id) {
+    const query = xml`<pubsub xmlns="${NS.pubsub}"><items node="${NS.displayed}"><item id="${id}"/></items></pubsub>`;
+    const stored = await this.context.stream.request("get", query).catch(tolerate("item-not-found"));
+    return readPosition(child(child(stored, "items"), "item"));
+  }
+
+  /** Loads the recent private chats with a group's occupants, which the server does not list. @param {string} id */
+  async findPrivateChats(id) {
+    const { entries } = await retry(() => this.feed.query({ with: id }, xml`<before/>`));
+    // Some apps send their read markers as private messages to their own nickname.
+    const messages = entries.filter((entry) => entry.content && this.isOccupant(entry.conversation));
+    for (const occupant of new Set(messages.map((entry) => entry.conversation))) {
+      await retry(() => this.get(occupant).history({ limit: 1 }));
+    }
   }
 
   /**
@@ -220,7 +247,8 @@ export class List {
     const carbon = child(child(child(own, "*", NS.carbons), "forwarded", NS.forward), "message", NS.client);
     if (attr(carbon ?? message, "type") === "error") {
       const error = carbon ?? message;
-      this.find(bareOf(attr(error, "from")))?.bounce(attr(error, "id"), readError(child(error, "error")));
+      const sender = attr(error, "from");
+      (this.find(sender) ?? this.find(bareOf(sender)))?.bounce(attr(error, "id"), readError(child(error, "error")));
     } else if (child(own, "entry", NS.inbox)) {
       this.#rows.push(message);
     } else if (node === NS.nick) {

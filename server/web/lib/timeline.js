@@ -3,6 +3,7 @@
 // The log is a gapless end of the archive. A follow-up to a message that is not loaded takes effect when older entries
 // are added, because the whole log is then folded again.
 
+import { mergeOutcomes } from "./calls.js";
 import { isMention } from "./mentions.js";
 import { evict } from "./util.js";
 
@@ -16,6 +17,7 @@ import { evict } from "./util.js";
  * @property {boolean} isEdited
  * @property {Map<string, Entry>} reactions Each author's latest.
  * @property {Item} [parent] The message to which it replies.
+ * @property {import("../althing.js").CallOutcome} [callOutcome]
  */
 /**
  * @typedef {object} Reader The user, as the reader of one conversation.
@@ -114,9 +116,24 @@ export class Timeline {
   }
 
   /** The author's own message with this id (XEP-0308 §4, XEP-0424 §5). @param {Entry} entry @param {string} id */
-  #findOwn({ author }, id) {
+  #findOwn({ author, occupantId }, id) {
     const item = (this.#places.get(id) ?? this.#places.get(`${author} ${id}`))?.item;
-    return item?.entry.author === author ? item : undefined;
+    // In a private chat, someone else can have taken the author's nickname. A tombstone may lack the occupant id.
+    const isSameOccupant = !item?.content || item.entry.occupantId === occupantId;
+    return item?.entry.author === author && isSameOccupant ? item : undefined;
+  }
+
+  /** Records the outcome of a call, and returns the call if the entry concerns the user. @param {Entry} entry */
+  #endCall(entry) {
+    const step = entry.callStep;
+    const call = step && this.resolve(entry, step.id)?.item;
+    if (!step || call?.content?.unsupported !== "call") return undefined;
+    if (step.isByCaller !== (entry.author === call.entry.author)) return undefined;
+    // In a group, the responses of others matter only to the caller, and only if they answer.
+    const isAnswerToUser = this.isOwn(call.entry) && step.outcome === "answered";
+    if (entry.isGroup && !step.isByCaller && !this.isOwn(entry) && !isAnswerToUser) return undefined;
+    call.callOutcome = mergeOutcomes(call.callOutcome, step.outcome);
+    return call;
   }
 
   /** Applies the next entry, and returns the earlier message that it changes. @param {Entry} entry */
@@ -153,9 +170,11 @@ export class Timeline {
       }
       if (this.isOwn(entry)) this.#readByUser = position;
     }
+    target ??= this.#endCall(entry);
     if (!target && (entry.retracts || entry.replaces || entry.reactsTo)) this.strays.add(entry);
     const marked = this.resolve(entry, entry.marks)?.position ?? -1;
-    const names = [entry.clientId, entry.originId, entry.tombstone].map((id) => item && id && `${author} ${id}`);
+    const names = [entry.clientId, entry.originId, entry.tombstone, entry.callId]
+      .map((id) => item && id && `${author} ${id}`);
     for (const name of [entry.id, entry.key, ...names]) {
       if (name) this.#places.set(name, { position, item });
     }
@@ -308,6 +327,11 @@ export class Timeline {
     return this.#countUnread([...this.#readIds, this.seenKey]);
   }
 
+  /** Whether this message or an earlier one is unread. @param {Item} item */
+  hasUnreadUpTo({ position }) {
+    return this.unread > this.#unreadIn(position, Infinity).length;
+  }
+
   /** The messages that a new read position may cover. An encrypted one stays unread for a device that can show it. */
   get reportable() {
     const count = this.#countUnread([...this.#readIds]);
@@ -352,7 +376,7 @@ export class Timeline {
   }
 
   /** @param {Item} item @returns {Message} */
-  #describe({ entry, position, content, isEdited, reactions, parent }) {
+  #describe({ entry, position, content, isEdited, reactions, parent, callOutcome }) {
     const isOwn = this.isOwn(entry);
     const error = content && (this.#errors.get(entry) ?? null);
     const votes = content ? [...reactions.values()] : [];
@@ -376,6 +400,7 @@ export class Timeline {
       data: content?.data,
       file: content?.file ?? null,
       replyTo: content && entry.content?.repliesTo ? replyTo : null,
+      originalId: (content && (replyTo.id ?? original?.id)) ?? null,
       invitation: content?.invitation ?? null,
       reactions: [...new Set(votes.flatMap((vote) => vote.emojis))].map((emoji) => {
         const voters = votes.filter((vote) => vote.emojis.includes(emoji));
@@ -386,6 +411,7 @@ export class Timeline {
       isEdited: isEdited && Boolean(content),
       isRetracted: !content,
       unsupported: content?.unsupported ?? null,
+      callOutcome: (content && callOutcome) ?? null,
     };
   }
 }

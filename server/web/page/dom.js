@@ -107,9 +107,6 @@ export function useArrowKeys(parent, selector) {
   });
 }
 
-/** Whether the user can be assumed to be looking at the page. */
-export const hasAttention = () => !document.hidden && document.hasFocus();
-
 /** @param {keyof typeof ICONS} name */
 export function icon(name) {
   const svg = document.createElementNS("http://www.w3.org/2000/svg", "svg");

@@ -14,8 +14,10 @@ const AT = String.raw`(?<![\p{Script=Latin}\p{N}])@`;
 const UNFINISHED = new RegExp(String.raw`${AT}(?!\s)([^@\n]*)$`, "u");
 const MAX_NAME_LENGTH = 100;
 const MAX_SUGGESTIONS = 6;
-/** Each person costs a request for their profile. Recent authors come first. */
-const MAX_PEOPLE = 200;
+/** Each person costs a request for their profile, so only these are loaded in advance. Recent authors come first. */
+const MAX_PRELOADED = 200;
+/** Typing a name loads this many more. Any other member is found by their nickname or user name. */
+const MAX_SEARCHED = 2_000;
 /** Mentions are counted among this many unread messages. */
 const MAX_COUNTED = 500;
 
@@ -82,8 +84,10 @@ export class Mentions {
   #chat;
   #conversation;
   #input;
-  /** @type {string[]} */
-  #members = [];
+  /** The members with their last known names. @type {Map<string, Person>} */
+  #members = new Map();
+  /** Stops following the profiles that are loading. @type {(() => void) | undefined} */
+  #unsubscribe;
   /** Tells apart people with the same name. @type {Map<string, string>} */
   #chosen = new Map();
   /** @type {{ key: string, pattern?: RegExp }} */
@@ -102,21 +106,41 @@ export class Mentions {
       this.#suggest();
       if (event instanceof InputEvent && event.data === "@") void this.load();
     });
+    input.addEventListener("blur", () => {
+      this.#unsubscribe?.();
+      this.#unsubscribe = undefined;
+    });
   }
 
   /** Reads the members. A group can hide them, which leaves the authors of the loaded messages. */
   async load() {
     if (!this.#conversation.isGroup) return;
-    const members = (await this.#conversation.members().catch(() => [])).map(({ id }) => id);
-    if (members.join() === this.#members.join()) return;
-    this.#members = members;
+    const members = await this.#conversation.members().catch(() => []);
+    if (members.map(({ id }) => id).join() === [...this.#members.keys()].join()) return;
+    this.#members = new Map(members.map(({ id, name }) => [id, { id, name, picture: null }]));
     if (this.#input.matches(":focus")) this.#suggest();
+  }
+
+  /** Loads the names of a large group's other members, and suggests those that fit as they arrive. */
+  #searchMembers() {
+    const ids = [...this.#members.keys()].slice(0, MAX_PRELOADED + MAX_SEARCHED);
+    for (const id of ids) this.#members.set(id, this.#chat.person(id));
+    this.#unsubscribe = this.#chat.on("person", (person) => {
+      if (!this.#members.has(person.id)) return;
+      this.#members.set(person.id, person);
+      if (suggest(this.#typed, [person]).matches.length > 0) this.#suggest();
+    });
+  }
+
+  get #typed() {
+    return this.#input.value.slice(0, this.#input.selectionStart);
   }
 
   get #people() {
     const { isGroup, messages } = this.#conversation;
-    const ids = isGroup ? [this.#chat.user, ...messages.map(({ from }) => from).reverse(), ...this.#members] : [];
-    return [...new Set(ids)].slice(0, MAX_PEOPLE).map((id) => this.#chat.person(id));
+    if (!isGroup) return [];
+    const ids = [...new Set([this.#chat.user, ...messages.map(({ from }) => from).reverse(), ...this.#members.keys()])];
+    return ids.flatMap((id, index) => (index < MAX_PRELOADED ? this.#chat.person(id) : this.#members.get(id) ?? []));
   }
 
   /** Matches the group's mentions. It stays the same object until the names change. */
@@ -134,9 +158,10 @@ export class Mentions {
   }
 
   #suggest() {
-    const { value, selectionStart } = this.#input;
+    const isNaming = UNFINISHED.exec(this.#typed.slice(-MAX_NAME_LENGTH))?.[1];
+    if (isNaming && this.#people.length > MAX_PRELOADED && !this.#unsubscribe) this.#searchMembers();
     const others = this.#people.filter(({ id }) => id !== this.#chat.user);
-    const { start, matches } = suggest(value.slice(0, selectionStart), others);
+    const { start, matches } = suggest(this.#typed, others);
     this.list.show(matches.map((person) => ({
       start,
       text: `@${person.name}`,

@@ -1,13 +1,13 @@
 // One message: its bubble, reactions and actions.
 
-import { canModerate } from "./details.js";
+import { canModerate, linkToChat } from "./details.js";
 import { confirmAction, pickReaction, reportMessage, showPicture } from "./dialogs.js";
 import { avatar, button, h, icon, iconButton, link, spoken, tinted } from "./dom.js";
 import { listOf, locale, t } from "./language.js";
 import { playerType, renderPlayer } from "./player.js";
 import { parseStyling } from "./styling.js";
 import {
-  APPS_URL, authorOf, clock, displayText, explain, fileName, isEmojiOnly, isOwnUpload, summary,
+  APPS_URL, authorOf, clock, displayText, explain, fileName, isEmojiOnly, isOwnUpload, summary, toUrl,
 } from "./text.js";
 
 /** @import { Attachment, Conversation, Message } from "../althing.js" */
@@ -28,7 +28,7 @@ export function renderMessage(context, message, mentions) {
   const isMention = showsAuthor && message.mentionsMe;
   const hasActions = (status === "sent" || status === "read") && !message.isRetracted && !message.isPrivate;
   const author = showsAuthor
-    ? tinted(h("bdi", { class: "author", title: message.from }, message.name), message.from)
+    ? renderAuthor(context, message)
     : spoken(`${authorOf(conversation, message)}:`);
   const meta = h("bdi", { class: "meta" },
     message.isPrivate && `${t("only visible to you")} · `,
@@ -41,13 +41,24 @@ export function renderMessage(context, message, mentions) {
       showsAuthor && avatar(app.chat.person(message.from)),
       author,
       isMention && spoken(t("mentions you:")),
-      replyTo && quotation(conversation, replyTo),
+      replyTo && quotation(context, message, replyTo),
       h("div", { class: "body", dir: "auto" }, ...content(app, message, mentions), meta),
       hasActions && actions(context, message),
     ),
     message.reactions.length > 0 && reactions(context, message),
     status === "failed" && failure(context, message),
   ];
+}
+
+/** @param {Context} context @param {Message} message */
+function renderAuthor({ app, conversation }, { from, name }) {
+  const label = h("bdi", {}, name);
+  const author = (from !== conversation.id && linkToChat(app, from, label)) || label;
+  author.classList.add("author");
+  author.title = from;
+  // Tab would otherwise stop at each message. The keyboard reaches the same chats through the list of members.
+  if (author !== label) author.tabIndex = -1;
+  return tinted(author, from);
 }
 
 /** @param {"sending" | "sent" | "read"} status */
@@ -57,16 +68,21 @@ function statusIcon(status) {
 }
 
 /**
- * @param {Conversation} conversation
+ * @param {Context} context
+ * @param {Message} reply
  * @param {NonNullable<Message["replyTo"]>} replyTo
  */
-function quotation(conversation, { id, name, body }) {
+function quotation({ app, conversation }, reply, { id, name, body }) {
   const original = conversation.messages.findLast((message) => message.id === id);
   const missing = id ? t("Message deleted") : t("Earlier message");
-  return h("blockquote", {},
+  const lines = [
     h("b", { class: "line" }, original ? authorOf(conversation, original) : name),
     h("bdi", { class: "line" }, original ? summary(original) : body || missing),
-  );
+  ];
+  const { originalId } = reply;
+  if (!originalId) return h("blockquote", {}, ...lines);
+  const click = () => app.reveal({ ...reply, id: originalId });
+  return h("blockquote", {}, h("button", { type: "button", title: t("Go to this message"), click }, ...lines));
 }
 
 /** @param {Message} message */
@@ -82,6 +98,11 @@ export const isEditable = ({ isOwn, isPrivate, status, body, file, invitation, u
 function content(app, message, mentions) {
   const { body, file, invitation } = message;
   if (message.isRetracted) return [h("i", {}, summary(message))];
+  if (message.callOutcome === "missed" && !message.isOwn) {
+    const advice = t("Missed call. To make and answer calls, use an XMPP app.");
+    return [h("i", {}, advice, " ", link(APPS_URL, t("XMPP apps")))];
+  }
+  if (message.callOutcome) return [h("i", {}, summary(message))];
   if (message.unsupported) {
     const advice = message.unsupported === "call"
       ? t("Call. To make and answer calls, use an XMPP app.")
@@ -116,7 +137,7 @@ function appendParts(parent, parts) {
 
 /** @param {Exclude<Part, string>} part */
 function createStyled({ style, children }) {
-  if (style === "link") return link(String(children[0]));
+  if (style === "link") return link(toUrl(String(children[0])));
   if (style === "mention") return h("bdi", { class: "mention" });
   if (style === "directive") return h("span", { class: "directive" });
   // Code can scroll sideways, which needs the focus.

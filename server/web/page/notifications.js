@@ -4,7 +4,7 @@
 // have a conversation in view. It also registers for pushes, which the server sends while that tab is not connected.
 
 import { backOff } from "../lib/util.js";
-import { hasAttention } from "./dom.js";
+import { attention } from "./attention.js";
 import { isolate, language, t } from "./language.js";
 import { device } from "./storage.js";
 import { pushTexts, summary } from "./text.js";
@@ -49,7 +49,6 @@ export class Notifier extends EventTarget {
   push = "pending";
   #chat;
   #storage;
-  #findOpen;
   #signal;
   #isLeader = false;
   /** Counts the attempts to subscribe. Only the latest one is retried. */
@@ -61,14 +60,12 @@ export class Notifier extends EventTarget {
 
   /**
    * @param {Chat} chat @param {LoginStorage} storage
-   * @param {() => string | null} findOpen returns the id of the open conversation
    * @param {AbortSignal} signal ends with the chat
    */
-  constructor(chat, storage, findOpen, signal) {
+  constructor(chat, storage, signal) {
     super();
     this.#chat = chat;
     this.#storage = storage;
-    this.#findOpen = findOpen;
     this.#signal = signal;
     if (!isSupported) return;
     chat.on("message", (message) => this.#show(message));
@@ -197,8 +194,8 @@ export class Notifier extends EventTarget {
     this.#withdraw(message);
     const chat = this.#chat;
     const conversation = chat.conversation(message.conversation);
-    const isInView = hasAttention() && this.#findOpen() === conversation.id;
-    if (!this.#isLeader || this.state !== "on" || isInView || !chat.alerts(message)) return;
+    const isSeen = attention().isWatching(conversation);
+    if (!this.#isLeader || this.state !== "on" || isSeen || !chat.alerts(message)) return;
     this.#enqueue(async () => {
       const registration = await navigator.serviceWorker.ready;
       const current = conversation.messages.findLast(({ key }) => key === message.key);

@@ -94,7 +94,7 @@ test("random texts lose only block markers, and their spans are well formed", ()
 test("hostile texts take linear time, and yield few elements", () => {
   // Quadratic time would take minutes.
   const MAX_CPU_MS = 5_000;
-  for (const unit of ["*a ", " *", "*_~`", "*a* ", ">", "> a\n", "\n", "```\n", "http://(", "http://a_", "_", "@", "@Ann "]) {
+  for (const unit of ["*a ", " *", "*_~`", "*a* ", ">", "> a\n", "\n", "```\n", "http://(", "http://a_", "www.a.b,", "www.a-", "_", "@", "@Ann "]) {
     const body = unit.repeat(250_000 / unit.length);
     const before = process.cpuUsage();
     const parts = parseStyling(body, NAMES);

@@ -3,13 +3,27 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ChatError } from "../lib/util.js";
-import { displayText, excerpt, explain, isEmojiOnly, isOwnUpload, splitLinks, summary } from "../page/text.js";
+import { displayText, excerpt, explain, isEmojiOnly, isOwnUpload, splitLinks, summary, toUrl, trimMessage } from "../page/text.js";
 
 test("a link ends before the punctuation of its sentence", () => {
   const url = "https://x.org/wiki/日本_(国)";
   for (const [before, after] of [["見て", "。次の文"], ["（", "）です"], ["“", "”"], ["«", "»"], ["‘", "’"], ["(", ")."], ["", "…"]]) {
     assert.deepEqual(splitLinks(before + url + after), [before, url, after]);
   }
+});
+
+test("a host name that starts with www. is a link", () => {
+  assert.deepEqual(splitLinks("see www.x.org/a?b, (WWW.y.org)."), ["see ", "www.x.org/a?b", ", (", "WWW.y.org", ")."]);
+  assert.deepEqual(["www.x.org", "http://www.x.org"].map(toUrl), ["https://www.x.org", "http://www.x.org"]);
+  for (const text of ["www.", "www.wow", "awww.so.cute", "ann@www.x.org", "www.x.org@y.org", "/var/www.x.org", "ftp://www.x.org"]) {
+    assert.deepEqual(splitLinks(text), [text]);
+  }
+});
+
+test("indented code keeps its first line", () => {
+  assert.equal(trimMessage(" \n    if a:\n        b\n\n"), "    if a:\n        b");
+  assert.equal(trimMessage("  /roll \n"), "/roll");
+  assert.equal(trimMessage(" \n "), "");
 });
 
 test("a failed upload is not blamed on the recipient", () => {

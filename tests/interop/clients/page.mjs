@@ -126,7 +126,10 @@ async function firstUnread(eve) {
   const divider = message(page, "missed 0.").getByText("Unread messages");
   const { y } = await divider.boundingBox();
   assert.ok(y > 0 && y < WIDE.height, `the first unread message is at ${y} px`);
-  assert.ok((await page.title()).startsWith(`(${HISTORY})`));
+  // The messages in view count as read, and those below them do not.
+  const countUnread = async () => Number(/^\((\d+)\)/.exec(await page.title())?.[1]);
+  await until("a read position above the bottom", async () => (await countUnread()) < HISTORY);
+  assert.ok((await countUnread()) > HISTORY - 30);
   await button(page, "Go to the newest message").click();
   await chatRow(page, "unread").waitFor({ state: "detached" });
 }

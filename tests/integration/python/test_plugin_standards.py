@@ -17,6 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from harness.endpoint import Account
 from harness.node import ROOT, Cluster, Node
 from harness.released import Node06, needs_0_6
 from harness.wait import TIMEOUT_S, until
@@ -82,6 +83,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.server.seen[model] += 1
         if model == "stall":
             self.stall()
+        elif model == "tools":
+            self.use_tool(request)
         elif model == "busy" and self.server.seen[model] == 1:
             self.respond(429, b"{}", ("Retry-After-Ms", "50"))
         elif request.get("stream"):
@@ -91,6 +94,21 @@ class Handler(http.server.BaseHTTPRequestHandler):
         else:
             reply = {"choices": [{"message": {"content": self.headers["Authorization"]}}]}
             self.respond(200, json.dumps(reply).encode(), ("Content-Type", "application/json"))
+
+    def use_tool(self, request):
+        """Calls the first tool, and then repeats its result."""
+        last = request["messages"][-1]
+        if last["role"] == "tool":
+            message, reason = {"content": f"Forecast: {last['content']}"}, "stop"
+        else:
+            function = {"name": request["tools"][0]["function"]["name"], "arguments": '{"city": "Zürich"}'}
+            message, reason = {"tool_calls": [{"index": 0, "id": "call", "function": function}]}, "tool_calls"
+        if request.get("stream"):
+            event = json.dumps({"choices": [{"delta": message, "finish_reason": reason}]}, ensure_ascii=False)
+            data = f"data: {event}\n\ndata: [DONE]\n\n".encode()
+            self.stream(data[at : at + 7] for at in range(0, len(data), 7))
+        else:
+            self.respond(200, json.dumps({"choices": [{"message": message, "finish_reason": reason}]}).encode())
 
     def do_POST(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
@@ -104,6 +122,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.stream((bytes([byte]) for byte in TEXT.encode()), kind)
         elif kind == "stall":
             self.stall()
+        elif kind == "digest":
+            self.respond(200, hashlib.sha256(body).hexdigest().encode())
         elif kind == "large":
             self.respond(200, bytes(range(256)) * int(rest))
         else:
@@ -249,6 +269,69 @@ PURE = {
 
 def test_the_standards_that_need_no_network(server):
     check(server, PURE)
+    assert server.log() == []
+
+
+STREAMS = {
+    """class Upper extends TransformStream {
+         constructor() {
+           super({ transform: (text, out) => out.enqueue(text.toUpperCase()), flush: (out) => out.enqueue("!") });
+         }
+       }
+       const { body } = await fetch(url + "/complete"); let text = "";
+       await body.pipeThrough(new TextDecoderStream()).pipeThrough(new Upper())
+         .pipeTo(new WritableStream({ write(part) { text += part; }, close() { text += "."; } }));
+       return [text, body.locked]""": [TEXT.upper() + "!.", False],
+    """const { body } = await fetch(url + "/broken");
+       return failure(() => Array.fromAsync(body.pipeThrough(new TextDecoderStream())))""": "TypeError",
+    """const response = await fetch(url + "/echo"), states = [response.bodyUsed];
+       await response.body.pipeTo(new WritableStream());
+       return [...states, response.bodyUsed, response.body instanceof ReadableStream]""": [False, True, True],
+    """const body = ReadableStream.from([utf8("a"), utf8("b")]).pipeThrough(new TransformStream());
+       return (await (await fetch(url + "/echo", { method: "POST", body, duplex: "half" })).json())[3]""": "ab",
+    # A slow reader slows down the source, and cancels it when it leaves.
+    """let count = 0; const { promise, resolve } = Promise.withResolvers();
+       const source = new ReadableStream({ pull: (it) => it.enqueue(++count), cancel: resolve });
+       for await (const value of source.pipeThrough(new TransformStream())) if (await sleep(1), value === 3) break;
+       await promise; return count < 9""": True,
+    """const { promise, resolve } = Promise.withResolvers();
+       const source = new ReadableStream({ pull: (it) => it.enqueue(1), cancel: resolve });
+       const output = source.pipeThrough(new TransformStream({ transform() { throw new RangeError(); } }));
+       return [await failure(() => Array.fromAsync(output)), (await promise).name]""": ["RangeError"] * 2,
+    """const transform = (value, out) => (value > 4 ? out.terminate() : value % 2 || out.enqueue(value));
+       const source = ReadableStream.from([1, 2, 3, 4, 5, 6]);
+       return Array.fromAsync(source.pipeThrough(new TransformStream({ transform })))""": [2, 4],
+    """const seen = [], note = (reason) => void seen.push(reason), controller = new AbortController();
+       const source = new ReadableStream({ cancel: note });
+       const piped = source.pipeTo(new WritableStream({ abort: note }), { signal: controller.signal });
+       controller.abort("enough"); await piped.catch(note); return seen""": ["enough"] * 3,
+    """const seen = [], sink = new WritableStream({ async write(value) { await sleep(1); seen.push(value); } });
+       for (const part of [[1, 2], [3]]) await ReadableStream.from(part).pipeTo(sink, { preventClose: true });
+       const writer = sink.getWriter(); writer.write(4); await writer.close();
+       return [seen, await failure(() => writer.write(5))]""": [[1, 2, 3, 4], "TypeError"],
+}
+
+
+def test_streams_are_piped(server, service):
+    check(server, STREAMS, f'const url = "{service.url}";', http=[service.url])
+    assert server.log() == []
+
+
+@pytest.mark.slow
+def test_a_bot_forwards_a_photo(server, service):
+    server.install(
+        """
+        plugin.bot({ user: "courier@localhost" }, async ({ body }, chat) => {
+          const photo = await fetch(body);
+          const receipt = await fetch(new URL("/digest", body), { method: "POST", body: photo.body });
+          await chat.reply(await receipt.text());
+        });
+        """,
+        manifest={"http": [service.url]},
+    )
+    ann, repeats = server.user(), 12 * 2**20 // 256
+    ann.chat("courier@localhost", f"{service.url}/large/{repeats}")
+    assert until(ann.body, "the reply") == hashlib.sha256(bytes(range(256)) * repeats).hexdigest()
     assert server.log() == []
 
 
@@ -447,13 +530,46 @@ def test_a_large_plugin_waits_for_the_end_of_a_rolling_upgrade(tmp_path):
         assert [Server(node).json("/") for node in cluster.nodes] == [1] * 3
 
 
-@pytest.mark.skipif(not shutil.which("npm"), reason="needs npm")
-@pytest.mark.slow
-def test_npm_packages_work_when_they_are_bundled_as_the_manual_says(server, service):
+needs_npm = pytest.mark.skipif(not shutil.which("npm"), reason="needs npm")
+POLYFILL = "--inject:web-streams-polyfill/polyfill"
+
+
+def bundle(file, options):
     run = lambda command: subprocess.check_output(command, shell=True, cwd=PACKAGES, text=True, timeout=5 * TIMEOUT_S)
     run("npm ls >/dev/null 2>&1 || npm ci --silent --ignore-scripts")
-    bundle = run("npx esbuild plugin.ts --bundle --format=esm --platform=browser --conditions=worker --minify")
-    server.api.put("/v1/plugins/test", {"source": bundle.replace("http://models.test", service.url)})
+    return run(f"npx esbuild {file} --bundle --format=esm --platform=browser --conditions=worker --minify {options}")
+
+
+@needs_npm
+@pytest.mark.slow
+def test_fetch_works_with_the_streams_of_the_polyfill(server, service):
+    polyfill = bundle("node_modules/web-streams-polyfill/dist/polyfill.js", "--format=iife")
+    cases = STREAMS | {'(await fetch(url + "/complete")).body.getReader() instanceof ReadableStreamDefaultReader': True}
+    check(server, cases, f'{polyfill}; const url = "{service.url}";', http=[service.url])
+    assert server.log() == []
+
+
+@needs_npm
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [POLYFILL, ""], ids=["polyfill", "built-in"])
+def test_the_ai_package_calls_a_tool(server, service, options):
+    agent = Account.unique("agent").jid
+    code = bundle("agent.ts", options).replace("http://models.test", service.url)
+    server.api.put("/v1/plugins/test", {"source": code, "settings": {"user": agent}})
+    ann = server.user()
+    for question in "whole", "stream":
+        ann.chat(agent, question)
+        assert until(ann.body, "the reply") == "Forecast: Snow in Zürich", server.log()
+    assert service.seen["tools"] == 4 and server.log() == []
+
+
+@needs_npm
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [POLYFILL, ""], ids=["polyfill", "built-in"])
+def test_npm_packages_work_when_they_are_bundled_as_the_manual_says(server, service, options):
+    server.api.put(
+        "/v1/plugins/test", {"source": bundle("plugin.ts", options).replace("http://models.test", service.url)}
+    )
 
     def post(path, body="", **headers):
         response = server.request("POST", path, body.encode(), headers)

@@ -63,7 +63,8 @@ COMPARE_GLOBALS = """export const manifest = { api: 1 };
 export default (plugin) => plugin.route("POST", "/", async ({ json: { members, globals } }) => {
   const key = await crypto.subtle.importKey("raw", new Uint8Array(1), { name: "HMAC", hash: "SHA-1" }, false, ["sign"]);
   const special = { CryptoKey: key, AbortSignal: AbortSignal.abort() };
-  for (const name of ["TextDecoder", "Headers", "ReadableStream"]) special[name] = new globalThis[name]();
+  for (const name of ["TextDecoder", "Headers", ...globals.filter((it) => it.endsWith("Stream"))])
+    special[name] = new globalThis[name]();
   const find = ([first, name]) =>
     (name ? (special[name] ?? new globalThis[name]("https://example.org/")) : globalThis[first]);
   const missing = globals.filter((name) => !(name in globalThis));

@@ -7,8 +7,6 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
@@ -26,6 +24,7 @@ use super::CallHost;
 use crate::api::RequestError;
 use crate::fixture::Fixture;
 use crate::routes::header_fields;
+use crate::runtime::Payload;
 
 /// Shorter than the time limit of a hook, so that the hook can handle the error.
 const DEFAULT_TIMEOUT_MS: u32 = 4_000;
@@ -47,7 +46,8 @@ pub(super) struct FetchRequest {
     method: String,
     /// The names are in lower case.
     headers: BTreeMap<String, String>,
-    /// Text for [`run`], and Base64 for [`open`].
+    /// Only for [`run`].
+    #[serde(default)]
     body: String,
     /// In milliseconds.
     timeout: Option<u32>,
@@ -104,15 +104,18 @@ pub(super) async fn run(host: Arc<CallHost>, mut request: FetchRequest) -> Resul
     timeout(limit, work).await.unwrap_or_else(|_| late())
 }
 
-/// Performs a request, and returns the head of the response with either its `body` or the id of its `stream`.
-pub(super) async fn open(host: Arc<CallHost>, mut request: FetchRequest) -> Result<String, RequestError> {
+/// Performs a request, and returns the head of the response with either its body or the id of its `stream`.
+pub(super) async fn open(
+    host: Arc<CallHost>,
+    mut request: FetchRequest,
+    body: Bytes,
+) -> Result<Payload, RequestError> {
     // Fetch Standard §5.1 ignores forbidden headers, and packages rely on that.
     request.headers.retain(|name, _| !RESERVED_HEADERS.contains(&name.as_str()));
-    let body = BASE64_STANDARD.decode(std::mem::take(&mut request.body)).map_err(invalid)?;
-    let Fetched { response, url, is_redirected } = follow_redirects(&host, request, body.into()).await?;
+    let Fetched { response, url, is_redirected } = follow_redirects(&host, request, body).await?;
     let (head, body) = response.into_parts();
-    let (body, stream) = if body.size_hint().upper().is_some_and(|size| size <= SHORT_BODY_BYTES) {
-        (Some(BASE64_STANDARD.encode(read_all(body).await?)), None)
+    let (bytes, stream) = if body.size_hint().upper().is_some_and(|size| size <= SHORT_BODY_BYTES) {
+        (Some(Bytes::from(read_all(body).await?)), None)
     } else {
         let OpenBodies { bodies, last_id } = &mut *host.bodies.lock();
         if bodies.len() >= MAX_OPEN_BODIES {
@@ -130,23 +133,22 @@ pub(super) async fn open(host: Arc<CallHost>, mut request: FetchRequest) -> Resu
         "headers": Vec::from_iter(fields),
         "url": url.to_string(),
         "redirected": is_redirected,
-        "body": body,
         "stream": stream,
     });
-    Ok(response.to_string())
+    Ok(Payload { json: response.to_string(), bytes })
 }
 
-/// The next chunk of a body in Base64, or null at its end.
-pub(super) async fn read(host: Arc<CallHost>, id: u64) -> Result<String, RequestError> {
+/// The next chunk of a body, or null at its end.
+pub(super) async fn read(host: Arc<CallHost>, id: u64) -> Result<Payload, RequestError> {
     let taken = host.bodies.lock().bodies.remove(&id);
     let (mut body, mut rest) = taken.ok_or_else(|| invalid("the body is closed"))?;
     while rest.is_empty() {
-        let Some(data) = next_data(&mut body).await? else { return Ok("null".to_owned()) };
+        let Some(data) = next_data(&mut body).await? else { return Ok("null".to_owned().into()) };
         rest = data;
     }
     let chunk = rest.split_to(rest.len().min(MAX_CHUNK_BYTES));
     host.bodies.lock().bodies.insert(id, (body, rest));
-    Ok(format!("\"{}\"", BASE64_STANDARD.encode(chunk)))
+    Ok(Payload { json: "{}".to_owned(), bytes: Some(chunk) })
 }
 
 /// Drops a body, which ends its transfer.

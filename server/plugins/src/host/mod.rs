@@ -9,7 +9,7 @@ mod web;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use futures_util::future::{BoxFuture, FutureExt, ready};
+use futures_util::future::{BoxFuture, FutureExt, TryFutureExt, ready};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -22,7 +22,7 @@ use crate::api::{Api, ApiCall, KEY_PREFIX, RequestError};
 use crate::bots::Chat;
 use crate::plugin::Plugin;
 use crate::registry;
-use crate::runtime::Host;
+use crate::runtime::{Host, Payload};
 
 /// How many requests of one call run concurrently. The others wait.
 const CONCURRENT_REQUESTS: usize = 16;
@@ -31,7 +31,8 @@ const CONCURRENT_OPERATIONS: usize = 32;
 /// Maximum number of concurrent commands of a plug-in on a node. Its hooks have their own permits.
 const MAX_COMMANDS: usize = 128;
 
-type Response = BoxFuture<'static, Result<String, RequestError>>;
+/// The result of a request, which for most is only JSON.
+type Response<T = String> = BoxFuture<'static, Result<T, RequestError>>;
 
 /// The state that the calls of a plug-in share.
 pub(crate) struct Limits {
@@ -109,7 +110,19 @@ impl CallHost {
         }
     }
 
-    fn prepare(self: &Arc<Self>, kind: &str, input: &str) -> Result<Response, RequestError> {
+    fn prepare(self: &Arc<Self>, kind: &str, input: &Payload) -> Result<Response<Payload>, RequestError> {
+        let host = Arc::clone(self);
+        Ok(match kind {
+            "open" => {
+                let body = input.bytes.clone().unwrap_or_default();
+                self.supervise(fetch::open(host, parse(&input.json)?, body).boxed())
+            }
+            "read" => fetch::read(host, parse(&input.json)?).boxed(),
+            _ => self.prepare_json(kind, &input.json)?.map_ok(Payload::from).boxed(),
+        })
+    }
+
+    fn prepare_json(self: &Arc<Self>, kind: &str, input: &str) -> Result<Response, RequestError> {
         let host = Arc::clone(self);
         let work = match kind {
             // These must not wait for a permit, which other updates may hold while they wait for the lock.
@@ -120,9 +133,7 @@ impl CallHost {
                 let chat = self.chat.clone().ok_or_else(|| RequestError::invalid("this call has no chat"))?;
                 return Ok(chat.request(parse(input)?));
             }
-            "read" => return Ok(fetch::read(host, parse(input)?).boxed()),
             "close" => return Ok(ready(Ok(fetch::close(&host, parse(input)?))).boxed()),
-            "open" => fetch::open(host, parse(input)?).boxed(),
             "commandReply" => {
                 let reply = parse(input)?;
                 async move { command_reply::send(&host.node, &host.plugin, reply).await }.boxed()
@@ -131,8 +142,13 @@ impl CallHost {
             "fetch" => fetch::run(host, parse(input)?).boxed(),
             _ => store::prepare(host, kind, parse(input)?)?,
         };
+        Ok(self.supervise(work))
+    }
+
+    /// Runs `work` with one of the call's permits, unless the plug-in has been stopped, and records how it fails.
+    fn supervise<T: 'static>(self: &Arc<Self>, work: Response<T>) -> Response<T> {
         let host = Arc::clone(self);
-        Ok(Box::pin(async move {
+        Box::pin(async move {
             let _running = host.running.acquire().await;
             if registry::installed(&host.node).find_active(host.plugin.head.id).is_none() {
                 return Err(RequestError::new("unauthorized", "the plug-in was disabled or removed"));
@@ -149,7 +165,7 @@ impl CallHost {
                     );
                 }
             })
-        }))
+        })
     }
 
     fn prepare_operation(
@@ -198,7 +214,7 @@ impl CallHost {
 }
 
 impl Host for CallHost {
-    fn request(self: Arc<Self>, kind: &str, input: &str) -> Response {
+    fn request(self: Arc<Self>, kind: &str, input: &Payload) -> Response<Payload> {
         self.prepare(kind, input).unwrap_or_else(|error| ready(Err(error)).boxed())
     }
 

@@ -1,17 +1,21 @@
-//! One QuickJS runtime with a plug-in loaded. Only strings and numbers cross its boundary.
+//! One QuickJS runtime with a plug-in loaded. Only strings, numbers and bytes cross its boundary.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rquickjs::promise::MaybePromise;
-use rquickjs::{Coerced, Context, Ctx, Error, Exception, Function, Module, Object, Persistent, Value};
+use rquickjs::{
+    Coerced, Context, Ctx, Error, Exception, Function, Module, Object, Persistent, TypedArray, Value,
+};
 use serde_json::json;
 
 use althing_base::runtime::jwt::SigningKey;
 
 use super::budget::Budget;
-use super::{Failure, MEMORY_LIMIT, Program, STACK_BYTES, library};
+use super::buffer::Buffer;
+use super::{Failure, MEMORY_LIMIT, Payload, Program, STACK_BYTES, library};
 use crate::api::RequestError;
 use crate::diagnostics::Diagnostics;
 use crate::handler::Handler;
@@ -20,7 +24,7 @@ use crate::manifest::{Description, Manifest};
 const PRELUDE: &str = include_str!("prelude.js");
 const OUT_OF_MEMORY: &str = "InternalError: out of memory";
 const MAX_HANDLERS: usize = 256;
-/// Maximum size of a request or a result, in bytes.
+/// Maximum size of the JSON of a request or a result, in bytes. The body of a `fetch` stays in the heap, whose limit applies to it.
 const MAX_JSON_BYTES: usize = 2 << 20;
 const MAX_ERROR_CHARS: usize = 1_000;
 const MAX_FRAMES: usize = 8;
@@ -31,7 +35,7 @@ const MAX_REJECTIONS: usize = 16;
 pub(super) struct Request {
     pub(super) id: u64,
     pub(super) kind: String,
-    pub(super) input: String,
+    pub(super) input: Payload,
 }
 
 /// Names a request, and the call that it belongs to.
@@ -158,14 +162,19 @@ impl Engine {
     pub(super) fn settle(
         &self,
         RequestId { call, request }: RequestId,
-        result: &Result<String, RequestError>,
+        result: &Result<Payload, RequestError>,
         allowance: Allowance,
     ) -> Output {
         let (text, kind) = match result {
-            Ok(json) => (json.as_str(), ""),
+            Ok(payload) => (payload.json.as_str(), ""),
             Err(error) => (error.message.as_str(), error.kind),
         };
-        self.run(allowance, |ctx| self.settle.clone().restore(ctx)?.call((call, request, text, kind)))
+        let bytes = result.as_ref().ok().and_then(|payload| payload.bytes.as_deref());
+        self.run(allowance, |ctx| {
+            // A copy, because only the engine's own allocations count towards its memory limit.
+            let bytes = bytes.map(|bytes| TypedArray::<u8>::new_copy(ctx.clone(), bytes)).transpose()?;
+            self.settle.clone().restore(ctx)?.call((call, request, text, kind, bytes))
+        })
     }
 
     /// Aborts the signal of a call, and fails these requests.
@@ -268,14 +277,15 @@ fn host<'js>(
         }
         Handler::parse(&json, catalog).map(|handler| handlers.push(handler)).err()
     };
-    let request = move |id: u64, kind: String, input: String| {
+    let request = move |id: u64, kind: String, json: String, bytes: Option<Buffer>| {
         let Exchange { output, allowance, .. } = &mut *requested.borrow_mut();
         if output.requests.len() >= allowance.requests {
             return Some(allowance.refusal.to_owned());
         }
-        if input.len() > MAX_JSON_BYTES {
+        if json.len() > MAX_JSON_BYTES {
             return Some(format!("a request can have at most {} MiB", MAX_JSON_BYTES >> 20));
         }
+        let input = Payload { json, bytes: bytes.map(|Buffer(bytes)| Bytes::from(bytes)) };
         output.requests.push(Request { id, kind, input });
         None
     };

@@ -1,15 +1,13 @@
 //! The scripts that are compiled when a plug-in first needs them, and the native functions below the web standards.
-//!
-//! Bytes arrive here in Base64, because reading the engine's buffers in place needs `unsafe` code.
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 use rquickjs::context::EvalOptions;
 use rquickjs::convert::List;
 use rquickjs::{Ctx, Error, Exception, Function, Object, Result, TypedArray};
 use url::{Url, quirks};
+
+use super::buffer::Buffer;
 
 /// Each evaluates to a function, which `globals.js` calls once.
 const SCRIPTS: &[(&str, &str)] = &[
@@ -20,6 +18,7 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("encoding", include_str!("web/encoding.js")),
     ("events", include_str!("web/events.js")),
     ("fetch", include_str!("web/fetch.js")),
+    ("pipes", include_str!("web/pipes.js")),
     ("store", include_str!("store.js")),
     ("streams", include_str!("web/streams.js")),
     ("timers", include_str!("web/timers.js")),
@@ -49,23 +48,22 @@ fn script<'js>(ctx: Ctx<'js>, name: String) -> Result<Function<'js>> {
 
 fn native<'js>(ctx: Ctx<'js>) -> Result<Object<'js>> {
     let encode = |ctx: Ctx<'js>, text: String| TypedArray::<u8>::new_copy(ctx, text);
-    let decode = |data: String, is_last: bool, is_fatal: bool| {
-        bytes(&data).map(|data| decode_utf8(&data, is_last, is_fatal).map(List))
-    };
+    let decode =
+        |data: Buffer, is_last: bool, is_fatal: bool| decode_utf8(&data.0, is_last, is_fatal).map(List);
     let random = |ctx: Ctx<'js>, length: u32| {
         let mut random = vec![0; length as usize];
         SystemRandom::new().fill(&mut random).map_err(|_| Error::Unknown)?;
         TypedArray::<u8>::new_copy(ctx, random)
     };
-    let digest = |ctx: Ctx<'js>, hash: String, data: String| {
-        let digest = ring::digest::digest(algorithm(&hash)?.digest_algorithm(), &bytes(&data)?);
+    let digest = |ctx: Ctx<'js>, hash: String, data: Buffer| {
+        let digest = ring::digest::digest(algorithm(&hash)?.digest_algorithm(), &data.0);
         TypedArray::<u8>::new_copy(ctx, digest)
     };
-    let sign = |ctx: Ctx<'js>, hash: String, key: String, data: String| {
-        TypedArray::<u8>::new_copy(ctx, hmac::sign(&hmac_key(&hash, &key)?, &bytes(&data)?))
+    let sign = |ctx: Ctx<'js>, hash: String, key: Buffer, data: Buffer| {
+        TypedArray::<u8>::new_copy(ctx, hmac::sign(&hmac_key(&hash, &key.0)?, &data.0))
     };
-    let verify = |hash: String, key: String, data: String, tag: String| -> Result<bool> {
-        Ok(hmac::verify(&hmac_key(&hash, &key)?, &bytes(&data)?, &bytes(&tag)?).is_ok())
+    let verify = |hash: String, key: Buffer, data: Buffer, tag: Buffer| -> Result<bool> {
+        Ok(hmac::verify(&hmac_key(&hash, &key.0)?, &data.0, &tag.0).is_ok())
     };
     let parse_query =
         |query: String| Vec::from_iter(form_urlencoded::parse(query.as_bytes()).into_owned().map(List));
@@ -83,10 +81,6 @@ fn native<'js>(ctx: Ctx<'js>) -> Result<Object<'js>> {
     Ok(native)
 }
 
-fn bytes(base64: &str) -> Result<Vec<u8>> {
-    BASE64_STANDARD.decode(base64).map_err(|_| Error::new_from_js("string", "bytes"))
-}
-
 fn algorithm(hash: &str) -> Result<hmac::Algorithm> {
     match hash {
         "SHA-1" => Ok(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY),
@@ -97,8 +91,8 @@ fn algorithm(hash: &str) -> Result<hmac::Algorithm> {
     }
 }
 
-fn hmac_key(hash: &str, key: &str) -> Result<hmac::Key> {
-    Ok(hmac::Key::new(algorithm(hash)?, &bytes(key)?))
+fn hmac_key(hash: &str, key: &[u8]) -> Result<hmac::Key> {
+    Ok(hmac::Key::new(algorithm(hash)?, key))
 }
 
 /// PURE: the text, and the number of bytes at the end that the next chunk may complete. `None` for a fatal error.

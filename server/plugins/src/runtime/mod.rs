@@ -6,10 +6,12 @@
 //! | `worker.rs` | the thread: its open calls, and the replacement of an engine that has hit a limit |
 //! | `engine.rs` | one QuickJS runtime with the plug-in loaded |
 //! | `budget.rs` | the limit on CPU time |
+//! | `buffer.rs` | how bytes leave the engine |
 //! | `prelude.js` | the object `plugin`, and which call the running code belongs to |
 //! | `library.rs`, `web/` | the scripts that are loaded at first use: the web standards, and the other `.js` files |
 
 mod budget;
+mod buffer;
 mod engine;
 pub(crate) mod library;
 #[cfg(test)]
@@ -21,6 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
@@ -78,10 +81,27 @@ pub(crate) enum Failure {
     Invalid(String),
 }
 
+/// The input or the result of a request.
+pub(crate) struct Payload {
+    pub(crate) json: String,
+    /// An HTTP body, or a chunk of one. JavaScript sees it as the `Uint8Array` in the result's field `bytes`.
+    pub(crate) bytes: Option<Bytes>,
+}
+
+impl From<String> for Payload {
+    fn from(json: String) -> Self {
+        Payload { json, bytes: None }
+    }
+}
+
 /// Performs the requests of one call. It is dropped when the call and all its requests have ended.
 pub(crate) trait Host: Send + Sync {
-    /// Starts a request with its input in JSON. It is called in the order of the requests, and must not block.
-    fn request(self: Arc<Self>, kind: &str, input: &str) -> BoxFuture<'static, Result<String, RequestError>>;
+    /// Starts a request. It is called in the order of the requests, and must not block.
+    fn request(
+        self: Arc<Self>,
+        kind: &str,
+        input: &Payload,
+    ) -> BoxFuture<'static, Result<Payload, RequestError>>;
 
     /// Lets the next queued call start: the handler has returned, and only timers are left.
     fn release(&self) {}
@@ -119,7 +139,7 @@ impl From<Failure> for Finished {
 enum Input {
     /// The sender is for the results of the call's requests. So the thread ends when the handle and the last call are gone.
     Call(u64, Call, oneshot::Sender<Finished>, mpsc::Sender<Input>, Option<Busy>),
-    Settle(engine::RequestId, Result<String, RequestError>, Option<Busy>),
+    Settle(engine::RequestId, Result<Payload, RequestError>, Option<Busy>),
     Abort(u64),
 }
 

@@ -77,10 +77,10 @@
   let lastRequest = 0;
 
   /** Starts a request of the current call, and returns its id. */
-  function send(kind, input, resolve, reject) {
+  function send(kind, input, resolve, reject, bytes) {
     // Created here, so that its stack trace shows the caller.
     const error = new Error();
-    const refusal = host.request(++lastRequest, kind, encode(input));
+    const refusal = host.request(++lastRequest, kind, encode(input), bytes);
     if (refusal) throw Object.assign(error, { message: refusal });
     requests.set(lastRequest, { call: current, resolve, reject, error });
     return lastRequest;
@@ -91,24 +91,24 @@
     requests.delete(id);
   }
 
-  /** Asks the node for something. */
-  function request(kind, input, signal) {
+  /** Asks the node for something. `bytes` is a Uint8Array that accompanies the input. */
+  function request(kind, input, signal, bytes) {
     return new NativePromise((resolve, reject) => {
-      if (!signal) return send(kind, input, resolve, reject);
+      if (!signal) return send(kind, input, resolve, reject, bytes);
       if (signal.aborted) throw signal.reason;
       const abort = () => (cancel(id), reject(signal.reason));
       const after = (finish) => (value) => (signal.removeEventListener("abort", abort), finish(value));
-      const id = send(kind, input, after(resolve), after(reject));
+      const id = send(kind, input, after(resolve), after(reject), bytes);
       signal.addEventListener("abort", abort);
     });
   }
 
-  function settle(callId, id, json, type) {
+  function settle(callId, id, json, type, bytes) {
     const { call, waker, resolve, reject, error } = requests.get(id);
     requests.delete(id);
     current = call.id === callId ? call : waker;
     if (type) reject(Object.assign(error, { message: json, type, temporary: TEMPORARY.includes(type) }));
-    else resolve(JSON.parse(json));
+    else resolve(bytes ? { ...JSON.parse(json), bytes } : JSON.parse(json));
   }
 
   /** Ends a call's requests and timers, and aborts its signal. */

@@ -12,10 +12,10 @@ use super::*;
 struct SlowHost(Notify);
 
 impl Host for SlowHost {
-    fn request(self: Arc<Self>, _: &str, _: &str) -> BoxFuture<'static, Result<String, RequestError>> {
+    fn request(self: Arc<Self>, _: &str, _: &Payload) -> BoxFuture<'static, Result<Payload, RequestError>> {
         Box::pin(async move {
             self.0.notified().await;
-            Ok("\"true\"".to_owned())
+            Ok("\"true\"".to_owned().into())
         })
     }
 }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::budget::Budget;
 use super::engine::{Allowance, Ending, Engine, Output, Request, RequestId};
-use super::{CPU_LIMIT, Call, Failure, Finished, Host, Input, Program, Status};
+use super::{CPU_LIMIT, Call, Failure, Finished, Host, Input, Payload, Program, Status};
 use crate::api::RequestError;
 use crate::diagnostics::Diagnostics;
 use crate::fixture::{Tracker, tracker};
@@ -168,7 +168,7 @@ impl Worker<'_> {
         while !self.woken.is_empty() {
             let is_late = began.get_or_insert_with(Instant::now).elapsed() > CPU_LIMIT;
             for id in std::mem::take(&mut self.woken) {
-                let result = Ok("null".to_owned());
+                let result = Ok(Payload::from("null".to_owned()));
                 match self.calls.get(&id.call) {
                     Some(call) if is_late => {
                         drop(call.inputs.send(Input::Settle(id, result, self.tracker.begin())))
@@ -227,7 +227,7 @@ impl Worker<'_> {
         self.step(id, |engine, allowance| engine.invoke(id, handler, [&input, &tree], allowance));
     }
 
-    fn settle(&mut self, id: RequestId, result: &Result<String, RequestError>) {
+    fn settle(&mut self, id: RequestId, result: &Result<Payload, RequestError>) {
         // A request can be cancelled while its result is on the way.
         if self.calls.get_mut(&id.call).is_some_and(|call| call.requests.remove(&id.request).is_some()) {
             self.step(id.call, |engine, allowance| engine.settle(id, result, allowance));
@@ -368,7 +368,7 @@ impl OpenCall {
         let task = task.abort_handle();
         let pending = match kind.as_str() {
             "sleep" => {
-                let due = input.parse().map(|delay| Instant::now() + Duration::from_millis(delay));
+                let due = input.json.parse().map(|delay| Instant::now() + Duration::from_millis(delay));
                 Pending::Timer { task, is_in_time: due.is_ok_and(|due| due < deadline) }
             }
             "timeout" => Pending::Timeout(task),

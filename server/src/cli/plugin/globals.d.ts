@@ -97,7 +97,34 @@ declare global {
     getReader(): { read(): Promise<{ done: false; value: Chunk } | { done: true; value: undefined }>; cancel(reason?: unknown): Promise<void>; releaseLock(): void };
     cancel(reason?: unknown): Promise<void>;
     tee(): [ReadableStream<Chunk>, ReadableStream<Chunk>];
+    pipeTo(destination: WritableStream<Chunk>, options?: StreamPipeOptions): Promise<void>;
+    pipeThrough<Output>(transform: { writable: WritableStream<Chunk>; readable: ReadableStream<Output> }, options?: StreamPipeOptions): ReadableStream<Output>;
     [Symbol.asyncIterator](): AsyncIterableIterator<Chunk>;
+  }
+  interface StreamPipeOptions { preventClose?: boolean; preventAbort?: boolean; preventCancel?: boolean; signal?: AbortSignal }
+  interface WritableStreamDefaultWriter<Chunk> {
+    readonly ready: Promise<void>; readonly closed: Promise<void>; readonly desiredSize: number | null;
+    write(chunk: Chunk): Promise<void>; close(): Promise<void>; abort(reason?: unknown): Promise<void>; releaseLock(): void;
+  }
+  class WritableStream<Chunk = any> {
+    constructor(sink?: { start?(): unknown; write?(chunk: Chunk): unknown; close?(): unknown; abort?(reason: any): unknown });
+    readonly locked: boolean;
+    getWriter(): WritableStreamDefaultWriter<Chunk>;
+    close(): Promise<void>;
+    abort(reason?: unknown): Promise<void>;
+  }
+  interface TransformStreamDefaultController<Chunk> { enqueue(chunk: Chunk): void; terminate(): void; error(reason?: unknown): void }
+  class TransformStream<Input = any, Output = any> {
+    constructor(transformer?: {
+      start?(controller: TransformStreamDefaultController<Output>): unknown;
+      transform?(chunk: Input, controller: TransformStreamDefaultController<Output>): unknown;
+      flush?(controller: TransformStreamDefaultController<Output>): unknown;
+    });
+    readonly writable: WritableStream<Input>; readonly readable: ReadableStream<Output>;
+  }
+  class TextDecoderStream {
+    constructor(label?: "utf-8", options?: { fatal?: boolean; ignoreBOM?: boolean });
+    readonly writable: WritableStream<Bytes>; readonly readable: ReadableStream<string>;
   }
 
   type HeadersInit = Pairs;

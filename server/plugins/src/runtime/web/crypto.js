@@ -3,7 +3,7 @@
   const native = load("native");
   const HASHES = ["SHA-1", "SHA-256", "SHA-384", "SHA-512"];
   const MAX_RANDOM_BYTES = 65536;
-  const base64 = (source) => load("encoding").view(source).toBase64();
+  const view = (source) => load("encoding").view(source);
   const secrets = new WeakMap();
 
   function supported(algorithm, names) {
@@ -29,14 +29,16 @@
   }
 
   const subtle = {
-    digest: async (algorithm, data) => native.digest(supported(algorithm, HASHES), base64(data)).buffer,
-    sign: async (algorithm, key, data) => native.sign(...use(algorithm, key, "sign"), base64(data)).buffer,
-    verify: async (algorithm, key, signature, data) => native.verify(...use(algorithm, key, "verify"), base64(data), base64(signature)),
+    digest: async (algorithm, data) => native.digest(supported(algorithm, HASHES), view(data)).buffer,
+    sign: async (algorithm, key, data) => native.sign(...use(algorithm, key, "sign"), view(data)).buffer,
+    verify: async (algorithm, key, signature, data) => native.verify(...use(algorithm, key, "verify"), view(data), view(signature)),
     async importKey(format, data, algorithm, extractable, usages) {
       supported(format, ["raw"]);
-      const [name, hash, secret] = [supported(algorithm, ["HMAC"]), { name: supported(algorithm.hash, HASHES) }, base64(data)];
+      const name = supported(algorithm, ["HMAC"]);
+      const hash = { name: supported(algorithm.hash, HASHES) };
+      const secret = view(data).slice();
       // With a missing secret, anyone could sign.
-      if (!secret) throw new DOMException("the key is empty", "DataError");
+      if (!secret.length) throw new DOMException("the key is empty", "DataError");
       const key = Object.assign(new CryptoKey(), { algorithm: { name, hash, length: 8 * data.byteLength }, extractable, usages: [...usages] });
       secrets.set(key, secret);
       return key;

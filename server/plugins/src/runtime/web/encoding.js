@@ -33,7 +33,7 @@
       while ((bytes[written] & 0xc0) === 0x80) written--;
       const whole = bytes.subarray(0, written);
       target.set(whole);
-      return { read: native.decode(whole.toBase64(), true, false)[0].length, written };
+      return { read: native.decode(whole, true, false)[0].length, written };
     }
   }
 
@@ -49,7 +49,7 @@
     }
     decode(input = NOTHING, options = {}) {
       const [bytes, isLast] = [this.#held.length ? concat([this.#held, view(input)]) : view(input), !options?.stream];
-      const [text, held = 0] = native.decode(bytes.toBase64(), isLast, this.fatal) ?? [];
+      const [text, held = 0] = native.decode(bytes, isLast, this.fatal) ?? [];
       const hasMark = !this.#hasBegun && !this.ignoreBOM && text?.startsWith("\ufeff");
       this.#held = bytes.slice(bytes.length - held);
       this.#hasBegun = !isLast && (this.#hasBegun || text !== "");

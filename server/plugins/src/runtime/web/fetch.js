@@ -2,10 +2,25 @@
 ({ load, request, currentCall, isMissing }) => {
   const { TextDecoder, encode, view, concat } = load("encoding");
   const { AbortController, AbortSignal } = load("events");
-  const { ReadableStream, disturbed } = load("streams");
+  const { disturbed } = load("streams");
   const { URL, URLSearchParams, FormData, makeIterable, fill } = load("url");
   const METHODS = ["DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT"];
   const EMPTY_STATUSES = [204, 205, 304];
+
+  // A plug-in may replace the global class with web-streams-polyfill, whose pipes accept only its own streams.
+  const createStream = (source) => new globalThis.ReadableStream(source, { highWaterMark: 0 });
+  const isStream = (value) => typeof value?.getReader === "function";
+  // The standard offers no way to ask for this. `_disturbed` is the polyfill's field.
+  const isDisturbed = (stream) => disturbed.has(stream) || stream?._disturbed === true;
+
+  function streamOf(chunks) {
+    return createStream({
+      start(controller) {
+        for (const chunk of chunks) controller.enqueue(chunk);
+        controller.close();
+      },
+    });
+  }
 
   function headerName(name) {
     if (!/^[\w!#$%&'*+.^`|~-]+$/.test(name)) throw new TypeError(`${JSON.stringify(name)} is not a header name`);
@@ -51,7 +66,7 @@
 
   /** The content of a body, as bytes or a stream, and its media type (§5.2). */
   function extract(body) {
-    if (isMissing(body) || body instanceof ReadableStream) return [body ?? null];
+    if (isMissing(body) || isStream(body)) return [body ?? null];
     if (body instanceof ArrayBuffer || ArrayBuffer.isView(body)) return [view(body).slice()];
     if (body instanceof URLSearchParams) return [encode(body), "application/x-www-form-urlencoded;charset=UTF-8"];
     if (!(body instanceof FormData)) return [encode(body), "text/plain;charset=UTF-8"];
@@ -62,6 +77,7 @@
   }
 
   let split;
+  let consume;
 
   class Body {
     /** Bytes become a stream only if someone asks for one. */
@@ -77,32 +93,38 @@
       /** The content for a clone. */
       split = (body) => {
         body.#checkUnused();
-        if (!(body.#content instanceof ReadableStream)) return body.#content;
+        if (!isStream(body.#content)) return body.#content;
         const [own, other] = body.#content.tee();
         body.#content = own;
         return other;
+      };
+      /** The whole content. Clones may share these bytes. */
+      consume = async (body) => {
+        body.#checkUnused();
+        body.#isUsed = body.#content !== null;
+        return isStream(body.#content) ? concat((await Array.fromAsync(body.#content)).map(view)) : (body.#content ?? new Uint8Array());
       };
     }
     #checkUnused() {
       if (this.bodyUsed) throw new TypeError("the body has been read already");
     }
     get body() {
-      if (this.#content instanceof Uint8Array) this.#content = ReadableStream.from(this.#isUsed || !this.#content.length ? [] : [this.#content]);
+      if (this.#content instanceof Uint8Array) this.#content = streamOf(this.#isUsed || !this.#content.length ? [] : [this.#content]);
       return this.#content;
     }
     get bodyUsed() {
-      return this.#isUsed || disturbed.has(this.#content);
+      return this.#isUsed || isDisturbed(this.#content);
     }
     async bytes() {
-      this.#checkUnused();
-      this.#isUsed = this.#content !== null;
-      return this.#content instanceof ReadableStream ? concat((await Array.fromAsync(this.#content)).map(view)) : new Uint8Array(this.#content ?? 0);
+      const isShared = !isStream(this.#content);
+      const bytes = await consume(this);
+      return isShared ? bytes.slice() : bytes;
     }
     async arrayBuffer() {
       return (await this.bytes()).buffer;
     }
     async text() {
-      return new TextDecoder().decode(await this.bytes());
+      return new TextDecoder().decode(await consume(this));
     }
     async json() {
       return JSON.parse(await this.text());
@@ -172,22 +194,23 @@
     }
     async function pull(controller) {
       const chunk = await call.request("read", id, reading.signal).catch(networkError);
-      if (chunk !== null) return controller.enqueue(Uint8Array.fromBase64(chunk));
+      if (chunk !== null) return controller.enqueue(chunk.bytes);
       forget();
       controller.close();
     }
-    return new ReadableStream({ start, pull, cancel: close }, { highWaterMark: 0 });
+    return createStream({ start, pull, cancel: close });
   }
 
   async function fetch(input, init) {
     const own = new Request(input, init);
     const { url, method, redirect, signal } = own;
-    const content = await own.bytes();
+    // This stays in the heap until the response arrives, so the memory limit also bounds the node's copies.
+    const content = await consume(own);
     const call = currentCall();
-    const opening = request("open", { url, method, redirect, headers: Object.fromEntries(own.headers), body: content.toBase64() }, signal);
-    const { body, stream, redirected, url: last, ...head } = await opening.catch(networkError);
+    const opening = request("open", { url, method, redirect, headers: Object.fromEntries(own.headers) }, signal, content);
+    const { bytes, stream, redirected, url: last, ...head } = await opening.catch(networkError);
     const isEmpty = method === "HEAD" || EMPTY_STATUSES.includes(head.status);
-    const response = new Response(isEmpty ? null : stream ? openBody(call, stream, signal) : Uint8Array.fromBase64(body), head);
+    const response = new Response(isEmpty ? null : stream ? openBody(call, stream, signal) : bytes, head);
     return Object.assign(response, { url: last, redirected });
   }
 

@@ -16,6 +16,7 @@
   define("crypto", "crypto", "CryptoKey");
   define("encoding", "TextEncoder", "TextDecoder");
   define("events", "Event", "EventTarget", "AbortController", "AbortSignal");
+  define("pipes", "WritableStream", "TransformStream", "TextDecoderStream");
   define("streams", "ReadableStream");
   define("url", "URL", "URLSearchParams", "FormData");
   return shared;

@@ -1,5 +1,5 @@
-// ReadableStream (Streams Standard §4) with the default reader, and without pipes.
-() => {
+// ReadableStream (Streams Standard §4) with the default reader. For the whole standard, a plug-in bundles web-streams-polyfill.
+({ load }) => {
   const END = { value: undefined, done: true };
   /** The streams that have been read from or cancelled. */
   const disturbed = new WeakSet();
@@ -130,6 +130,16 @@
 
     get [Symbol.toStringTag]() {
       return "ReadableStream";
+    }
+
+    async pipeTo(destination, options) {
+      await load("pipes").pipe(this, destination, options);
+    }
+
+    pipeThrough({ readable, writable }, options) {
+      // A failure reaches the reader of `readable`.
+      load("pipes").pipe(this, writable, options).catch(() => {});
+      return readable;
     }
 
     tee() {

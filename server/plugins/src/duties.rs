@@ -2,6 +2,8 @@
 //!
 //! The progress of events and timers is in the store, so another node continues where a failed one has stopped.
 
+mod runs;
+
 use std::cell::RefCell;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -28,6 +30,8 @@ use althing_storage::{
     GetPluginValue, ListRemovedPlugins, StorageError, SummarizeAccounts, SwapPluginValue, ValueOwner,
 };
 
+use self::runs::Run;
+pub(crate) use self::runs::TimerRuns;
 use crate::api::KEY_PREFIX;
 use crate::diagnostics::Problem;
 use crate::handler::Handler;
@@ -214,13 +218,25 @@ fn assign_slots(mut slots: Vec<u64>, mut intervals: Vec<u64>) -> Vec<u64> {
     slots
 }
 
-/// The key of a timer's last run. It stays the same if an update adds, removes or reorders other timers.
-async fn timer_key(
+/// The slots that hold the time of a timer's last run.
+struct TimerSlots {
+    /// It stays the same if an update adds, removes or reorders timers with other intervals.
+    own: usize,
+    /// The first slot with the same interval.
+    first: usize,
+}
+
+fn timer_key(slot: usize) -> String {
+    format!("timer {slot}")
+}
+
+/// Finds the slots of the timer at `position`, and stores them after an update.
+async fn resolve_slots(
     node: &NodeContext,
     plugin: &Plugin,
     position: usize,
     seconds: u64,
-) -> anyhow::Result<String> {
+) -> anyhow::Result<TimerSlots> {
     let intervals = |count| {
         plugin.handlers().take(count).filter_map(|(_, handler)| match handler {
             Handler::Timer { seconds } => Some(*seconds),
@@ -236,8 +252,11 @@ async fn timer_key(
         progress.swap(stored, serde_json::to_string(&slots)?).await?;
     }
     let earlier = intervals(position).filter(|other| *other == seconds).count();
-    let slot = slots.iter().enumerate().filter(|(_, other)| **other == seconds).nth(earlier);
-    Ok(format!("timer {}", slot.map_or(0, |(index, _)| index)))
+    let find = |skipped: usize| {
+        let mut equal = slots.iter().enumerate().filter(|(_, other)| **other == seconds);
+        equal.nth(skipped).map_or(0, |(index, _)| index)
+    };
+    Ok(TimerSlots { own: find(earlier), first: find(0) })
 }
 
 /// Runs a timer if it is due. The run is recorded first, so it happens at most once for each interval, across restarts too.
@@ -247,20 +266,43 @@ pub(crate) async fn tick(
     position: usize,
     interval: Duration,
 ) -> anyhow::Result<Next> {
-    let key = timer_key(node, plugin, position, interval.as_secs()).await?;
-    let (progress, now) = (Progress { node, plugin: plugin.head.id, key: &key }, crate::fixture::now(node));
-    let stored = progress.read::<u64>().await?;
-    // A time in the future is from a wrong clock, and would stop the timer.
-    let last = stored.map(Timestamp::from_millis).filter(|last| !last.is_future(now));
-    if let Some(remaining) =
-        last.map(|last| last.after(interval).since(now)).filter(|remaining| !remaining.is_zero())
-    {
-        return Ok(Next::After(remaining.min(TIMER_CHECK_INTERVAL)));
-    }
-    if progress.swap(stored, now.as_millis()).await? && last.is_some() {
-        let invocation = Invocation { input: "null".to_owned(), ..Invocation::default() };
-        // The failure is recorded, and the next run is the retry.
-        drop(plugin.call(node, position, invocation, accept_any).await);
+    let seconds = interval.as_secs();
+    let slots = resolve_slots(node, plugin, position, seconds).await?;
+    let progress = Progress { node, plugin: plugin.head.id, key: &timer_key(slots.own) };
+    let run = Run { plugin: plugin.head.id, revision: plugin.head.revision, slot: slots.own, seconds };
+    let runs = &node.state::<Plugins>().timer_runs;
+    loop {
+        let stored = progress.read::<u64>().await?;
+        let now = crate::fixture::now(node);
+        // A time in the future is from a wrong clock, and would stop the timer.
+        let Some(last) = stored.map(Timestamp::from_millis).filter(|last| !last.is_future(now)) else {
+            // Only their order tells timers with equal intervals apart, so the new slot may belong to the older timer.
+            let first = Progress { node, plugin: plugin.head.id, key: &timer_key(slots.first) };
+            let start = first.read::<u64>().await?.unwrap_or(u64::MAX).min(now.as_millis());
+            progress.swap(stored, start).await?;
+            break;
+        };
+        let remaining = last.after(interval).since(now);
+        if !remaining.is_zero() {
+            return Ok(Next::After(remaining.min(TIMER_CHECK_INTERVAL)));
+        }
+        let Some(guard) = runs.try_begin(run) else {
+            runs.until_free(run).await;
+            continue;
+        };
+        if progress.swap(stored, now.as_millis()).await? {
+            let node = Arc::clone(node);
+            let plugin = Arc::clone(plugin);
+            // In a task, because an update drops this future, while the handler continues.
+            let call = tokio::spawn(async move {
+                let invocation = Invocation { input: "null".to_owned(), ..Invocation::default() };
+                // The failure is recorded, and the next run is the retry.
+                drop(plugin.call(&node, position, invocation, accept_any).await);
+                drop(guard);
+            });
+            call.await?;
+        }
+        break;
     }
     Ok(Next::After(Duration::ZERO))
 }

@@ -3,7 +3,9 @@
 import concurrent.futures
 import itertools
 import json
+import re
 import threading
+import time
 import types
 from xml.etree import ElementTree
 
@@ -13,7 +15,7 @@ from harness.api import Api, create_key
 from harness.client import Client
 from harness.endpoint import Account
 from harness.health import until_condition
-from harness.node import Cluster, Node
+from harness.node import ROOT, Cluster, Node
 from harness.postgres import both_stores, store_config
 from harness.released import needs_release, with_each_release
 from harness.wait import TIMEOUT_S, eventually, until
@@ -291,6 +293,63 @@ def test_a_timer_keeps_its_schedule_if_an_update_removes_another(server):
     server.install(timer)
     first, second, *_ = eventually(server.log, lambda lines: len(lines) > 1, "the second run")
     assert int(second) - int(first) > 5_000
+
+
+@pytest.mark.slow
+def test_a_timer_keeps_its_schedule_if_an_update_adds_one_with_the_same_interval(server):
+    timer = 'plugin.every("8s", () => console.log(Date.now()));'
+    server.install(timer)
+    until(server.log, "the first run")
+    # Half of the interval, by which a restarted schedule would be late.
+    time.sleep(4)
+    server.install('plugin.every("8s", () => {});' + timer)
+    first, second, *_ = eventually(server.log, lambda lines: len(lines) > 1, "the second run")
+    assert 7_000 < int(second) - int(first) < 11_500
+
+
+@pytest.mark.slow
+def test_an_update_starts_no_timer_beside_its_own_run(server):
+    job = """
+        plugin.every("1s", async () => {
+          console.log(`begin ${plugin.settings.version}`);
+          while (!(await plugin.store.get("open"))) await new Promise((resolve) => setTimeout(resolve, 50));
+          console.log(`end ${plugin.settings.version}`);
+        });
+    """
+    # Its second run shows that the job has been due for a while, and that other timers do not wait.
+    other = """
+        let runs = 0;
+        plugin.every("2s", () => ++runs === 2 && plugin.store.set("open", true));
+    """
+    server.install(job, settings={"version": "1"})
+    until(server.log, "the first run")
+    server.install(other + job, settings={"version": "2"})
+    lines = eventually(server.log, lambda lines: len(lines) >= 3, "the next run")
+    assert lines[:3] == ["begin 1", "end 1", "begin 2"]
+
+
+@pytest.mark.slow
+def test_the_manuals_dialogue_is_erased_with_its_user(server):
+    manual = (ROOT / "docs/developers/bots.md").read_text()
+    standup = re.search(r"```js\n(// standup.js.*?)```", manual, re.DOTALL)[1]
+    server.api.put("/v1/plugins/test", {"source": standup})
+    ann = server.user("ann")
+    ann.chat("standup@localhost", "Tests")
+    assert until(ann.body, "the reply") == "Today?"
+    # The bot stores last, and handles a conversation in order.
+    ann.chat("standup@localhost", "Docs")
+    assert until(ann.body, "the reply") == "Thanks"
+    server.install("""
+        plugin.route("GET", "/", async ({ query }) => {
+          const stores = [plugin.store, plugin.store.user(query.user)];
+          return { json: await Promise.all(stores.map((store) => Array.fromAsync(store.entries()))) };
+        });
+    """)
+    stored = lambda: json.dumps(server.json(f"/?user={ann.bare}"))
+    assert ann.bare in stored()
+    progress = server.api.post(f"/v1/users/{ann.bare}/erasure", {})
+    assert progress["next"] is None
+    eventually(stored, lambda text: ann.bare not in text, "the erasure")
 
 
 def install_bot(server, body, account=None):

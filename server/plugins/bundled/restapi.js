@@ -263,6 +263,7 @@ const entities = (root, itemName, items, jsonName = root) => ({ status: 200, roo
 
 const ESCAPES = { "&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;", "\t": "&#9;", "\n": "&#10;", "\r": "&#13;" };
 /** XML cannot express the other control characters. */
+// eslint-disable-next-line no-control-regex
 const escapeXml = (value) => String(value).replace(/[&<>"\0-\x1f\ufffe\uffff]/g, (char) => ESCAPES[char] ?? "\ufffd");
 const ITEM_NAMES = { properties: "property", success: "result", failure: "result", other: "result" };
 

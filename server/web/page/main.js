@@ -128,7 +128,7 @@ function showChat(chat, storage) {
   addEventListener("popstate", restore, { signal });
   // Logging out in another tab must not leave this one open.
   addEventListener("storage", () => storage.user === chat.user || chat.close(), { signal });
-  warnOfUnsentMessages(chat, signal);
+  warnOfUnsentMessages(chat, Outbox.of(chat, storage), signal);
   chat.on("state", (state) => {
     if (state !== "closed") return;
     session.abort();
@@ -158,14 +158,18 @@ function showChat(chat, storage) {
 const isListed = (chat, conversation) =>
   chat.conversations().then(({ items }) => items.includes(conversation), () => false);
 
-/** A closed page sends nothing, even if its outbox is stored. @param {Chat} chat @param {AbortSignal} signal */
-function warnOfUnsentMessages(chat, signal) {
+/**
+ * A closed page sends nothing, even if its outbox is stored.
+ * @param {Chat} chat @param {Outbox} outbox @param {AbortSignal} signal
+ */
+function warnOfUnsentMessages(chat, outbox, signal) {
   const unsent = new Set();
   chat.on("conversation", ({ id, messages }) => {
     if (messages.some(({ status }) => status === "sending")) unsent.add(id);
     else unsent.delete(id);
   });
-  addEventListener("beforeunload", (event) => unsent.size > 0 && event.preventDefault(), { signal });
+  const isSending = () => unsent.size > 0 || outbox.isUploading;
+  addEventListener("beforeunload", (event) => isSending() && event.preventDefault(), { signal });
 }
 
 navigator.serviceWorker?.addEventListener("message", ({ data }) => {

@@ -143,6 +143,10 @@ export class Outbox {
     return [...this.#uploads].filter((upload) => upload.conversation === conversation);
   }
 
+  get isUploading() {
+    return [...this.#uploads].some(({ error }) => !error);
+  }
+
   /** An archived message that has bounced counts only while it is the last. @param {Conversation} conversation */
   hasFailure(conversation) {
     return conversation.messages.at(-1)?.status === "failed"

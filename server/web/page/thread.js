@@ -37,6 +37,7 @@ export class Thread {
   #jump = iconButton("down", t("Go to the newest message"), () => this.#follow());
   #notice = h("div", { class: "note" });
   #resizes = new ResizeObserver(() => this.render());
+  #dialogs = new MutationObserver(() => this.#markSeen());
   /** @type {Map<string, HTMLElement>} The rendered messages by key, oldest first. */
   #rows = new Map();
   /** @type {string | undefined} The key of the first message that was unread on opening. */
@@ -84,6 +85,7 @@ export class Thread {
     this.element.addEventListener("dragover", (event) => event.preventDefault());
     this.element.addEventListener("drop", (event) => composer.offerFiles(event, event.dataTransfer));
     this.#resizes.observe(this.#scroller);
+    this.#dialogs.observe(app.root, { childList: true });
     if (!conversation.hasLeft) conversation.enter().catch(app.report);
     if (!conversation.hasLeft) void composer.mentions.load().then(app.refresh);
     this.#firstLoad = this.#load(null);
@@ -128,6 +130,7 @@ export class Thread {
     clearTimeout(this.#readTimer);
     attention().followed.delete(this.conversation);
     this.#resizes.disconnect();
+    this.#dialogs.disconnect();
     this.element.remove();
   }
 
@@ -234,6 +237,7 @@ export class Thread {
 
   /** The lower edge of the messages in view, if there are any. The window can cut off an embedded element. */
   get #view() {
+    if (this.#context.app.root.querySelector("dialog[open]")) return undefined;
     const box = this.#scroller.getBoundingClientRect();
     const bottom = Math.min(box.bottom, innerHeight);
     return Math.max(box.top, 0) < bottom ? { bottom, isCut: box.bottom - bottom > FOLLOW_PX } : undefined;

@@ -27,6 +27,8 @@ export class Composer {
   #target = null;
   /** @type {string | undefined} The id of the message that the saved draft replies to, until it is loaded. */
   #savedReply;
+  /** The stored draft's text, as this composer has last read or written it. */
+  #savedText = "";
   #quote = h("div", { class: "pending" });
   #status = h("div", { role: "status" });
   #warning = h("p", { id: "unencrypted", class: "warning", role: "status" });
@@ -43,10 +45,7 @@ export class Composer {
     this.#conversation = conversation;
     this.mentions = new Mentions(app.chat, conversation, this.#input);
     this.#lists = [this.mentions.list, suggestCommands(conversation, this.#input, () => !this.#target)];
-    const draft = app.outbox.draftOf(conversation);
     this.#input.setAttribute("aria-describedby", this.#warning.id);
-    this.#input.value = draft?.text ?? "";
-    this.#savedReply = draft?.replyTo;
     const picker = h("input", { type: "file", multiple: true, hidden: true });
     picker.addEventListener("change", () => {
       this.#attach([...(picker.files ?? [])], true).catch(app.report);
@@ -78,6 +77,16 @@ export class Composer {
 
   focus() {
     this.#input.focus();
+  }
+
+  /** Shows the stored draft if it is news: an earlier page or another tab has written it, or has sent it. */
+  loadDraft() {
+    const { text = "", replyTo } = this.#app.outbox.draftOf(this.#conversation) ?? {};
+    if (text === this.#savedText || this.#target?.isEdit) return;
+    this.#target = null;
+    this.#savedReply = replyTo;
+    this.#savedText = text;
+    this.#setText(text);
   }
 
   /** Follows the message that is being replied to or edited, which can change or be deleted at any time. */
@@ -206,7 +215,10 @@ export class Composer {
   #saveDraft() {
     const target = this.#target;
     const draft = target?.isEdit ? { text: target.draft } : { text: this.#input.value, replyTo: target?.message.id };
-    this.#app.outbox.saveDraft(this.#conversation, draft);
+    const { outbox } = this.#app;
+    outbox.saveDraft(this.#conversation, draft);
+    // A full storage keeps the earlier text.
+    this.#savedText = outbox.draftOf(this.#conversation)?.text ?? "";
   }
 
   /** @param {string} text */

@@ -190,6 +190,7 @@ export class AlthingChat extends Base {
     if (conversation) {
       const composer = this.#composers.get(conversation) ?? new Composer(app, conversation);
       this.#composers.set(conversation, composer);
+      composer.loadDraft();
       this.#thread = new Thread({ app, conversation, composer });
       this.#panes.append(this.#thread.element);
       this.#sidebar?.track(conversation);

@@ -297,6 +297,55 @@ def test_a_kick_ends_the_subscription(api):
 
 
 @slow
+def test_a_kick_also_removes_a_subscriber_who_has_joined_under_another_nickname(api):
+    room, ann, _ = group(api)
+    cleo = online(api, "cleo")
+    cleo.subscribe(room, "Cleo")
+    assert ann.join(room, "Ann") == cleo.join(room, "Alias") == ""
+    kick = f"<query xmlns='{MUC}#admin'><item nick='Cleo' role='none'/></query>"
+    assert xmpp.outcome(ann.ask("set", kick, room)) == "result"
+    assert [occupant["nick"] for occupant in command(api, "get_room_occupants", **parts(room))] == ["Ann"]
+    assert cleo.subscriptions() == []
+
+
+@slow
+def test_plugins_can_refuse_a_subscription_like_a_join(api):
+    source = """export const manifest = { api: 1 };
+        export default function (plugin) {
+          const isRefused = ({ user, nick }) => user.startsWith("guest") || nick === "Boss";
+          plugin.before("room.join", (request) => (isRefused(request) ? plugin.refuse() : undefined));
+          plugin.before("room.create", () => plugin.refuse());
+        }"""
+    room, ann, ben = group(api)
+    guest = online(api, "guest")
+    api.put("/v1/plugins/doorman", {"source": source})
+    try:
+        assert guest.try_subscribe(room, "Guest") == ben.try_subscribe(room, "Boss") == "forbidden"
+        assert ann.try_subscribe(room, "Guest", attributes=f"jid='{guest.jid}'") == "forbidden"
+        assert ann.try_subscribe(f"vetoed@{SERVICE}", "Ann") == ann.join(f"vetoed@{SERVICE}", "Ann") == "not-allowed"
+        ben.subscribe(room, "Benjamin")
+    finally:
+        api.delete("/v1/plugins/doorman")
+    assert subscribers(api, room) == {ann.jid, ben.jid}
+
+
+@slow
+def test_filters_treat_an_event_from_a_user_as_a_message(tmp_path):
+    rule = "[[filters.rules]]\nname = 'strangers'\nrelation = 'stranger'\naction = 'refuse'\n"
+    with Node(tmp_path, API + rule) as node:
+        api = Api(node)
+        room, ann, ben = group(api)
+        inner = f"<message xmlns='jabber:client' type='groupchat' from='{room}/Ann'><body>unwanted</body></message>"
+        items = f"<items node='{MESSAGES}'><item id='1'>{inner}</item></items>"
+        event = f"<event xmlns='http://jabber.org/protocol/pubsub#event'>{items}</event>"
+        ann.client.send(f"<message to='{ben.jid}' id='direct'>{event}</message>")
+        assert xmpp.outcome(ann.until(".[@id='direct']")) == "policy-violation"
+        say(ann, room, "wanted")
+        ben.event("wanted")
+        assert bodies(ben.messages) == ["wanted"]
+
+
+@slow
 def test_a_muted_subscriber_stays_muted_after_leaving(api):
     room, ann, _ = group(api)
     cleo = online(api, "cleo")

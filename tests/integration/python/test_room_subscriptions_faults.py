@@ -3,7 +3,7 @@
 import pytest
 
 from harness.api import API, Api
-from harness.mucsub import BODY, INNER, MESSAGES, App, bodies, command, create_room, parts, subscribers
+from harness.mucsub import BODY, INNER, MESSAGES, MUC, App, bodies, command, create_room, parts, subscribers
 from harness.node import Cluster
 from harness.postgres import both_stores, store_config
 from harness.released import ReleasedNode, needs_release
@@ -117,6 +117,11 @@ def test_subscriptions_begin_when_the_last_node_is_upgraded(tmp_path):
             assert app.try_subscribe(room, "Ann") != "result"
             assert app.join(room, "Ann") == ""
             app.leave(room, "Ann")
+        # An owner's form cannot set the option either, whichever node runs the room.
+        form = "<x xmlns='jabber:x:data' type='submit'><field var='allow_subscription'><value>1</value></field></x>"
+        for room in rooms[:6]:
+            app.ask("set", f"<query xmlns='{MUC}#owner'>{form}</query>", room)
+            assert command(api, "get_room_options", **parts(room))["allow_subscription"] == "false"
 
         others[1].change_release(is_upgraded=True)
         cluster.start()

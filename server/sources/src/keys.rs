@@ -99,7 +99,7 @@ fn parse(text: &[u8], may_be_secret: bool) -> anyhow::Result<Arc<[Key]>> {
     let keys: Arc<[Key]> = all.iter().filter_map(|jwk| Key::read(jwk, may_be_secret)).collect();
     ensure!(
         !keys.is_empty(),
-        "there is no JWK, and no public key in PEM, for signatures: RSA of 2048 bits or more, P-256, P-384, Ed25519, or in a file a secret of 32 bytes or more, as a JWK or as text without spaces"
+        "there is no JWK, and no public key in PEM, for signatures: RSA of 2048 bits or more, P-256, P-384, Ed25519, or in a file a secret of 32 bytes or more, as a JWK or as text without spaces. A secret that could be a public key, such as 32 bytes in hex or Base64, must be a JWK: see docs/operators/directories.md"
     );
     Ok(keys)
 }

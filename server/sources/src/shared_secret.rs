@@ -25,16 +25,40 @@ pub(crate) fn read_key(file: &[u8]) -> Option<Value> {
     is_secret.then(|| json!({"kty": "oct", "k": URL_SAFE_NO_PAD.encode(text)}))
 }
 
-/// Whether the text is the content of a PEM block. Keycloak shows its public keys in this form.
+/// Whether the text can be a public key in hex or Base64.
 fn is_encoded_public_key(text: &str) -> bool {
-    let Ok(der) = STANDARD_NO_PAD.decode(text.replace(['=', '"'], "")) else { return false };
-    SubjectPublicKeyInfo::from_der(&der).is_ok()
-        || RSAPublicKey::from_der(&der).is_ok()
-        || X509Certificate::from_der(&der).is_ok()
+    let text = text.replace(['=', '"', '\'', ':'], "");
+    let decoded = [
+        decode_hex(text.strip_prefix("0x").unwrap_or(&text)),
+        STANDARD_NO_PAD.decode(&text).ok(),
+        URL_SAFE_NO_PAD.decode(&text).ok(),
+    ];
+    decoded.iter().flatten().any(|bytes| can_be_public_key(bytes))
+}
+
+fn can_be_public_key(bytes: &[u8]) -> bool {
+    // An Ed25519 key (RFC 8032 §5.1.5) looks like 32 random bytes. The others are points on P-256 and P-384 (RFC 5480 §2.2).
+    let is_point = matches!((bytes.len(), bytes), (32, _) | (33 | 49, [2 | 3, ..]) | (65 | 97, [4, ..]));
+    // Keycloak shows its public keys as the content of a PEM block.
+    is_point
+        || SubjectPublicKeyInfo::from_der(bytes).is_ok()
+        || RSAPublicKey::from_der(bytes).is_ok()
+        || X509Certificate::from_der(bytes).is_ok()
+}
+
+fn decode_hex(text: &str) -> Option<Vec<u8>> {
+    let byte = |start: usize| u8::from_str_radix(text.get(start..start + 2)?, 16).ok();
+    (0..text.len()).step_by(2).map(byte).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use base64::engine::general_purpose::STANDARD;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use althing_proto::hex::hex;
+
     use super::*;
 
     /// The public key of RFC 8410 §10.1.
@@ -63,5 +87,38 @@ mod tests {
             assert_eq!(read_key(text.as_bytes()), None, "{text}");
         }
         assert_eq!(read_key(&STANDARD_NO_PAD.decode(PUBLIC_KEY.trim_end_matches('=')).unwrap()), None);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(8725), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_bare_public_key_is_not_a_secret(x: [u8; 32], y: [u8; 32]) {
+            let header = &STANDARD.decode(PUBLIC_KEY).unwrap()[..12];
+            let keys = [
+                x.to_vec(),
+                [header, x.as_slice()].concat(),
+                [[2_u8].as_slice(), x.as_slice()].concat(),
+                [[4_u8].as_slice(), x.as_slice(), y.as_slice()].concat(),
+            ];
+            for key in keys {
+                let digits = hex(&key);
+                let prefixed = format!("0x{}", digits.to_uppercase());
+                for text in [digits, prefixed, STANDARD.encode(&key), URL_SAFE_NO_PAD.encode(&key)] {
+                    for file in [format!("{text}\n"), format!("\"{text}\"")] {
+                        prop_assert_eq!(read_key(file.as_bytes()), None, "{}", file);
+                    }
+                }
+            }
+        }
+
+        #[test]
+        fn a_secret_is_one_unchanged_word(text in "(?s).{0,40}|[ -~]{0,70}|[0-9a-f\u{e9}]{0,70}") {
+            if let Some(key) = read_key(text.as_bytes()) {
+                let secret = URL_SAFE_NO_PAD.decode(key["k"].as_str().unwrap()).unwrap();
+                prop_assert_eq!(secret.as_slice(), text.trim_ascii().as_bytes());
+                prop_assert!(!secret.iter().any(u8::is_ascii_whitespace));
+            }
+        }
     }
 }

@@ -133,6 +133,7 @@ def test_tokens_without_an_issuer_need_the_setting_and_their_own_key(node, reloa
     (node.directory / "short.secret").write_text("too-short\n")
     (node.directory / "error.txt").write_text("upstream connect error or reset before headers\n")
     (node.directory / "public.key").write_text("MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE=\n")
+    (node.directory / "bare.key").write_text(bytes(range(32)).hex())
     for config, words in [
         (CONFIG.replace(LISTED, ""), "sources.tokens_without_issuer"),
         (CONFIG.replace(f'issuer = ["{APP}"', f'issuer = ["{STRICT}", "{APP}"'), "omits issuer or audience"),
@@ -142,6 +143,7 @@ def test_tokens_without_an_issuer_need_the_setting_and_their_own_key(node, reloa
         (CONFIG.replace("app.secret", "short.secret"), "32 bytes"),
         (CONFIG.replace("copy.secret", "error.txt"), "without spaces"),
         (CONFIG.replace("app.secret", "public.key"), "no public key in PEM"),
+        (CONFIG.replace("copy.secret", "bare.key"), "could be a public key"),
     ]:
         assert words in reload(config, fails=True)
     reload(CONFIG.replace('"app.secret"', '"app.secret"\naudience = "app"'))

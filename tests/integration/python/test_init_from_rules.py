@@ -31,6 +31,7 @@ Component "upload.a.test" "http_file_share"
 """
 HOST = "\nVirtualHost 'a.test'\n"
 BIND = "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>"
+MUC = "http://jabber.org/protocol/muc"
 KEY = b"0123456789abcdef0123456789abcdef"
 
 
@@ -212,6 +213,20 @@ def test_the_refusal_of_strangers_is_confirmed(tmp_path, name, text, rule):
     assert tables(printed)["a.test"]["messages from strangers"] == [rule, rule]
 
 
+@pytest.mark.slow
+def test_a_destroyed_room_of_an_ejabberd_site_can_be_recreated_by_anybody(tmp_path):
+    text = "hosts: [localhost]\nacl: {admin: {user: boss}}\naccess_rules: {c2s: {allow: all}}\n"
+    with running(Node(tmp_path), text + "modules: {mod_muc: {default_room_options: {persistent: true}}}") as node:
+        ann, ben = Account("ann@localhost", "secret"), Account("ben@localhost", "secret")
+        room = "lobby@conference.localhost"
+        for account in (ann, ben):
+            node.add_user(account)
+            client = Client(node, "starttls").open().log_in(account)
+            client.send(f"<presence to='{room}/me'><x xmlns='{MUC}'/></presence>")
+            assert client.wait_for(f"{{{MUC}#user}}x").find(".//{*}status[@code='201']") is not None
+            assert client.ask("set", f"<query xmlns='{MUC}#owner'><destroy/></query>", room).get("type") == "result"
+
+
 @pytest.mark.parametrize(
     ("text", "obstacle"),
     [
@@ -292,8 +307,13 @@ modules: {mod_ping: {}}
         assert not api.post("/v1/users/ann@localhost/password-checks", {"password": "secret"})["valid"]
 
 
-def test_a_weak_token_key_is_named_and_not_used(tmp_path):
-    (tmp_path / "key.jwk").write_text(json.dumps({"kty": "oct", "k": b64(b"short")}))
+@pytest.mark.parametrize(
+    "key",
+    [json.dumps({"kty": "oct", "k": b64(b"short")}), pytest.param(b64(KEY), marks=pytest.mark.slow)],
+    ids=["short secret", "bare public key"],
+)
+def test_a_weak_token_key_is_named_and_not_used(tmp_path, key):
+    (tmp_path / "key.jwk").write_text(key)
     config, printed = translated(
         tmp_path, "a.yml", OPEN + "auth_method: jwt\njwt_key: key.jwk\nmodules: {mod_ping: {}}"
     )

@@ -378,7 +378,8 @@ function userRoutes(plugin) {
   }
 
   async function setDisabled(name, disabled) {
-    await api.putUser({ user: addressOf(plugin, name), disabled, only: "change" }).catch(missingUser);
+    const { warnings = [] } = await api.putUser({ user: addressOf(plugin, name), disabled, only: "change" }).catch(missingUser);
+    for (const warning of warnings) console.warn(`${name}: ${warning}`);
   }
 
   return {
@@ -695,16 +696,29 @@ const ROOM_FLAGS = {
   membersOnly: "members_only",
   moderated: "moderated",
 };
-/** The fields that the native API can neither read nor change: their value in a new room, and whether a request restricts it. */
+/** The fields that the native API can read but not change: the rule, its value in a new room, and whether a request differs from it. */
 const FIXED_FIELDS = {
-  canChangeNickname: { value: true, restricts: (room) => !room.canChangeNickname },
-  loginRestrictedToNickname: { value: false, restricts: (room) => room.loginRestrictedToNickname },
-  // In these rooms, a registration needs the approval of an admin.
-  registrationEnabled: {
-    value: true,
-    restricts: (room) => !(room.registrationEnabled || room.membersOnly || room.moderated || room.password),
+  canChangeNickname: {
+    rule: "allows_nick_change",
+    initial: true,
+    differs: (room, value) => Boolean(room.canChangeNickname) !== value,
   },
-  broadcastPresenceRoles: { value: ROLES, restricts: (room) => !ROLES.every((role) => room.broadcastPresenceRoles?.includes(role)) },
+  loginRestrictedToNickname: {
+    rule: "enforces_reserved_nick",
+    initial: false,
+    differs: (room, value) => Boolean(room.loginRestrictedToNickname) !== value,
+  },
+  registrationEnabled: {
+    rule: "allows_registration",
+    initial: true,
+    // In these rooms, a registration needs the approval of an admin.
+    differs: (room, value) => (room.registrationEnabled ? !value : value && !(room.membersOnly || room.moderated || room.password)),
+  },
+  broadcastPresenceRoles: {
+    rule: "broadcast_roles",
+    initial: ROLES,
+    differs: ({ broadcastPresenceRoles: given = [] }, value) => ROLES.some((role) => given.includes(role) !== value.includes(role)),
+  },
 };
 /** The fields that can be applied only to some rooms. */
 const CONDITIONAL_FIELDS = {
@@ -734,7 +748,8 @@ const subjectAuthors = ({ owners = [], admins = [] }, domain) => [...owners, ...
 
 /** Returns the fields that the server cannot apply. `old` is the existing room, if any. */
 function unmetFields(room, old, domain) {
-  const unmet = Object.keys(FIXED_FIELDS).filter((field) => FIXED_FIELDS[field].restricts(room));
+  const isUnmet = ({ rule, initial, differs }) => differs(room, old ? old.rules[rule] : initial);
+  const unmet = Object.keys(FIXED_FIELDS).filter((field) => isUnmet(FIXED_FIELDS[field]));
   // The server has no empty temporary rooms. And unlike in Openfire, either of these changes would delete the room's archive.
   if (!room.persistent && (!old || old.options.persistent)) unmet.push("persistent");
   if (!room.logEnabled && old?.options.archived && old.messages > 0) unmet.push("logEnabled");
@@ -810,7 +825,7 @@ function roomRoutes(plugin, ignored) {
   const holders = (affiliations, affiliation) => [...affiliations.keys()].filter((user) => affiliations.get(user) === affiliation);
 
   async function describe(address) {
-    const { room, options, subject } = await api.getRoom({ room: address }).catch(missingRoom);
+    const { room, options, rules, subject } = await api.getRoom({ room: address }).catch(missingRoom);
     const affiliations = await affiliationsOf(room);
     return {
       roomName: localPart(room),
@@ -825,7 +840,7 @@ function roomRoutes(plugin, ignored) {
       logEnabled: options.archived,
       allowPM: keyOf(PRIVATE_MESSAGES, options.private_messages),
       ...fieldsOf(Object.keys(ROOM_FLAGS), (field) => options[ROOM_FLAGS[field]]),
-      ...fieldsOf(Object.keys(FIXED_FIELDS), (field) => FIXED_FIELDS[field].value),
+      ...fieldsOf(Object.keys(FIXED_FIELDS), (field) => rules[FIXED_FIELDS[field].rule]),
       ...fieldsOf(Object.keys(AFFILIATIONS), (field) => holders(affiliations, AFFILIATIONS[field])),
       ...fieldsOf(GROUP_FIELDS, () => []),
     };

@@ -10,7 +10,9 @@ import pytest
 from harness.client import Client
 from harness.endpoint import DOMAIN, Account
 from harness.node import ROOT, Node
+from harness.oidc import Provider
 from harness.restapi import CONFIG, RestApi
+from harness.scim import Scim
 from harness.wait import until
 from harness.xmpp import name, outcome
 
@@ -87,6 +89,7 @@ def test_what_is_not_supported_says_so(rest):
         assert "not supported" in rest.refusal(method, path, body), path
 
 
+@pytest.mark.quick
 def test_a_user_is_created_locked_out_and_deleted(node, rest):
     ann = create(rest, "ann", name="Ann", email="ann@mail.example", properties=[{"key": "desk", "value": "7"}])
     path = f"users/{ann.user}"
@@ -117,6 +120,42 @@ def test_a_user_is_created_locked_out_and_deleted(node, rest):
         assert rest.refusal(method, missing).startswith("404 UserNotFoundException")
     rest.call("POST", "users", {"username": ann.user, "password": "another one"})
     assert rest.call("GET", path) == {"username": ann.user, "properties": []}
+
+
+@pytest.mark.slow
+def test_ending_a_lockout_overrides_the_operator_but_not_the_identity_provider(tmp_path):
+    with Provider() as provider, Node(tmp_path, CONFIG + provider.config()) as node:
+        rest, scim = RestApi(node), Scim(node)
+        ann, lockout = f"ann@{DOMAIN}", "lockouts/ann"
+        person = scim.create(userName=ann)
+        is_disabled = lambda: rest.api.get(f"/v1/users/{ann}")["disabled"]
+        # An imported lockout is such a disabled account.
+        node.run("user", "disable", ann)
+        assert [rest.request("DELETE", lockout).status for _ in range(2)] == [200, 200]
+        assert not is_disabled()
+
+        assert scim.replace(person, userName=ann, active=False) == 200
+        assert [rest.request("POST", lockout).status for _ in range(2)] == [201, 201]
+        assert rest.refusal("DELETE", lockout).startswith("409 NotAllowedException")
+        assert is_disabled()
+        rest.call("POST", lockout)
+        assert scim.replace(person, userName=ann, active=True) == 200
+        assert is_disabled()
+        rest.call("DELETE", lockout)
+        assert not is_disabled()
+
+
+@pytest.mark.slow
+def test_a_lockout_ends_with_its_account(node, rest):
+    ann = create(rest, "ann")
+    account = {"username": ann.user, "password": ann.password}
+    rest.call("POST", f"lockouts/{ann.user}")
+    assert rest.refusal("POST", "users", account).startswith("409 ")
+    assert Client(node).open().send_password(ann).result() == "account-disabled"
+    rest.call("DELETE", f"users/{ann.user}")
+    assert rest.refusal("DELETE", f"lockouts/{ann.user}").startswith("404 ")
+    rest.call("POST", "users", account)
+    Client(node).open().log_in(ann)
 
 
 def test_xml_is_the_default_and_the_older_json_is_read(rest):
@@ -298,6 +337,35 @@ def test_a_restriction_is_refused_unless_the_operator_ignores_it(node, rest):
     lenient.call("POST", "chatrooms", room)
     assert lenient.call("GET", "chatrooms/strict")["canChangeNickname"] is True
     assert "not applied: canChangeNickname" in node.run("plugin", "logs", "lenient")
+
+
+def test_an_owner_s_rules_for_nicknames_are_reported_and_kept(node, rest):
+    ann = create(rest, "ann")
+    rest.call("POST", "chatrooms", {"roomName": "named", "persistent": True, "owners": [address(ann)]})
+    fields = {
+        "x-muc#roomconfig_canchangenick": 0,
+        "x-muc#roomconfig_reservednick": 1,
+        "x-muc#roomconfig_registration": 0,
+        "muc#roomconfig_presencebroadcast": "moderator",
+    }
+    form = "".join(f"<field var='{var}'><value>{value}</value></field>" for var, value in fields.items())
+    query = (
+        f"<query xmlns='http://jabber.org/protocol/muc#owner'><x xmlns='jabber:x:data' type='submit'>{form}</x></query>"
+    )
+    assert outcome(Client(node).open().log_in(ann).ask("set", query, f"named@{ROOMS}")) == "result"
+
+    room = rest.call("GET", "chatrooms/named")
+    lifted = {
+        "canChangeNickname": True,
+        "loginRestrictedToNickname": False,
+        "registrationEnabled": True,
+        "broadcastPresenceRoles": ["moderator", "visitor"],
+    }
+    assert [room[field] for field in lifted] == [False, True, False, ["moderator"]]
+    rest.call("PUT", "chatrooms/named", room)
+    for field, value in lifted.items():
+        assert f"not supported: {field}" in rest.refusal("PUT", "chatrooms/named", room | {field: value})
+    assert rest.call("GET", "chatrooms/named") == room
 
 
 def test_the_secret_does_not_control_an_administrator(rest):

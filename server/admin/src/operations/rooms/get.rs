@@ -1,6 +1,10 @@
 //! Describes a room.
 
-use althing_modules::rooms::operator::{self, Overview};
+use std::borrow::Cow;
+
+use schemars::{Schema, SchemaGenerator};
+
+use althing_modules::rooms::operator::{self, Options, Overview};
 use althing_proto::muc::Affiliation;
 
 use super::RoomOptions;
@@ -33,6 +37,55 @@ pub struct Room {
     pub messages: u64,
 }
 
+/// [`GetRoom`] with the rules in its output. The table has this in place of `GetRoom`, whose output is frozen.
+#[derive(Debug, Deserialize)]
+#[serde(transparent)]
+pub(super) struct GetRoomWithRules(GetRoom);
+
+impl JsonSchema for GetRoomWithRules {
+    fn schema_name() -> Cow<'static, str> {
+        GetRoom::schema_name()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        GetRoom::json_schema(generator)
+    }
+}
+
+/// A room.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Room")]
+pub(super) struct RoomWithRules {
+    #[serde(flatten)]
+    room: Room,
+    /// The options that `put_room` cannot set. An owner's client or an import can.
+    rules: RoomRules,
+}
+
+/// A room's rules for nicknames and presence.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+struct RoomRules {
+    /// Whether occupants can change their nickname.
+    allows_nick_change: bool,
+    /// Whether a user who has reserved a nickname can use no other.
+    enforces_reserved_nick: bool,
+    /// Whether users can register with the room.
+    allows_registration: bool,
+    /// The roles whose presence the other occupants receive: `moderator`, `participant` or `visitor`.
+    broadcast_roles: Vec<String>,
+}
+
+impl RoomRules {
+    fn of(options: &Options) -> Self {
+        RoomRules {
+            allows_nick_change: options.allows_nick_change(),
+            enforces_reserved_nick: options.enforces_reserved_nick(),
+            allows_registration: options.allows_registration(),
+            broadcast_roles: options.broadcast_roles().iter().map(|role| role.name().to_owned()).collect(),
+        }
+    }
+}
+
 impl Operation for GetRoom {
     type Output = Room;
 
@@ -40,7 +93,17 @@ impl Operation for GetRoom {
         .example(r#"{"room": "team@conference.example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Room, Error> {
-        let room = call.room(&self.room)?;
+        Ok(GetRoomWithRules(self).run(call).await?.room)
+    }
+}
+
+impl Operation for GetRoomWithRules {
+    type Output = RoomWithRules;
+
+    const SPEC: Spec = GetRoom::SPEC;
+
+    async fn run(self, call: &Call<'_>) -> Result<RoomWithRules, Error> {
+        let room = call.room(&self.0.room)?;
         let Overview { summary, subject, options } = operator::overview(call.node, &room).await?;
         let (mut owners, mut members) = (Vec::new(), 0);
         for member in operator::all_members(call.node, &room).await? {
@@ -50,7 +113,8 @@ impl Operation for GetRoom {
             }
         }
         let (occupants, messages) = (summary.occupants, summary.messages);
-        Ok(Room {
+        let rules = RoomRules::of(&options);
+        let room = Room {
             room: summary.room,
             subject,
             options: options.into(),
@@ -58,6 +122,7 @@ impl Operation for GetRoom {
             members,
             occupants,
             messages,
-        })
+        };
+        Ok(RoomWithRules { room, rules })
     }
 }

@@ -51,7 +51,7 @@ pub use remove_message::RemoveRoomMessage;
 
 pub(super) const TABLE: &[Entry] = &[
     Entry::of::<PutRoom>(),
-    Entry::of::<GetRoom>(),
+    Entry::of::<get::GetRoomWithRules>(),
     Entry::of::<ListRooms>(),
     Entry::of::<DestroyRoom>(),
     Entry::of::<PutRoomMember>(),

@@ -139,6 +139,7 @@ def test_each_command_needs_its_scope_and_its_domain(api):
         "send_stanza": {"from": ann.jid, "to": ann.jid, "stanza": "<message><body>a</body></message>"},
         "send_direct_invitation": room | {"password": "", "reason": "", "users": [ann.jid]},
         "muc_online_rooms": {"service": SERVICE},
+        "rooms_empty_list": {"service": SERVICE},
         "change_room_option": room | {"option": "title", "value": "T"},
         "set_room_affiliation": room | user | {"affiliation": "owner"},
         "stats": {"name": "uptimeseconds"},
@@ -309,6 +310,13 @@ def test_options_of_rooms(api):
     refusal(api, "create_room", **missing, host=OTHER)
     refusal(api, "create_room", **room, host=DOMAIN)
     assert call(api, "get_room_options", **missing) == {}
+
+
+def test_empty_rooms_have_an_archive_without_messages(api):
+    empty, used, unarchived = (create_room(api, mam=mam)[1] for mam in ("true", "true", "false"))
+    api.post("/v1/messages", {"from": used, "to": used, "body": "Hello"})
+    for service in (SERVICE, "global"):
+        assert {empty, used, unarchived} & set(call(api, "rooms_empty_list", service=service)) == {empty}
 
 
 def test_the_life_of_a_room(api):

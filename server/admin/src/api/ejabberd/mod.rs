@@ -96,7 +96,7 @@ commands! {
     }
     rooms {
         Reads: muc_online_rooms, get_room_options, get_room_affiliations, get_room_occupants;
-        Reads: get_room_affiliation, get_room_occupants_number, get_user_rooms;
+        Reads: get_room_affiliation, get_room_occupants_number, get_user_rooms, rooms_empty_list;
         Changes: create_room, create_room_with_opts, destroy_room, change_room_option, set_room_affiliation;
     }
     subscriptions {

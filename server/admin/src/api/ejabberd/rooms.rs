@@ -9,8 +9,8 @@ use super::room_options::{Changes, describe, initial_fields, with_implied};
 use super::{Answer, Context, PAGE, Refusal, YES, if_found, subscriptions};
 use crate::health::record_api_room;
 use crate::operations::rooms::{
-    DestroyRoom, GetRoomFields, ListOccupants, ListRoomMembers, ListRooms, Occupant, PutRoom, PutRoomFields,
-    PutRoomMember, RemoveRoomMember, RoomMember, RoomOptionChanges,
+    DestroyRoom, GetRoomFields, ListOccupants, ListRoomMembers, ListRooms, ListedRoom, Occupant, PutRoom,
+    PutRoomFields, PutRoomMember, RemoveRoomMember, RoomMember, RoomOptionChanges,
 };
 use crate::operations::{Error, ErrorKind, Operation, parse_address};
 
@@ -92,12 +92,30 @@ pub(super) async fn destroy_room(context: &Context, arguments: Arguments) -> Ans
 }
 
 pub(super) async fn muc_online_rooms(context: &Context, arguments: Arguments) -> Answer {
+    Ok(rooms_of_service(context, arguments).await?.into_iter().map(|listed| listed.room).collect())
+}
+
+/// The rooms whose archive is on and has no messages.
+pub(super) async fn rooms_empty_list(context: &Context, arguments: Arguments) -> Answer {
+    let mut empty = Vec::new();
+    for listed in rooms_of_service(context, arguments).await? {
+        if listed.messages == 0
+            && listed.options(&context.operations.node).await?.is_some_and(|options| options.archived)
+        {
+            empty.push(listed.room);
+        }
+    }
+    Ok(empty.into())
+}
+
+/// The rooms of the argument `service`, sorted by address.
+async fn rooms_of_service(context: &Context, arguments: Arguments) -> Result<Vec<ListedRoom>, Error> {
     let [service] = arguments.alias("host", "service").texts(["service"])?;
     let domain = (service != "global").then(|| context.host_of(&service)).transpose()?;
     let page = |after| ListRooms { domain: domain.clone(), after, limit: PAGE };
-    let mut rooms = context.list(page, |listed| listed.room).await?;
-    rooms.sort_unstable();
-    Ok(rooms.into())
+    let mut rooms = context.list(page, |listed| listed).await?;
+    rooms.sort_unstable_by(|one, other| one.room.cmp(&other.room));
+    Ok(rooms)
 }
 
 pub(super) async fn set_room_affiliation(context: &Context, arguments: Arguments) -> Answer {

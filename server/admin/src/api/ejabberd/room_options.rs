@@ -114,3 +114,46 @@ pub(super) fn initial_fields(config: &Config) -> Fields {
 pub(super) fn describe(fields: &Fields) -> Value {
     json!(to_ejabberd(fields))
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::sample::select;
+    use proptest::test_runner::RngSeed;
+
+    use althing_proto::room_options::{ejabberd_names, from_ejabberd};
+
+    use super::*;
+
+    fn options() -> impl Strategy<Value = Vec<(&'static str, String)>> {
+        let names: Vec<_> = ejabberd_names().chain(["unknown"]).collect();
+        let value = "true|false|0| 1|anyone|participants|moderators|none|nobody|(?s:.{0,8})";
+        prop::collection::vec((select(names), value), 0..12)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(45), ..ProptestConfig::default() })]
+
+        #[test]
+        fn writing_back_a_description_changes_nothing(options in options()) {
+            let fields = from_ejabberd(options.iter().map(|(name, value)| (*name, value.as_str()))).fields;
+            let stored: Fields = fields.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
+            let described = to_ejabberd(&stored);
+            prop_assert!(!described.contains_key("password"));
+            let again = from_ejabberd(described.iter().map(|(name, value)| (*name, value.as_str()))).fields;
+            // A description omits the password, and the room would have checked the number.
+            for (name, value) in fields.iter().filter(|(name, _)| !["roomsecret", "maxusers"].contains(*name)) {
+                prop_assert_eq!(again.get(name), Some(value), "{}", name);
+            }
+        }
+
+        #[test]
+        fn no_other_option_hides_a_restriction(options in options()) {
+            let others = options.iter().map(|(name, value)| (*name, value.as_str()));
+            let restrictions = [("allow_private_messages", "false"), ("captcha_protected", "true")];
+            let Translation { fields, problems } = from_ejabberd(others.chain(restrictions));
+            prop_assert_eq!(fields["allowpm"].as_str(), "none");
+            prop_assert!(problems.iter().any(|it| it.option == "captcha_protected" && it.is_restriction()));
+        }
+    }
+}

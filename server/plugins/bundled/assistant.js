@@ -28,6 +28,8 @@ const REFUSAL_NOTICE = "Sorry, I could not answer that. The model server refused
 const OUTAGE_NOTICE = "Sorry, I could not answer that. The model server refused the request: please tell an administrator.";
 // A wrong key, spent credit and an unknown model.
 const OUTAGE_STATUSES = [401, 402, 404];
+// Some servers report the same with 400 or 403, which otherwise concern the conversation.
+const OUTAGE_MESSAGE = /\bapi[ _-]?key|credit balance|invalid model|not a valid model/i;
 const TEMPORARY_STATUSES = [408, 409, 425, 429];
 const CUT_MARK = " […]";
 const THINK_START = "<think>";
@@ -38,7 +40,8 @@ const SPAN = new RegExp(
     /(?<ticks>`+)(?<code>[^`].{0,500}?)\k<ticks>(?!`)/,
     /https?:\/\/[^\s*`]+/,
     /!?\[(?<label>[^[\]]{1,500})\]\((?<url>(?:https?|mailto|xmpp):(?:[^\s()]|\([^\s()]*\))+)\)/,
-    /(?<![\w*])(?<stars>\*{1,3})(?<styled>[^\s*].{0,500}?)(?:(?<![\s*])|(?<=\w\*)(?=\*\*))\k<stars>(?!\*)/,
+    // Single asterisks are ordinary text in `COUNT(*)`, `src/*/` and `*.js`.
+    /(?<![\w*\\])(?!\*[)/,.])(?<stars>\*{1,3})(?<styled>[^\s*].{0,500}?)(?:(?<![\s*])|(?<=\w\*)(?=\*\*))\k<stars>(?!\*)/,
     /~~(?<struck>[^\s~].{0,500}?)~~/,
   ].map((pattern) => pattern.source).join("|"),
   "g",
@@ -51,6 +54,9 @@ class Refusal extends Error {}
 class Outage extends Error {
   retry = false;
 }
+
+/** Whether the model's template writes the opening tag of the reasoning into the prompt, so that answers have only the closing one. */
+let omitsThinkStart = false;
 
 /** The history without notices, and without the questions that the model server has refused, which it would refuse again. */
 function withoutNotices(history, bot) {
@@ -74,35 +80,41 @@ function toTurns(history, bot) {
   return turns;
 }
 
-/** The length of the end of `text` that may be the beginning of `tag`. */
-function partialTagLength(text, tag) {
-  const start = text.lastIndexOf("<");
-  return start >= 0 && tag.startsWith(text.slice(start)) ? text.length - start : 0;
+/** Whether `text` has a closing tag without an opening one. A space or a quotation mark precedes a tag that is only mentioned. */
+function hasLoneThinkEnd(text) {
+  const end = text.indexOf(THINK_END);
+  return end >= 0 && !/[ `"']/.test(text.charAt(end - 1)) && text.lastIndexOf(THINK_START, end) < 0;
 }
 
-/** The answer without the model's reasoning. A tag can be split between pieces, and is ordinary text after a backtick. */
+/** The answer without the reasoning that precedes it. Later tags are ordinary text, and any tag can be split between pieces. */
 async function* withoutReasoning(pieces) {
-  let pending = "";
-  let previous = "";
-  let isThinking = false;
+  const expectsReasoning = omitsThinkStart;
+  let text = "";
+  let isAnswering = false;
   for await (const piece of pieces) {
-    pending += piece;
-    for (;;) {
-      const tag = isThinking ? THINK_END : THINK_START;
-      const start = pending.indexOf(tag);
-      const text = pending.slice(0, start < 0 ? pending.length - partialTagLength(pending, tag) : start);
-      pending = pending.slice(text.length);
-      if (!isThinking && text) {
-        previous = text;
-        yield text;
-      }
-      if (start < 0) break;
-      pending = pending.slice(tag.length);
-      if (!isThinking && previous.endsWith("`")) yield (previous = tag);
-      else isThinking = !isThinking;
+    text = text ? text + piece : piece.trimStart();
+    const mayEndTag = piece.includes(">");
+    const isLone = mayEndTag && hasLoneThinkEnd(text);
+    omitsThinkStart ||= isLone;
+    // A piece cannot be taken back, but the bot's retry replaces the whole reply.
+    if (isAnswering && isLone) throw new Error("the model omits <think>, so its answers are now held back until </think>");
+    if (isAnswering) {
+      yield piece;
+    } else if (expectsReasoning || isLone || text.startsWith(THINK_START)) {
+      const end = mayEndTag ? text.indexOf(THINK_END) : -1;
+      if (end < 0) continue;
+      yield text.slice(end + THINK_END.length);
+      yield* pieces;
+      return;
+    } else if (!THINK_START.startsWith(text)) {
+      isAnswering = true;
+      yield text;
     }
   }
-  if (!isThinking) yield pending;
+  const endsInReasoning = text.startsWith(THINK_START) || (expectsReasoning && text.endsWith(CUT_MARK));
+  if (isAnswering || endsInReasoning) return;
+  if (expectsReasoning) omitsThinkStart = false;
+  yield text;
 }
 
 /** Inline Markdown as message styling (XEP-0393 §6.2). */
@@ -179,6 +191,28 @@ async function* toStyling(pieces) {
   yield finishLine();
 }
 
+/** The `error` in the JSON of a failed request. Other parts can repeat the user's text. */
+function parseError(body) {
+  try {
+    const [json] = [JSON.parse(body)].flat();
+    const error = json.error ?? json;
+    return typeof error === "string" ? { message: error } : error;
+  } catch {
+    return { message: body };
+  }
+}
+
+/** The exception for an error of the model server, unless a retry may help. */
+function permanentError(status, { code, message }, problem) {
+  const isRefused = status >= 400 && status < 500 && !TEMPORARY_STATUSES.includes(status);
+  // OpenAI reports spent credit with 429.
+  if (OUTAGE_STATUSES.includes(status) || code === "insufficient_quota" || (isRefused && OUTAGE_MESSAGE.test(message))) return new Outage(problem);
+  return isRefused ? new Refusal(problem) : undefined;
+}
+
+/** Mistral's reasoning models send a list of parts in place of a string. */
+const textOf = (content) => (Array.isArray(content) ? content.map((part) => part.text ?? "").join("") : (content ?? ""));
+
 /** The lines of a response. The request is aborted if the server falls silent. */
 async function* fetchLines(url, options) {
   const [silence, decoder] = [new AbortController(), new TextDecoder()];
@@ -187,9 +221,10 @@ async function* fetchLines(url, options) {
   try {
     const response = await fetch(url, { ...options, signal: AbortSignal.any([options.signal, silence.signal]) });
     if (!response.ok) {
-      const problem = `the model server responded with ${response.status}: ${(await response.text()).slice(0, 200)}`;
-      if (OUTAGE_STATUSES.includes(response.status)) throw new Outage(problem);
-      if (response.status < 500 && !TEMPORARY_STATUSES.includes(response.status)) throw new Refusal(problem);
+      const body = await response.text();
+      const problem = `the model server responded with ${response.status}: ${body.replace(/\s+/g, " ").trim().slice(0, 200)}`;
+      const error = permanentError(response.status, parseError(body), problem);
+      if (error) throw error;
       // The bot retries after an exception.
       const seconds = Math.min(Number(response.headers.get("retry-after")) || 0, MAX_RETRY_DELAY_S);
       await new Promise((resolve) => setTimeout(resolve, seconds * 1000));
@@ -223,9 +258,14 @@ async function* complete({ url, model, key }, messages, signal) {
     if (data.trim() === "[DONE]") return;
     const chunk = JSON.parse(data);
     const { delta, finish_reason: reason } = chunk.choices?.[0] ?? {};
-    if (field === "error" || chunk.error || ["error", "abort"].includes(reason)) throw new Error(`the model server failed: ${data.slice(0, 200)}`);
-    if (delta?.content) yield delta.content;
-    hasContent ||= Boolean(delta?.content);
+    if (field === "error" || chunk.error || ["error", "abort"].includes(reason)) {
+      const error = parseError(data);
+      const problem = `the model server failed: ${data.slice(0, 200)}`;
+      throw (!hasContent && permanentError(Number(error.code), error, problem)) || new Error(problem);
+    }
+    const content = textOf(delta?.content);
+    if (content) yield content;
+    hasContent ||= content !== "";
     if (reason === "content_filter" && !hasContent) throw new Refusal("the model server has filtered the answer");
     if (reason === "length" || reason === "content_filter") yield CUT_MARK;
     // Some servers never send [DONE].
@@ -233,9 +273,10 @@ async function* complete({ url, model, key }, messages, signal) {
   }
   if (!whole) throw new Error("the model server's stream ended before the answer was complete");
   const { message, finish_reason: reason } = JSON.parse(whole).choices?.[0] ?? {};
-  if (!message?.content && reason === "content_filter") throw new Refusal("the model server has filtered the answer");
-  if (!message?.content) throw new Error(`the model server failed: ${whole.slice(0, 200)}`);
-  yield reason === "length" ? message.content + CUT_MARK : message.content;
+  const content = textOf(message?.content);
+  if (!content && reason === "content_filter") throw new Refusal("the model server has filtered the answer");
+  if (!content) throw new Error(`the model server failed: ${whole.slice(0, 200)}`);
+  yield reason === "length" ? content + CUT_MARK : content;
 }
 
 export default function (plugin) {

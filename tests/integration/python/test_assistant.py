@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import threading
 import time
+import typing
 
 import pytest
 
@@ -25,6 +26,11 @@ DONE = b"data: [DONE]\n\n"
 BREAK, STALL = object(), object()
 
 
+class Failure(typing.NamedTuple):
+    status: int
+    body: object = {"error": {"message": "Not now"}}
+
+
 def event(value):
     return f"data: {json.dumps(value, ensure_ascii=False)}\n\n".encode()
 
@@ -38,7 +44,7 @@ def answer(text):
 
 
 class ModelServer(http.server.ThreadingHTTPServer):
-    """Takes each response from `responses`: a list of chunks, steps and events to wait for, or an error status."""
+    """Takes each response from `responses`: a list of chunks, steps and events, an error status, or a Failure."""
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Completions)
@@ -61,10 +67,12 @@ class Completions(http.server.BaseHTTPRequestHandler):
         seen = {"path": self.path, "authorization": self.headers["Authorization"], "time": time.monotonic()}
         self.server.requests.append(request | seen)
         steps, self.close_connection = self.server.responses.get(timeout=TIMEOUT_S), True
-        self.send_response(steps if isinstance(steps, int) else 200)
         if isinstance(steps, int):
-            self.send_header("Retry-After", "2" if steps == 429 else "0")
-            steps = [b'{"error": {"message": "Not now"}}']
+            steps = Failure(steps)
+        self.send_response(steps.status if isinstance(steps, Failure) else 200)
+        if isinstance(steps, Failure):
+            self.send_header("Retry-After", "2" if steps.status == 429 else "0")
+            steps = [json.dumps(steps.body, indent=2).encode()]
         self.send_header("Transfer-Encoding", "chunked")
         self.send_header("Connection", "close")
         self.end_headers()
@@ -145,6 +153,7 @@ def test_it_reads_the_streams_of_different_servers(node, model):
         "comments and empty events": [b": OPENROUTER PROCESSING\n\n", b"data:\n\n", *answer(text)],
         "no choices": [event({"choices": []}), event({"choices": None}), event({"usage": {}}), *answer(text)],
         "reasoning": [delta(None, role="assistant"), delta("", reasoning_content="Hm"), *answer(text)],
+        "parts": [delta([{"type": "thinking", "thinking": [{"text": "Hm"}]}]), *answer([{"text": text}])],
         "an empty finish reason": [delta(text[:2], ""), *answer(text[2:])],
         "no end after the finish reason": [delta(text, "stop"), STALL],
         "no finish reason and no last line break": [delta(text), DONE.strip()],
@@ -165,12 +174,24 @@ def test_it_reads_the_streams_of_different_servers(node, model):
         "* **One**: *so*, ~~no~~, `**code**`, 2*3*4": "- *One*: _so_, ~no~, `**code**`, 2*3*4",
         "See [this](https://example.org/a_(b))": "See this (https://example.org/a_(b))",
         "  ```sh\n# **kept**\n  ```": "```sh\n# **kept**\n```",
-        "`<think>` is a tag, unlike <thi": "`<think>` is a tag, unlike <thi",
+        "2 * 3 * 4, COUNT(*), SUM(*), src/*/a/*/b": "2 * 3 * 4, COUNT(*), SUM(*), src/*/a/*/b",
+        "A later <think> is text": "A later <think> is text",
     }
     markdown = "\n".join(lines)
     for pieces in [markdown], markdown:
         model.expect([*map(delta, pieces), DONE])
         assert ask(ann, "A plan") == "\n".join(lines.values())
+
+
+@pytest.mark.slow
+def test_reasoning_without_an_opening_tag_is_omitted_after_one_retry(node, model):
+    install(node, model)
+    ann = online(node, "ann")
+    stream = [delta("Hm.\n</th"), *answer("ink>\n\nOslo")]
+    model.expect(stream, stream, stream, answer("Plain"), answer("It ends with </think>."))
+    for text in "Oslo", "Oslo", "Plain", "It ends with </think>.":
+        assert ask(ann, "Norway?") == text
+    assert len(model.requests) == 5
 
 
 @pytest.mark.slow
@@ -219,19 +240,28 @@ def test_a_wrong_key_is_reported_without_a_retry(node, model):
 def test_health_shows_a_rejected_key_until_the_next_answer(node, model):
     install(node, model)
     ann = online(node, "ann")
-    for status in 401, 402, 404:
-        model.expect(status, answer("Back"))
-        assert "tell an administrator" in ask(ann, "Hello")
-        assert f"responded with {status}" in until_condition(node, "plugin", "warning")["summary"]
-        assert ask(ann, "Again") == "Back"
-        until_condition(node, "plugin", None)
+    failures = [
+        *map(Failure, [402, 404]),
+        Failure(400, [{"error": {"code": 400, "message": "This API key has expired"}}]),
+        Failure(400, {"error": {"message": "The credit balance is 0"}}),
+        Failure(429, {"error": {"code": "insufficient_quota"}}),
+        Failure(401),
+    ]
+    for failure in failures:
+        model.expect(failure)
+        assert "refused the request: please tell an administrator" in ask(ann, "Hello"), failure
+    assert "cannot answer" in until_condition(node, "plugin", "warning")["summary"]
+    assert len(model.requests) == len(failures)
+    model.expect(answer("Back"))
+    assert ask(ann, "Again") == "Back"
+    until_condition(node, "plugin", None)
 
 
 def test_in_a_room_it_answers_when_addressed_and_recovers_from_refusals(node, model):
     install(node, model, prompt="")
     api, room = Api(node), f"team@conference.{DOMAIN}"
     ann = online(node, "ann")
-    api.put(f"/v1/rooms/{room}", {"members": [{"user": f"ann@{DOMAIN}"}, {"user": BOT}], "invite": True})
+    api.put(f"/v1/rooms/{room}", {"members": [{"user": ann.jid.partition("/")[0]}, {"user": BOT}], "invite": True})
     ann.send(f"<presence to='{room}/Ann'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
     while ann.receive().get("from") != f"{room}/Assistant":
         pass
@@ -253,6 +283,12 @@ def test_in_a_room_it_answers_when_addressed_and_recovers_from_refusals(node, mo
 
     model.expect(403, answer("Three"))
     assert say("forbidden", "Assistant: innocent") == ("Three", ["Ann: innocent"])
+
+    # The error can follow the status 200, and can repeat the user's words.
+    flagged = Failure(403, {"error": {"message": "Flagged", "metadata": {"flagged_input": "my API key"}}})
+    for refusal in flagged, [event({"error": {"code": 400, "message": "Too long"}})]:
+        model.expect(refusal, answer("Four"))
+        assert say("Assistant: short") == ("Four", ["Ann: short"])
 
 
 @pytest.mark.slow

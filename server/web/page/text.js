@@ -22,6 +22,7 @@ const errors = () => new Map(Object.entries({
   "remote-server-not-found": t("The recipient's server cannot be reached."),
   "service-unavailable": t("This address does not exist or does not accept your messages."),
   timeout: t("The server did not respond. Try again."),
+  "nobody has this nickname": t("This person is not in the group right now."),
   "the file is empty": t("The file is empty."),
   "the message has waited for more than a day": t("The message has waited for more than a day."),
   "the text is too long": t("The text is too long."),

@@ -56,8 +56,10 @@
   }
 
   function format(page) {
+    // A translated account page has dates in its own language.
+    const locales = root.lang === "en" ? [] : [...navigator.languages.filter((tag) => tag.startsWith(`${root.lang}-`)), root.lang];
     for (const time of all("time[datetime]", page)) {
-      time.textContent = new Date(time.dateTime).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
+      time.textContent = new Date(time.dateTime).toLocaleString(locales, { dateStyle: "medium", timeStyle: "short" });
     }
     // On a phone, each cell stands beside the name of its column.
     for (const cell of all(".table td", page)) {

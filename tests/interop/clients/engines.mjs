@@ -1,86 +1,21 @@
 // A newcomer's first ten minutes at a phone's width, and then a short tour of the console, in one browser engine.
-// Usage: node engines.mjs chromium|firefox|webkit ALTHING NODE USER PASSWORD   (the user is in xmpp.admins)
-// SCREENSHOTS names a folder that keeps the pictures. BROWSER_LOCALE replaces de-DE.
+// tour.mjs describes the arguments.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { readFileSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
-import axe from "axe-core";
 import { Key } from "selenium-webdriver";
-import { DOMAIN, XmppJs } from "./person.mjs";
-import { API_PORT, MARKUP, PASSWORD, Site } from "./site.mjs";
-import { Engine } from "./webdriver.mjs";
+import { DOMAIN } from "./person.mjs";
+import { API_PORT, MARKUP, PASSWORD } from "./site.mjs";
+import {
+  ISOLATED, ORIGIN, PICTURE, adminPassword, althing, audit, browser, evaluate, friend, inspect, name, node, runTour, site, t, watch,
+} from "./tour.mjs";
 
-const [name, althing, described, admin, adminPassword] = process.argv.slice(2);
-const node = JSON.parse(described);
-const ORIGIN = `https://${node.address}:${node.webTls}`;
-const PICTURE = join(import.meta.dirname, "../../../docs/images/console.png");
-const WIDTHS = { wide: 1200, phone: 360 };
-const LOCALE = process.env.BROWSER_LOCALE ?? "de-DE";
-const LANGUAGE = new Intl.Locale(LOCALE).language;
-const CATALOGUE = join(import.meta.dirname, `../../../server/web/page/languages/${LANGUAGE}.json`);
-const ISOLATED = "isolated.test";
 const NEWCOMER = `${name}@${DOMAIN}`;
 const ROOM = `lunch@conference.${DOMAIN}`;
 /** Breaks out of an attribute, a replacement pattern or a placeholder, unless it stays text. */
 const HOSTILE = `">${MARKUP} $& {name}`;
 
-const texts = LANGUAGE === "en" ? null : JSON.parse(readFileSync(CATALOGUE, "utf8"));
-const t = (text) => (texts ? (texts[text] ?? assert.fail(`no translation of "${text}"`)) : text);
-
-const problems = [];
-const fail = (error) => problems.push(String(error.stack ?? error));
-const site = new Site(althing, node);
-const browser = new Engine();
-const friend = new XmppJs(`xmpp://${node.address}:${node.c2s}`, admin, adminPassword, fail);
-const evaluate = (script, ...values) => browser.driver.executeScript(script, ...values);
-const screenshot = async (path) => writeFileSync(path, await browser.driver.takeScreenshot(), "base64");
 const seePicture = (selector) => browser.find(selector, "", (image) => evaluate(({ naturalWidth }) => naturalWidth > 0, image));
-
-/** Records the page's exceptions and policy violations from now on. WebDriver cannot do that while the page loads. */
-const watch = () => evaluate(() => {
-  window.problems = [];
-  addEventListener("error", ({ message }) => message.includes("ResizeObserver") || window.problems.push(message));
-  addEventListener("unhandledrejection", ({ reason }) => window.problems.push(String(reason)));
-  addEventListener("securitypolicyviolation", ({ blockedURI }) => window.problems.push(`blocked: ${blockedURI}`));
-});
-
-/** The page must have its styles, fit these widths, and have recorded no problem. */
-async function inspect(page, sizes = ["wide", "phone"]) {
-  for (const size of sizes) {
-    const width = WIDTHS[size];
-    await browser.resize(width);
-    await browser.until(`${page} fits ${width} px`, () => evaluate(() => {
-      const parts = document.querySelector("althing-chat")?.shadowRoot.querySelectorAll(".panes, .messages, .chats, dialog") ?? [];
-      return [document.documentElement, ...parts].every((box) => box.scrollWidth <= box.clientWidth);
-    }));
-    if (process.env.SCREENSHOTS) await screenshot(join(process.env.SCREENSHOTS, `${name}-${page}-${size}.png`));
-  }
-  const backgrounds = await evaluate(() => [document.documentElement, document.body].map((box) => getComputedStyle(box).backgroundColor));
-  assert.ok(backgrounds.some((colour) => colour.startsWith("rgb(")), `${page} has no styles`);
-  assert.deepEqual(await evaluate(() => window.problems?.splice(0) ?? []), [], page);
-}
-
-/** A newcomer's page must also be in their language, be accessible, and show nothing that it should not. */
-async function audit(page, sizes = ["phone"]) {
-  await inspect(page, sizes);
-  const { language, hasMarkup, html, hasAxe } = await evaluate(() => {
-    const root = document.querySelector("althing-chat")?.shadowRoot ?? document.body;
-    const hasMarkup = root.querySelector(".markup") !== null;
-    return { language: document.documentElement.lang, hasMarkup, html: root.innerHTML, hasAxe: "axe" in window };
-  });
-  assert.equal(language, LANGUAGE, page);
-  assert.ok(!hasMarkup, `${page} has the markup of a user`);
-  assert.ok(!html.includes(ISOLATED), `${page} shows the isolated domain`);
-  if (!hasAxe) await evaluate(axe.source);
-  const violations = await evaluate(async () => {
-    const results = await window.axe.run({ resultTypes: ["violations"], preload: false });
-    const serious = results.violations.filter(({ impact }) => ["serious", "critical"].includes(impact));
-    return serious.map(({ id, nodes }) => `${id}: ${nodes[0].html}`);
-  });
-  for (const violation of violations) fail(`${page}: ${violation}`);
-}
 
 /** Both domains get people and a room that match the same searches. Returns the address of Ann Berg. */
 async function populate() {
@@ -172,64 +107,6 @@ async function joinRoomAndMention(ann) {
   await browser.find("nav .preview", "Ann Berg");
 }
 
-/** An app's user writes privately through the room, and calls. */
-async function hearFromApp(session) {
-  const { xml } = friend;
-  const occupant = `${ROOM}/Rita`;
-  await friend.xmpp.send(xml("presence", { to: occupant }, xml("x", "http://jabber.org/protocol/muc")));
-  const { from } = await friend.next("the newcomer in the room", (it) => it.name === "presence" && it.from.startsWith(`${ROOM}/J`));
-  await friend.send("message", { to: from, type: "chat", id: "aside" }, { body: "Only for you: www.example.org/menu" });
-  await browser.click("nav .row", "Only for you");
-  await browser.find("a[href='https://www.example.org/menu']");
-  await browser.type("textarea", "  one", Key.chord(Key.SHIFT, Key.ENTER));
-  await browser.type("textarea", "  two", Key.ENTER);
-  const reply = await friend.next("the private reply", (it) => it.type === "chat" && it.from === from && it.body);
-  assert.equal(reply.body, "  one\n  two");
-  await audit("private");
-  await browser.click("button", t("Back to chats"));
-
-  for (const step of ["propose", "retract"]) {
-    await friend.xmpp.send(xml("message", { to: NEWCOMER, type: "chat" }, xml(step, { xmlns: "urn:xmpp:jingle-message:0", id: "call" })));
-  }
-  await browser.click("nav .row", t("Missed call"));
-  await browser.find(".messages li", t("Missed call"));
-  await inspect("call", ["phone"]);
-
-  // Ten minutes pass without input.
-  await browser.until("the call is read", async () => (await unreadFrom(friend.bare)) === 0);
-  await evaluate(() => {
-    const { now } = Date;
-    Date.now = () => now() + 600_000;
-  });
-  await friend.send("message", { to: session, type: "chat", id: "unseen" }, { body: "Are you there?" });
-  await browser.find(".messages li", "Are you there?");
-  await browser.until("the count in the title", async () => (await browser.driver.getTitle()).startsWith("(1)"));
-  assert.equal(await unreadFrom(friend.bare), 1);
-  await browser.click("textarea");
-  await browser.until("input marks it as read", async () => (await unreadFrom(friend.bare)) === 0);
-  await browser.click("button", t("Back to chats"));
-}
-
-async function unreadFrom(peer) {
-  const { items } = await site.api("GET", `users/${NEWCOMER}/conversations`);
-  return items.find((row) => row.with === peer).unread;
-}
-
-async function followQuotationAndName() {
-  await browser.type("nav [type=search]", Key.BACK_SPACE.repeat("köln".length));
-  await browser.click("nav .row", "Of course");
-  await browser.click(".text", "The café in Köln");
-  await browser.click(".actions button", t("Reply"));
-  await browser.type("textarea", "Which one?", Key.ENTER);
-  await browser.find(".own [role=img]", t("sent"));
-  await browser.click(".bubble > blockquote button", "The café in Köln");
-  await browser.find(".sought:not(.own)", "The café in Köln");
-  await audit("quotation");
-  await browser.click("button.author", "Ann Berg");
-  await browser.find(".thread h2", "Ann Berg");
-  await browser.click("button", t("Back to chats"));
-}
-
 /** One search covers the chats and the room, including the time before the newcomer joined. */
 async function search() {
   await browser.type("nav [type=search]", "köln", Key.ENTER);
@@ -253,63 +130,13 @@ async function changePicture() {
   assert.ok(height < 500, `the dialog is stretched to ${height} px`);
 }
 
-const storedText = () => evaluate(() => JSON.stringify([localStorage, sessionStorage]));
-
-/** The page's messages and uploads get no further than the browser, as in a tunnel. An upload stops halfway. */
-const loseOutput = () => evaluate(() => {
-  const { send } = WebSocket.prototype;
-  WebSocket.prototype.send = function (frame) {
-    if (!frame.includes("<body>")) send.call(this, frame);
-  };
-  XMLHttpRequest.prototype.send = function ({ size }) {
-    this.upload.dispatchEvent(new ProgressEvent("progress", { loaded: size / 2, total: size }));
-  };
-});
-
-/** Nothing that the newcomer has written vanishes with the page, and the input warns in an encrypted chat. */
-async function useOutbox(session) {
-  await browser.click("dialog button", t("Close"));
-  await browser.type("nav [type=search]", Key.chord(Key.CONTROL, "a"), Key.BACK_SPACE);
-  await browser.click("nav .row", "Lunch");
-  await browser.type("textarea", "half a thought");
-  await browser.click("button", t("Back to chats"));
-  await browser.click("nav .row", "Rita");
-  const { xml } = friend;
-  const encryption = xml("encryption", { xmlns: "urn:xmpp:eme:0", namespace: "urn:xmpp:omemo:2" });
-  await friend.xmpp.send(xml("message", { to: session, type: "chat" }, xml("body", {}, "?"), encryption));
-  await browser.find(".composer .warning", t("This conversation is encrypted in other apps. Anything you send here is not end-to-end encrypted."));
-  await loseOutput();
-  await browser.type(".composer [type=file]", PICTURE);
-  await browser.find(".upload canvas");
-  await browser.find(".upload progress[value='0.5']");
-  await browser.type("textarea", "stuck in a tunnel", Key.ENTER);
-  await browser.find(".own [role=img]", t("sending"));
-  await audit("uploading");
-  await browser.driver.navigate().refresh();
-  const { from } = await friend.next("the stored message", ({ body }) => body === "stuck in a tunnel");
-  await browser.find(".upload .failure", t("The upload was interrupted."));
-  await watch();
-  await browser.until("the sent message has left the outbox", async () => !(await storedText()).includes("tunnel"));
-  await audit("not-sent", ["wide", "phone"]);
-  await browser.click("button", t("Back to chats"));
-  await browser.find("nav .preview", `${t("Not sent")} console.png`);
-  await browser.find("nav .preview", `${t("Draft")} half a thought`);
-  await audit("marks");
-  await browser.click("nav .row", "Rita");
-  await browser.click(".upload button", t("Discard"));
-  await browser.type(".composer [type=file]", PICTURE);
-  await friend.next("the picture", ({ body }) => body?.endsWith("console.png"));
-  await browser.click("button", t("Back to chats"));
-  return from;
-}
-
 /** Both addresses that the newcomer knows lead to the chat. The previous session must not look online. */
 async function comeBack(session, invitation) {
   // As after closing the tab.
   await evaluate(() => sessionStorage.clear());
   await browser.driver.get(ORIGIN);
   await friend.presence(session, "unavailable");
-  await browser.find("nav .row", "Are you there?");
+  await browser.find("nav .row", t("Picture"));
   await browser.driver.get(invitation);
   await inspect("used", ["phone"]);
   await browser.click("a", t("Chat in your browser"));
@@ -328,7 +155,6 @@ async function checkPolicy() {
 async function logOutAndIn() {
   await browser.click("button", t("Log out"));
   await browser.type(".login [type=password]", PASSWORD);
-  assert.doesNotMatch(await storedText(), /half a thought/);
   await browser.find(".login [autocomplete=username]", "", (input) => input.clear().then(() => true));
   await watch();
   await inspect("login", ["phone"]);
@@ -362,28 +188,16 @@ async function administer() {
   await browser.find("button", "Enable");
 }
 
-try {
+await runTour("the invitation page, the web chat and the console are fine", async () => {
   const ann = await populate();
-  await browser.start(name, LOCALE);
-  await friend.arrive();
   const invitation = await acceptInvitation();
   const session = await talkToInviter();
   await findColleague(ann);
   await joinRoomAndMention(ann);
-  await hearFromApp(session);
   await search();
-  await followQuotationAndName();
   await changePicture();
-  await comeBack(await useOutbox(session), invitation);
+  await comeBack(session, invitation);
   await checkPolicy();
   await logOutAndIn();
   await administer();
-  await friend.leave();
-} catch (error) {
-  fail(error);
-  const path = join(import.meta.dirname, `${name}.png`);
-  if (browser.driver) await screenshot(path).then(() => fail(`the screen is in ${path}`), fail);
-}
-await browser.end().catch(fail);
-console.log(problems.join("\n") || `${name}: the invitation page, the web chat and the console are fine`);
-process.exit(problems.length > 0 ? 1 : 0);
+});

@@ -12,6 +12,7 @@ const STEP_MS = 60_000;
 const LIFETIME = "5m";
 const POLL_MS = 100;
 const HEIGHT_PX = 800;
+const SCREEN_WIDTH_PX = 1400;
 /** About the width of the largest iPhone. */
 const MIN_WEBKIT_WIDTH_PX = 460;
 const CHROMIUM_FLAGS = ["--headless", "--no-sandbox", "--disable-gpu", "--disable-background-networking", "--disable-component-update"];
@@ -29,7 +30,10 @@ const enginesFor = (locale) => ({
       "moz:firefoxOptions": { args: ["--headless"], prefs: { "intl.accept_languages": locale } },
     },
   ],
-  webkit: [["xvfb-run", "--auto-servernum", "--server-args=-screen 0 1400x1000x24", "WebKitWebDriver"], { browserName: "MiniBrowser" }],
+  webkit: [
+    ["xvfb-run", "--auto-servernum", `--server-args=-screen 0 ${SCREEN_WIDTH_PX}x1000x24`, "WebKitWebDriver"],
+    { browserName: "MiniBrowser" },
+  ],
 });
 
 /** Runs in the page. Returns the last match, also in the chat's shadow tree. Only file inputs may be hidden. */
@@ -92,7 +96,8 @@ export class Engine {
 
   /** Sets the width of the page, as far as the browser's toolbar allows. */
   async resize(width) {
-    await this.driver.manage().window().setRect({ width, height: HEIGHT_PX });
+    // Without a window manager, X gives the focus to the window under the pointer, which rests in the screen's centre.
+    await this.driver.manage().window().setRect({ x: (SCREEN_WIDTH_PX - width) / 2, y: 0, width, height: HEIGHT_PX });
     const hasWidth = (actual) => actual >= width && actual <= Math.max(width, MIN_WEBKIT_WIDTH_PX);
     await this.until(`a width of ${width} px`, () => this.driver.executeScript(() => innerWidth).then(hasWidth));
   }

@@ -393,6 +393,7 @@ def test_a_bot_stays_out_of_an_encrypted_group_and_leaves_with_its_plugin(server
     member = f"/v1/rooms/{room}/members/{bot}"
     members = lambda: {it["user"] for it in server.api.items(f"/v1/rooms/{room}/members")}
     ann.say(room, "OMEMO", "<encrypted xmlns='eu.siacs.conversations.axolotl'><payload>AA</payload></encrypted>")
+    assert ann.text(f"{room}/owner") == "OMEMO"
     grant = f"<query xmlns='{MUC}#admin'><item jid='{bot}' affiliation='member'/></query>"
     assert outcome(ann.ask("set", grant, room)) == "not-allowed"
     ann.invite(room, bot, None)
@@ -404,6 +405,7 @@ def test_a_bot_stays_out_of_an_encrypted_group_and_leaves_with_its_plugin(server
 
     for _ in range(20):
         ann.say(room, "plain")
+    assert [ann.text(f"{room}/owner") for _ in range(20)] == ["plain"] * 20
     assert outcome(ann.ask("set", grant, room)) == "result"
     server.api.put(member, {"invite": True})
     ann.expect("presence", f"{room}/Helper")

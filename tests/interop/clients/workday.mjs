@@ -107,12 +107,13 @@ async function mentions() {
   for (const page of [ann, ben]) assert.doesNotMatch(await textOf(page), /acct-/);
 }
 
-/** The last member is not among those whose profiles are loaded in advance. */
+/** Zoe's address sorts last, so she is not among the members whose profiles are loaded in advance. */
 async function largeGroup() {
   const members = Array.from({ length: 205 }, (_, number) => BEN.replace("-2@", `-5${number}@`));
   await Promise.all(members.map((user) => team.api("PUT", `users/${user}`, {})));
   const zoe = await team.addUser(8, "Zoe Quist");
-  const room = await team.addGroup("Everyone", BEN, ...members, zoe);
+  const room = await team.addGroup("Everyone", BEN, zoe);
+  while (members.length > 0) await team.api("PUT", `rooms/${room}`, { members: members.splice(0, 100).map((user) => ({ user })) });
   await team.send(BEN, room, "Welcome, all");
   await open(ben, "Everyone");
   await input(ben).pressSequentially("@qui");
@@ -284,9 +285,12 @@ async function storedOutbox() {
     await tab.goto(team.url);
     await tab.getByRole("navigation").waitFor();
   }
-  await first.getByTitle(ANN).click();
+  for (const tab of [first, others[0]]) await tab.getByTitle(ANN).click();
+  await others[0].goBack();
   await input(first).fill("in a tunnel");
-  await chatRow(others[0], "Draft in a tunnel").waitFor();
+  await chatRow(others[0], "Draft in a tunnel").click();
+  assert.equal(await input(others[0]).inputValue(), "in a tunnel");
+  await others[0].goBack();
   await first.evaluate(() => (WebSocket.prototype.send = () => {}));
   await input(first).press("Enter");
   const findWaiting = async () => (await navigator.locks.query()).pending.filter(({ name }) => name.startsWith("althing-outbox"));
@@ -300,6 +304,7 @@ async function storedOutbox() {
   const [tab] = others;
   await tab.bringToFront();
   await tab.getByTitle(ANN).click();
+  assert.equal(await input(tab).inputValue(), "");
   await tab.route("**/upload/**", (route) => route.abort(), { times: 1 });
   await tab.locator("input[type=file]").setInputFiles(await drawPicture("broken.png", [300, 200]));
   await tab.locator(".upload").getByText("Not sent: The upload was interrupted.").waitFor();

@@ -204,8 +204,8 @@
   async function fetch(input, init) {
     const own = new Request(input, init);
     const { url, method, redirect, signal } = own;
-    // This stays in the heap until the response arrives, so the memory limit also bounds the node's copies.
-    const content = await consume(own);
+    // This stays in the heap until the response arrives, so the memory limit also bounds the node's copies. Clones need bytes of their own.
+    const content = await (input instanceof Request ? own.bytes() : consume(own));
     const call = currentCall();
     const opening = request("open", { url, method, redirect, headers: Object.fromEntries(own.headers) }, signal, content);
     const { bytes, stream, redirected, url: last, ...head } = await opening.catch(networkError);

@@ -185,7 +185,8 @@ pub(super) async fn leave_all(node: &Arc<NodeContext>, bot: &BareJid) -> Result<
     let change = Change::Affiliate { user: bot.clone(), affiliation: Affiliation::None, reason: None };
     for room in node.storage.list(ListRoomsOfUser { user: bot.clone(), after: None }).await? {
         match Box::pin(operator::change(node, &room, &change, "the removal of a plug-in")).await {
-            Ok(()) => {}
+            // A temporary room ends when the bot leaves it last.
+            Ok(()) | Err(RoomError::NoRoom(_)) => {}
             Err(error @ (RoomError::Storage(_) | RoomError::Unanswered(_))) => return Err(error),
             // For example, the bot is the only owner. A retry would fail again, and the plug-in could never be removed.
             Err(error) => warn!(jid = %bot, to = %room, %error, "a removed bot stays a member of a room"),

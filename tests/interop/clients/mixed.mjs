@@ -204,6 +204,8 @@ async function visitAccount() {
   await audit("account-login");
   await browser.type("[name=password]", PASSWORD, Key.ENTER);
   await browser.find("h2", t("Devices"));
+  await browser.find("time", "", (time) => evaluate(({ dateTime, textContent }) =>
+    textContent.includes(new Date(dateTime).toLocaleDateString(navigator.language, { dateStyle: "medium" })), time));
   await audit("account", ["wide", "phone"]);
 }
 

@@ -17,6 +17,7 @@ use super::erasure::is_occupant;
 use super::operator::RoomError;
 use super::room::{Member, Settings};
 use super::stored;
+use crate::mode::{Mode, Modes};
 
 /// The namespace of `<indirect/>`, which marks a bot's copy of a message that contains its name without addressing it.
 pub const BOT_COPY: &str = "urn:althing:bot:0";
@@ -47,8 +48,8 @@ pub async fn excluded_bots(
     mut users: Vec<BareJid>,
 ) -> Result<Vec<BareJid>, StorageError> {
     users.retain(|user| allows(node, user, Ability::RunByPlugin));
-    if users.is_empty() {
-        return Ok(users);
+    if users.is_empty() || refuses_omemo(node, room) {
+        return Ok(Vec::new());
     }
     match Box::pin(members_if_encrypted(node, room)).await {
         Ok(Some(members)) => {
@@ -61,6 +62,12 @@ pub async fn excluded_bots(
         // A room with corrupt rows refuses the request itself.
         Ok(None) | Err(_) => Ok(Vec::new()),
     }
+}
+
+/// After a switch to team mode, a group's last messages can be encrypted, but its next ones cannot.
+fn refuses_omemo(node: &NodeContext, room: &BareJid) -> bool {
+    let config = node.config();
+    config.rooms_host(room.domain().as_str()).is_some_and(|host| Modes::of(node).get(host) == Mode::Team)
 }
 
 async fn members_if_encrypted(node: &NodeContext, room: &BareJid) -> Result<Option<Vec<Member>>, RoomError> {

@@ -24,6 +24,7 @@ export default function (plugin) {
 
   for (const namespace of NAMESPACES) plugin.before("message", { element: "encrypted", namespace }, checkMessage);
   plugin.before("iq", { type: "set", namespace: "http://jabber.org/protocol/pubsub" }, ({ payload }) => {
-    if (isOmemoNode(payload.child("publish")?.attrs.node)) return plugin.refuse(EXPLANATION);
+    // slixmpp does not know the default condition, `policy-violation`, and would wait for a response until its timeout.
+    if (isOmemoNode(payload.child("publish")?.attrs.node)) return plugin.refuse(EXPLANATION, "not-allowed");
   });
 }

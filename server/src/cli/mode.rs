@@ -53,7 +53,9 @@ pub(super) fn mode(ModeArgs { mode, yes, common }: &ModeArgs) -> anyhow::Result<
     match mode {
         Some(NewMode::Team) => {
             // The plug-in comes first, because connected apps would publish their keys again.
-            summarize(&install_plugin(&mut node)?)?;
+            summarize(&install_plugin(&mut node)?).context(
+                "team mode is not in force on all nodes, so no keys were removed: rerun the command",
+            )?;
             let cleared = remove_keys(&mut node)
                 .context("team mode is on, but some OMEMO keys are still published: rerun the command")?;
             cleared_users = Some(cleared);

@@ -11,11 +11,14 @@ import urllib.parse
 import pytest
 from slixmpp.exceptions import IqError
 
+from harness.api import API, Api
 from harness.client import Client
 from harness.endpoint import DOMAIN, Account
 from harness.node import Cluster, Node
 from harness.omemo import OmemoClient
 from harness.pep import PUBSUB
+from harness.postgres import both_stores, store_config
+from harness.released import ReleasedNode, needs_release
 from harness.slix import SlixClient, befriend
 from harness.wait import TIMEOUT_S
 from harness.xmpp import outcome
@@ -34,7 +37,7 @@ EXPLANATION = "Turn off OMEMO"
 
 @pytest.fixture
 def node(tmp_path):
-    with Node(tmp_path, CONFIG) as started:
+    with store_config() as store, Node(tmp_path, store + API + CONFIG) as started:
         yield started
 
 
@@ -60,7 +63,8 @@ def read(client, name):
 
 
 def encrypted(to, namespace, kind="chat"):
-    return f"<message type='{kind}' to='{to}'><body>secret</body><encrypted xmlns='{namespace}'/></message>"
+    content = f"<body>secret</body><encrypted xmlns='{namespace}'><payload>AA</payload></encrypted>"
+    return f"<message type='{kind}' to='{to}'>{content}</message>"
 
 
 def fetch(node, path, agent="Android", **form):
@@ -103,7 +107,7 @@ def test_team_mode_removes_and_refuses_omemo_until_the_switch_back(node):
         assert [len(payload) for payload in read(ann, name).findall(".//{*}item/*")] == [0]
     assert {outcome(read(ann, name)) for name in BUNDLES} == {"item-not-found"}
     assert read(ann, "urn:example:notes").find(".//{*}note") is not None
-    assert publish_keys(ann) == {"policy-violation"} and outcome(publish(ann, "urn:example:notes", NOTE)) == "result"
+    assert publish_keys(ann) == {"not-allowed"} and outcome(publish(ann, "urn:example:notes", NOTE)) == "result"
     for namespace in (OLD, NEW):
         ann.send(encrypted(ben.jid, namespace))
         assert EXPLANATION in ann.message().findtext("{*}error/{*}text")
@@ -161,18 +165,27 @@ def test_the_mode_follows_the_bundled_plugin(node, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_room_refuses_an_encrypted_message_and_keeps_its_sender(node):
-    room = f"hall@conference.{DOMAIN}"
-    account = node.add_user("ann")
-    node.run("room", "create", room, "--owner", account.jid)
-    node.run("mode", "team")
+def test_an_encrypted_group_continues_in_plain_text_and_admits_a_bot(node, tmp_path):
+    room, bot = f"hall@conference.{DOMAIN}", f"helper@{DOMAIN}"
+    account, api = node.add_user("ann"), Api(node)
+    node.run("room", "create", room, "--owner", account.jid, "membersonly=true")
+    (source := tmp_path / "helper.js").write_text(
+        f'export const manifest = {{ api: 1 }}; export default (plugin) => plugin.bot({{ user: "{bot}" }}, () => {{}});'
+    )
+    node.run("plugin", "add", source)
     ann = Client(node).open().log_in(account)
     ann.send(f"<presence to='{room}/Ann'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
     ann.wait_for("{*}subject")
     ann.send(encrypted(room, OLD, "groupchat"))
+    assert ann.body() == "secret"
+    assert api.request("PUT", f"/v1/rooms/{room}/members/{bot}", {}).error == "conflict"
+
+    node.run("mode", "team")
+    ann.send(encrypted(room, OLD, "groupchat"))
     assert EXPLANATION in ann.message().findtext("{*}error/{*}text")
     ann.send(f"<message type='groupchat' to='{room}'><body>plain</body></message>")
     assert ann.body() == "plain"
+    api.put(f"/v1/rooms/{room}/members/{bot}", {})
 
 
 @pytest.mark.slow
@@ -182,7 +195,7 @@ def test_init_starts_in_team_mode_and_a_restore_keeps_it(tmp_path):
     assert "team mode" in node.run("init", DOMAIN, "--team", "--replace", "--password-stdin", *own, stdin="secret")
     node.configure()
     with node:
-        assert publish_keys(online(node, Account(f"admin@{DOMAIN}", "secret"))) == {"policy-violation"}
+        assert publish_keys(online(node, Account(f"admin@{DOMAIN}", "secret"))) == {"not-allowed"}
         node.run("backup", tmp_path / "backup")
     restored = Node(tmp_path / "second", CONFIG)
     restored.run("restore", tmp_path / "backup")
@@ -191,7 +204,23 @@ def test_init_starts_in_team_mode_and_a_restore_keeps_it(tmp_path):
 
 
 @pytest.mark.slow
-def test_real_omemo_clients_on_other_nodes_learn_of_the_switch(tmp_path, run_async):
+@needs_release
+def test_an_upgrade_keeps_private_mode_and_earlier_nodes_enforce_a_switch(tmp_path):
+    with Cluster(tmp_path, kind=ReleasedNode) as cluster:
+        first, earlier, _ = cluster.nodes
+        account = first.add_user("ann")
+        assert publish_keys(online(earlier, account)) == {"result"}
+        first.change_release(is_upgraded=True)
+        cluster.start()
+        assert first.run("mode").startswith("private mode")
+        assert {outcome(read(online(first, account), name)) for name in BUNDLES} == {"result"}
+        assert first.rows("mode", "team", "--yes")[0]["cleared_users"] == 1
+        assert publish_keys(online(earlier, account)) == {"not-allowed"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("store", both_stores())
+def test_real_omemo_clients_on_other_nodes_learn_of_the_switch(tmp_path, run_async, store):
     async def conversation(nodes):
         accounts = [nodes[0].add_user(name) for name in ("alice", "bob")]
         clients = [await SlixClient(node, account).log_in() for node, account in zip(nodes, accounts)]
@@ -218,5 +247,5 @@ def test_real_omemo_clients_on_other_nodes_learn_of_the_switch(tmp_path, run_asy
         devices = await client.sessions.get_device_information(contact.boundjid.bare)
         return not any(is_active for device in devices for _, is_active in device.active)
 
-    with Cluster(tmp_path) as cluster:
+    with store_config(store) as config, Cluster(tmp_path, config) as cluster:
         run_async(conversation(cluster.nodes))

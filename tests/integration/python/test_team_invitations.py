@@ -33,7 +33,7 @@ OLD_BOOKMARKS = "<query xmlns='jabber:iq:private'><storage xmlns='storage:bookma
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    with Node(tmp_path_factory.mktemp("team-invitations"), CONFIG) as started:
+    with store_config() as store, Node(tmp_path_factory.mktemp("team-invitations"), store + CONFIG) as started:
         started.add_user(ADMIN)
         yield started
 
@@ -43,7 +43,7 @@ def api(node):
     return Api(node)
 
 
-def create_room(api, name, domain=DOMAIN, **options):
+def create_room(api, name, domain=DOMAIN, /, **options):
     """A new members-only room."""
     room = f"{name}@conference.{domain}"
     api.put(f"/v1/rooms/{room}", {"options": options})
@@ -194,6 +194,51 @@ def test_bans_and_later_changes_are_respected(node, api):
     late, _ = present(node, invitation)
     node.run("invite", "revoke", invitation["id"])
     assert late.register(Account(f"late@{DOMAIN}", PASSWORD)) == "item-not-found"
+
+
+@pytest.mark.slow
+def test_connected_colleagues_learn_of_a_newcomer(node, api):
+    room = create_room(api, "office", shows_addresses=True)
+    node.run("group", "create", "Office")
+    invitation = invite(node, "--max-uses", "2", "--group", "Office", "--room", room)
+    assert register(node, invitation, "early") == "result"
+    early = log_in(node, "early")
+    assert contacts(early) == set()
+    early.send("<presence/>", f"<presence to='{room}/early'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
+    early.wait_for("{*}subject")
+    assert register(node, invitation, "later") == "result"
+    # One is a roster push, and the other tells the room's occupants whom to encrypt for.
+    announcements = [early.wait_for(f".//{{*}}item[@jid='later@{DOMAIN}']") for _ in range(2)]
+    assert {stanza.tag.rpartition("}")[2] for stanza in announcements} == {"iq", "message"}
+
+
+@pytest.mark.slow
+def test_a_link_follows_its_contact(node, api):
+    contact = node.add_user("lead")
+    invitation = invite(node, "--max-uses", "5", "--contact", contact.jid)
+    assert register(node, invitation, "one") == "result"
+    waiting, _ = present(node, invitation)
+    node.run("user", "disable", contact.jid)
+    assert waiting.register(Account(f"two@{DOMAIN}", PASSWORD)) == "item-not-found"
+    node.run("user", "enable", contact.jid)
+    assert register(node, invitation, "two") == "result"
+    assert listed(node, invitation)["uses"] == 2
+    api.delete(f"/v1/users/{contact.jid}")
+    assert register(node, invitation, "three") == "item-not-found"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("store", both_stores())
+def test_a_restore_keeps_the_rooms_and_the_remaining_uses(tmp_path, store):
+    with Node(tmp_path / "first", CONFIG) as node:
+        room = create_room(Api(node), "team")
+        invitation = invite(node, "--max-uses", "2", "--room", room)
+        assert register(node, invitation, "ann") == "result"
+        node.run("backup", tmp_path / "backup")
+    with store_config(store) as config, Node(tmp_path / "second", config + CONFIG) as restored:
+        restored.run("restore", tmp_path / "backup")
+        assert [register(restored, invitation, name) for name in ("ben", "third")] == ["result", "item-not-found"]
+        assert set(members(Api(restored), room)) == {f"ann@{DOMAIN}", f"ben@{DOMAIN}"}
 
 
 @pytest.mark.slow

@@ -5,7 +5,8 @@
     tests/deploy/ops/live.py --single 127.0.0.1:5280
 
 Fails when an expression or a rule is refused, or when a panel stays empty. With --single the panels of the rows
-"Cluster", "Balance" and "Links and tasks" may be empty, and without --postgres those of the row "PostgreSQL".
+"Cluster", "Replica transfers", "Balance" and "Links and tasks" may be empty, and without --postgres those of the row
+"PostgreSQL". The row "Plug-ins" needs a plug-in and a bot, so it may always be empty.
 Needs `prometheus` (tests/deploy/ops/tools).
 """
 
@@ -22,7 +23,7 @@ import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 VARIABLES = {"$__rate_interval": "10s", "$job": "althing", "$namespace": ".*", "$instance": ".*"}
-OF_THE_CLUSTER = {"Cluster", "Balance", "Links and tasks", "Replicas that may fail"}
+OF_THE_CLUSTER = {"Cluster", "Replica transfers", "Balance", "Links and tasks", "Replicas that may fail"}
 WAIT_S = 60
 
 
@@ -126,6 +127,7 @@ def main():
     parser.add_argument("nodes", nargs="+", metavar="HOST:PORT")
     options = parser.parse_args()
     optional_rows = (OF_THE_CLUSTER if options.single else set()) | (set() if options.postgres else {"PostgreSQL"})
+    optional_rows.add("Plug-ins")
     with tempfile.TemporaryDirectory(prefix="althing-ops-") as folder:
         prometheus = Prometheus(pathlib.Path(folder), options.nodes)
         try:

@@ -21,17 +21,21 @@ def expressions():
     return [(panel["title"], target["expr"]) for panel in PANELS for target in panel["targets"]]
 
 
-def test_one_line_of_figures_with_thresholds_is_at_the_top():
-    assert len(FIGURES) == 6
+def test_figures_with_thresholds_are_at_the_top():
+    assert len(FIGURES) == 8
     for panel in FIGURES:
-        assert panel["type"] == "stat" and panel["gridPos"]["y"] == 0
+        assert panel["type"] == "stat" and panel["gridPos"]["y"] < ROWS[0]["gridPos"]["y"]
         assert len(panel["fieldConfig"]["defaults"]["thresholds"]["steps"]) > 1
 
 
 def test_each_row_is_folded_and_has_panels():
     assert [row["title"] for row in ROWS] == [
+        "Health",
         "Service",
+        "Push",
+        "Sign-on and directories",
         "Cluster",
+        "Replica transfers",
         "Balance",
         "Store",
         "PostgreSQL",
@@ -76,6 +80,13 @@ def test_each_panel_explains_itself(panel):
         # Each series is chosen by the variables at the top, rates fit the width of the panel.
         assert target["expr"].count("{") == target["expr"].count(CLUSTER if panel in FIGURES else SELECTOR)
         assert not re.search(r"rate\([^[]*\[(?!\$__rate_interval)", target["expr"])
+
+
+def test_panels_read_only_metrics_that_exist():
+    known = set(re.findall(r"`(althing_\w+)`", (ROOT / "docs/reference/metrics.md").read_text()))
+    for title, expression in expressions():
+        for name in re.findall(r"\balthing_\w+", expression):
+            assert name in known or re.sub("_(bucket|count|sum)$", "", name) in known, title
 
 
 def test_variables_are_defined():

@@ -722,18 +722,6 @@ groups:
           summary: "The periodic job {{ $labels.task }} keeps failing on {{ $labels.instance }}"
           description: "Its work, such as deleting expired data, is not being done. The node's log has the error."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingjobfailing
-      - alert: AlthingNeedsAttention
-        # The other conditions, and a full data disk, have their own alerts.
-        expr: >-
-          max by (job, namespace, condition)
-          (althing_health_condition{job!="", condition=~"backup|clock|domain|notification|restore|store|task"} >= 2
-          or althing_health_condition{job!="", condition="disk"} == 2)
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "The health condition {{ $labels.condition }} needs attention"
-          description: "Run althing health to see the problem and its fix."
-          runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingneedsattention
       - alert: AlthingMemoryNearLimit
         expr: >-
           process_resident_memory_bytes{job!=""} / on (job, namespace, instance) group_left ()
@@ -836,3 +824,113 @@ groups:
           description: "The write connection breaks about once a minute or more often. Nothing is lost, but messages are delayed."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseconnectionflapping
           runbook: deploy/alerts/README.md#althingdatabaseconnectionflapping
+
+  # Every condition of `althing health` alerts with its severity, including those that later releases add.
+  - name: althing.conditions
+    rules:
+      - record: job:althing_health_condition:max
+        # As in `althing health`, a node without a lease reports no outage while other nodes are serving.
+        expr: >-
+          max by (job, namespace, condition) (althing_health_condition{job!=""}
+          unless (althing_health_condition{job!="", condition=~"quorum|database"} == 3
+          and on (job, namespace, instance) althing_cluster_serving{job!=""} == 0
+          and on (job, namespace) job:althing:available{job!=""} == 1))
+
+      # These rules only prevent a second alert for one cause: a condition needs no entry here.
+      # A critical condition is covered only while a critical alert is firing, and a warning also while an alert is pending.
+      - record: job:althing_health_condition:covered
+        expr: >-
+          group by (job, namespace) (ALERTS{job!="", alertstate="firing",
+          alertname=~"Althing(RaftNoLeader|RaftQuorumLost|TooFewCopies|NobodyServes)"})
+        labels: { condition: quorum, severity: critical }
+      - record: job:althing_health_condition:covered
+        expr: >-
+          group by (job, namespace) (ALERTS{job!="", alertstate="firing", alertname="AlthingNobodyServes"})
+        labels: { condition: node, severity: critical }
+      - record: job:althing_health_condition:covered
+        expr: >-
+          group by (job, namespace) (ALERTS{job!="", alertstate="firing",
+          alertname=~"Althing(DatabaseUnavailable|DatabaseFull)"})
+        labels: { condition: database, severity: critical }
+      - record: job:althing_health_condition:covered
+        expr: >-
+          group by (job, namespace) (ALERTS{job!="", alertstate="firing", alertname="AlthingStorageFull"})
+        labels: { condition: disk, severity: critical }
+      - record: job:althing_health_condition:covered
+        expr: >-
+          group by (job, namespace) (ALERTS{job!="", alertstate="firing", alertname="AlthingStorageErrors"})
+        labels: { condition: store, severity: critical }
+      - record: job:althing_health_condition:covered
+        # In a rollout, one node after the other is away. So the five minutes begin again when a node starts.
+        expr: >-
+          group by (job, namespace) (ALERTS{job!="",
+          alertname=~"Althing(RaftNoFaultTolerance|ReplicaStuck|MemberMissing|NodeUnreachable|NodeNotServing|LinkDown)"}
+          or instance:althing:uptime_seconds{job!=""} < 120)
+        labels: { condition: replicas, severity: warning }
+      - record: job:althing_health_condition:covered
+        expr: >-
+          group by (job, namespace) (ALERTS{job!="", alertname=~"Althing(NodeUnreachable|NodeNotServing|LinkDown)"}
+          or instance:althing:uptime_seconds{job!=""} < 120)
+        labels: { condition: node, severity: warning }
+      - record: job:althing_health_condition:covered
+        expr: >-
+          group by (job, namespace) (ALERTS{job!="", alertname=~"Althing(DatabaseLostCommits|DatabaseNotDurable)"})
+        labels: { condition: database, severity: warning }
+      - record: job:althing_health_condition:covered
+        expr: >-
+          group by (job, namespace) (ALERTS{job!="", alertname="AlthingCertificateExpires"})
+        labels: { condition: certificate, severity: warning }
+      - record: job:althing_health_condition:covered
+        expr: >-
+          group by (job, namespace) (ALERTS{job!="", alertname="AlthingClusterCertificateExpires"})
+        labels: { condition: node_certificate, severity: warning }
+      - record: job:althing_health_condition:covered
+        expr: >-
+          group by (job, namespace) (ALERTS{job!="", alertname=~"Althing(BackupOld|BackupPointOverdue)"})
+        labels: { condition: backup, severity: warning }
+      - record: job:althing_health_condition:covered
+        expr: >-
+          group by (job, namespace) (ALERTS{job!="", alertname="AlthingReloadFailed"})
+        labels: { condition: reload, severity: warning }
+      - record: job:althing_health_condition:covered
+        expr: >-
+          group by (job, namespace) (ALERTS{job!="", alertname="AlthingWebhookLag"})
+        labels: { condition: webhook, severity: warning }
+      - record: job:althing_health_condition:covered
+        expr: >-
+          group by (job, namespace) (ALERTS{job!="", alertname="AlthingDirectoryFailing"})
+        labels: { condition: directory, severity: warning }
+      - record: job:althing_health_condition:covered
+        expr: >-
+          group by (job, namespace) (ALERTS{job!="", alertname="AlthingJobFailing"})
+        labels: { condition: job, severity: warning }
+      - record: job:althing_health_condition:covered
+        expr: >-
+          group by (job, namespace) (ALERTS{job!="",
+          alertname=~"Althing(Panic|AccountSourceFails|FilesUnavailable|WebhookGap)"})
+        labels: { condition: task, severity: warning }
+
+      - alert: AlthingCriticalCondition
+        # The alerts for an outage fire within one minute, and then cover their condition.
+        expr: >-
+          job:althing_health_condition:max{job!=""} == 3
+          unless on (job, namespace, condition) job:althing_health_condition:covered{job!="", severity="critical"}
+          unless on (job, namespace) job:althing:first_start{job!=""}
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The health condition {{ $labels.condition }} of {{ $labels.job }} is critical"
+          description: "Users are affected now. Run althing health to see the problem and its fix."
+          runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingcriticalcondition
+      - alert: AlthingNeedsAttention
+        # This includes a condition that is repeatedly critical, but too briefly for AlthingCriticalCondition.
+        expr: >-
+          job:althing_health_condition:max{job!=""} >= 2
+          unless min_over_time(job:althing_health_condition:max{job!=""}[2m]) == 3
+          unless on (job, namespace, condition) job:althing_health_condition:covered{job!=""}
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The health condition {{ $labels.condition }} needs attention"
+          description: "Run althing health to see the problem and its fix."
+          runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingneedsattention

@@ -2,7 +2,7 @@
 #   promtool test rules deploy/alerts/althing.test.yml
 rule_files: [althing.rules.yml]
 evaluation_interval: 1m
-group_eval_order: [althing.recording, althing.raft, althing.cluster, althing.service, althing.store, althing.database]
+group_eval_order: [althing.recording, althing.raft, althing.cluster, althing.service, althing.store, althing.database, althing.conditions]
 
 tests:
   - name: "AlthingRaftNoLeader: the last node loses sight of the leader"
@@ -1471,7 +1471,7 @@ tests:
               description: "Its work, such as deleting expired data, is not being done. The node's log has the error."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingjobfailing
 
-  - name: "AlthingNeedsAttention: not for a notice, or for a condition with its own alert"
+  - name: "AlthingNeedsAttention: not for a notice, or for a critical condition"
     interval: 1m
     input_series:
       - { series: 'althing_health_condition{job="althing",namespace="chat",instance="a",condition="clock"}', values: '2x10' }
@@ -1491,5 +1491,30 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: other, condition: disk }
             exp_annotations:
               summary: "The health condition disk needs attention"
+              description: "Run althing health to see the problem and its fix."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingneedsattention
+
+  - name: "AlthingCriticalCondition: any condition on any node, also one that the rules do not know"
+    interval: 1m
+    input_series:
+      - { series: 'althing_health_condition{job="althing",namespace="chat",instance="a",condition="new"}', values: '2x10' }
+      - { series: 'althing_health_condition{job="althing",namespace="chat",instance="b",condition="new"}', values: '3x10' }
+      - { series: 'althing_health_condition{job="althing",namespace="chat",instance="a",condition="sso"}', values: '2x10' }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: AlthingCriticalCondition, exp_alerts: [] }
+      - eval_time: 2m
+        alertname: AlthingCriticalCondition
+        exp_alerts:
+          - exp_labels: { severity: critical, job: althing, namespace: chat, condition: new }
+            exp_annotations:
+              summary: "The health condition new of althing is critical"
+              description: "Users are affected now. Run althing health to see the problem and its fix."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingcriticalcondition
+      - eval_time: 6m
+        alertname: AlthingNeedsAttention
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, condition: sso }
+            exp_annotations:
+              summary: "The health condition sso needs attention"
               description: "Run althing health to see the problem and its fix."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingneedsattention

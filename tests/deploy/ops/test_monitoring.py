@@ -41,7 +41,7 @@ def test_the_rules_of_a_release_read_only_its_own_series(chat: dict) -> None:
     expressions = [rule["expr"] for group in chat["PrometheusRule"]["spec"]["groups"] for rule in group["rules"]]
     assert len(expressions) == RULES.read_text().count("expr:")
     for expression in expressions:
-        selectors = re.findall(r"(?:\bup\b|(?:althing|process)[_:][\w:]+)(\{[^}]*\})?", expression)
+        selectors = re.findall(r"(?:\bup\b|\bALERTS\b|(?:althing|process)[_:][\w:]+)(\{[^}]*\})?", expression)
         assert selectors, expression
         assert all(one.startswith('{job="talk/chat-althing", namespace="talk"') for one in selectors), expression
 
@@ -105,6 +105,9 @@ def planned_operations() -> list[dict]:
                 'althing_raft_voters{group="routes",': 3 * has_joined,
                 'althing_raft_is_voter{group="routes",': has_joined and pod < 3,
                 'althing_raft_leader_changes_total{group="routes",': min(step - life.start, 3),
+                'althing_health_condition{condition="quorum",': 3 * (not has_joined),
+                'althing_health_condition{condition="node",': 2 * (has_joined and not serves),
+                'althing_health_condition{condition="replicas",': 2 * (serves and 10 * MINUTE <= step < 28 * MINUTE),
                 "althing_database_up{": has_joined,
                 "althing_database_durable{": 1,
                 "althing_database_connects_total{": has_joined,

@@ -1,6 +1,5 @@
 """What an operator sees of continuous backups: in the API, `althing backup list`, the console and the metrics."""
 
-import datetime
 import json
 import pathlib
 import re
@@ -11,6 +10,7 @@ import pytest
 
 from harness.api import API, Api
 from harness.backups import runs, until_backed_up
+from harness.compat import parse_time
 from harness.console import Console
 from harness.node import Node, binary
 from harness.wait import TIMEOUT_S, until
@@ -47,10 +47,9 @@ def test_the_newest_point_and_the_periods_are_shown_everywhere(node, folder):
     (period,) = state["periods"]
     assert period["from"] < period["until"] <= state["restorable_at"] and period["points"] >= 2
     assert state["problem"] is None and state["has_minute_points"]
-    time = datetime.datetime.fromisoformat
-    assert (time(state["next_base"]) - time(period["from"])).days >= 5
+    assert (parse_time(state["next_base"]) - parse_time(period["from"])).days >= 5
     assert node.operate("get_backups")["schedule"]["next"] == state["next_base"]
-    point = int(time(state["restorable_at"]).timestamp())
+    point = int(parse_time(state["restorable_at"]).timestamp())
     node.until_metric("althing_backup_restorable_timestamp_seconds", lambda seconds: seconds >= point)
     node.until_metric("althing_backup_restorable_max_age_seconds", lambda seconds: seconds == 300)
 

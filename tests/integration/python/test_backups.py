@@ -3,12 +3,12 @@
 import pathlib
 import signal
 import subprocess
-import tomllib
 
 import pytest
 
 from harness.api import API, Api, create_key
 from harness.backups import UPLOADS, fetch, runs, soon, until_backed_up, upload
+from harness.compat import tomllib
 from harness.directory_story import configuration, populate, sync, with_room
 from harness.endpoint import DOMAIN, Account
 from harness.health import until_condition

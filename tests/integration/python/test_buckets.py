@@ -149,9 +149,9 @@ def replace_number(rows: bytes, old: int, new: int) -> bytes:
     """Edits the keys and values in the rows of a backup, each of which follows its length."""
     edited = b""
     while rows:
-        end = 4 + int.from_bytes(rows[:4])
+        end = 4 + int.from_bytes(rows[:4], "big")
         field, rows = rows[4:end].replace(varint(old), varint(new)), rows[end:]
-        edited += len(field).to_bytes(4) + field
+        edited += len(field).to_bytes(4, "big") + field
     return edited
 
 

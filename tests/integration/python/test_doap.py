@@ -2,9 +2,10 @@
 
 import pathlib
 import re
-import tomllib
 from xml.etree import ElementTree
 from xml.sax.saxutils import escape
+
+from harness.compat import tomllib
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 FILE = ROOT / "docs/althing.doap"

@@ -9,11 +9,11 @@ import pathlib
 import shutil
 import subprocess
 import tempfile
-import tomllib
 
 import pytest
 
 from harness.backups import UPLOADS, upload
+from harness.compat import tomllib
 from harness.endpoint import Account
 from harness.node import Node, binary
 from harness.slix import SlixClient
@@ -39,6 +39,21 @@ def test_a_special_file_is_not_replaced(tmp_path):
     os.mkfifo(file := tmp_path / "althing.toml")
     refused = init(tmp_path, "example.org", "--replace", *ACME)
     assert "not a regular file" in refused.stderr and file.is_fifo()
+
+
+def test_a_container_can_repeat_it_before_each_start(tmp_path):
+    file = tmp_path / "althing.toml"
+    words = ["init", "--if-missing", "--random-password", "--config", file, "--data-dir", tmp_path / "data"]
+    assert "a domain is required" in althing(*words).stderr and not file.exists()
+    made = althing(*words, "example.org", "--backup-dir", tmp_path / "saved", *ACME)
+    assert "althing user passwd admin@example.org" in made.stdout, made.stderr
+    text = file.read_text()
+    assert tomllib.loads(text)["backup"]["destination"] == str(tmp_path / "saved")
+
+    assert althing(*words).returncode == althing(*words, "Example.ORG").returncode == 0
+    refused = althing(*words, "example.net", *ACME)
+    assert refused.returncode == 1 and "is for example.org, not example.net" in refused.stderr
+    assert file.read_text() == text
 
 
 def test_the_administrator_logs_in_and_nothing_is_replaced_in_silence(tmp_path, run_async, monkeypatch):

@@ -5,12 +5,12 @@ tests/interop/moving/stock.py replaces real servers.
 
 import json
 import stat
-import tomllib
 
 import pytest
 
 from harness.bosh import BoshClient
 from harness.client import Client
+from harness.compat import tomllib
 from harness.endpoint import Account
 from harness.node import Node
 

@@ -182,7 +182,7 @@ def is_accepted(files):
             with context.wrap_socket(connection, server_side=True) as stream:
                 logins.append(b"user" in stream.recv(1000))
                 error = b"SFATAL\0C28P01\0Mno\0\0"
-                stream.sendall(b"E" + (len(error) + 4).to_bytes(4) + error)
+                stream.sendall(b"E" + (len(error) + 4).to_bytes(4, "big") + error)
 
     with socketserver.TCPServer(("127.0.0.1", 0), serve) as server:
         threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()

@@ -3,11 +3,11 @@
 import contextlib
 import json
 import secrets
-from datetime import datetime
 
 import pytest
 
 from harness.client import Client, session
+from harness.compat import parse_time
 from harness.console import Console
 from harness.endpoint import DOMAIN, Account
 from harness.node import Cluster, Node
@@ -243,7 +243,7 @@ def test_only_a_dead_token_ends_a_registration(server):
             (state,) = until(
                 lambda user=user: [it for it in server.registrations(user) if it["retry_at"]], "the failure"
             )
-            pause = datetime.fromisoformat(state["retry_at"]) - datetime.fromisoformat(state["failing_since"])
+            pause = parse_time(state["retry_at"]) - parse_time(state["failing_since"])
             assert pause.total_seconds() >= delay and len(phone.attempts) == 1
 
 

@@ -9,12 +9,12 @@ import os
 import pathlib
 import shutil
 import tempfile
-import tomllib
 
 import pytest
 
 from harness.backups import UPLOADS, upload
 from harness.client import Client
+from harness.compat import tomllib
 from harness.endpoint import DOMAIN, Account
 from harness.node import SECRET, Node
 from harness.released import ReleasedNode, needs_release
@@ -61,11 +61,11 @@ def recover(folder, source, *words):
 def without_settings(backup, path):
     """Copies a backup as a release before 0.8.0 would have written it."""
     content = backup.read_bytes()[:-32]
-    end = 23 + int.from_bytes(content[19:23])
+    end = 23 + int.from_bytes(content[19:23], "big")
     header = json.loads(content[23:end])
     del header["settings"]
     encoded = json.dumps(header).encode()
-    content = content[:19] + len(encoded).to_bytes(4) + encoded + content[end:]
+    content = content[:19] + len(encoded).to_bytes(4, "big") + encoded + content[end:]
     path.write_bytes(content + hashlib.sha256(content).digest())
     return path
 

@@ -90,7 +90,7 @@ def test_no_request_is_left_without_a_response_and_no_error_gets_one(cluster):
 
 def test_a_websocket_message_beyond_the_hard_limit_ends_the_stream_at_its_header(cluster):
     ann = newcomer(cluster.nodes[0], "websocket")
-    ann.socket.sendall(b"\x81\xff" + ((4 << 20) + 1).to_bytes(8) + bytes(4))
+    ann.socket.sendall(b"\x81\xff" + ((4 << 20) + 1).to_bytes(8, "big") + bytes(4))
     assert name(ann.stream_error()[0]) == "policy-violation"
 
 

@@ -12,6 +12,7 @@ import urllib.parse
 import pytest
 
 from harness.client import Client
+from harness.compat import parse_time
 from harness.endpoint import DOMAIN, Account
 from harness.node import ROOT, Node
 from harness.wait import until
@@ -146,7 +147,7 @@ def test_only_the_own_form_gets_a_login_and_it_expires_soon(node: Node) -> None:
     token = re.findall(r"token=([^&;]+)", response.getheader("Set-Cookie"))[0]
     assert token not in response.text + node.log
     [device] = node.rows("user", "devices", f"cleo@{DOMAIN}")
-    left = datetime.datetime.fromisoformat(device["expires"]) - datetime.datetime.now(datetime.UTC)
+    left = parse_time(device["expires"]) - datetime.datetime.now(datetime.timezone.utc)
     assert left <= datetime.timedelta(minutes=10)
 
 

@@ -67,11 +67,11 @@ _PREAMBLE_BYTES = 19
 
 
 def _framed(content: bytes) -> bytes:
-    return len(content).to_bytes(4) + content
+    return len(content).to_bytes(4, "big") + content
 
 
 def _read_framed(file: io.BytesIO) -> bytes:
-    return file.read(int.from_bytes(file.read(4)))
+    return file.read(int.from_bytes(file.read(4), "big"))
 
 
 def split_frames(content: bytes) -> list[bytes]:
@@ -97,7 +97,7 @@ def enlarge(backup: pathlib.Path, accounts: int, mib: int) -> None:
     rows = accounts_and_texts(backup)
     key, account = min(rows.items())
     rows |= {b"%s%d\0" % (key[:-1], number): account for number in range(accounts)}
-    rows |= {b"c" + number.to_bytes(16): b"\0\2\0\0%-996d" % number for number in range(mib * 1000)}
+    rows |= {b"c" + number.to_bytes(16, "big"): b"\0\2\0\0%-996d" % number for number in range(mib * 1000)}
     file = io.BytesIO(backup.read_bytes())
     head = file.read(_PREAMBLE_BYTES) + _framed(_read_framed(file))
     frames = [bytearray()]
@@ -105,5 +105,5 @@ def enlarge(backup: pathlib.Path, accounts: int, mib: int) -> None:
         if len(frames[-1]) > 1_000_000:
             frames.append(bytearray())
         frames[-1] += _framed(key) + _framed(value)
-    content = head + b"".join(_framed(bytes(frame)) for frame in frames) + _framed(b"") + len(rows).to_bytes(8)
+    content = head + b"".join(_framed(bytes(frame)) for frame in frames) + _framed(b"") + len(rows).to_bytes(8, "big")
     backup.write_bytes(content + hashlib.sha256(content).digest())

@@ -4,11 +4,12 @@ import http.client
 import itertools
 import socket
 from collections.abc import Iterable, Iterator
-from typing import Any, Self
+from typing import Any
 from xml.etree import ElementTree
 from xml.etree.ElementTree import Element
 
 from .client import Stream
+from .compat import Self
 from .endpoint import DOMAIN, Endpoint
 from .wait import TIMEOUT_S
 

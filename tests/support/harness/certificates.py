@@ -19,7 +19,7 @@ def server_names(domain: str) -> list[str]:
 
 
 def _builder(name: str, key: ec.EllipticCurvePrivateKey, is_ca: bool, days: tuple[int, int]) -> x509.CertificateBuilder:
-    first, last = (datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=day) for day in days)
+    first, last = (datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(days=day) for day in days)
     # The first argument is digitalSignature, the sixth keyCertSign.
     usage = x509.KeyUsage(not is_ca, False, False, False, False, is_ca, False, False, False)
     return (

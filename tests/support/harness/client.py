@@ -12,11 +12,12 @@ import ssl
 import struct
 import time
 from collections.abc import Callable, Container
-from typing import Any, Self
+from typing import Any
 from xml.etree import ElementTree
 from xml.etree.ElementTree import Element
 
 from . import xmpp
+from .compat import Self
 from .endpoint import Account, Endpoint
 from .wait import TIMEOUT_S
 from .xmpp import SASL, SASL2, name
@@ -260,7 +261,7 @@ class Client(Stream):
     def _parse(self) -> None:
         if self.transport == "websocket":
             length = self._read_exactly(2)[1]
-            length = int.from_bytes(self._read_exactly(2)) if length == 126 else length
+            length = int.from_bytes(self._read_exactly(2), "big") if length == 126 else length
             self.elements.append(ElementTree.fromstring(self._read_exactly(length)))
             return
         self._parser.feed(self._read(65536))

@@ -19,12 +19,13 @@ import tempfile
 import textwrap
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Self
 
 from harness.certificates import Authority
 from harness.endpoint import Endpoint
 from harness.node import SECRET, binary, save_profiles
 from harness.xmpp import stream_header
+
+from .compat import Self
 
 START_S = 300
 POLL_S = 0.05

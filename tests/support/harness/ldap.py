@@ -13,7 +13,7 @@ Attributes = dict[str, list[bytes]]
 
 def tagged(tag: int, *parts: bytes) -> bytes:
     content = b"".join(parts)
-    return bytes([tag, 0x84]) + len(content).to_bytes(4) + content
+    return bytes([tag, 0x84]) + len(content).to_bytes(4, "big") + content
 
 
 def split(data: bytes) -> list[tuple[int, bytes]]:
@@ -21,7 +21,7 @@ def split(data: bytes) -> list[tuple[int, bytes]]:
     parts = []
     while data:
         start = 2 + (data[1] - 0x80 if data[1] > 0x80 else 0)
-        end = start + (int.from_bytes(data[2:start]) if data[1] > 0x80 else data[1])
+        end = start + (int.from_bytes(data[2:start], "big") if data[1] > 0x80 else data[1])
         parts.append((data[0], data[start:end]))
         data = data[end:]
     return parts
@@ -57,7 +57,7 @@ class Handler(socketserver.StreamRequestHandler):
 
     def handle(self) -> None:
         while (head := self.rfile.read(2)) and not self.server.is_down:
-            length = int.from_bytes(self.rfile.read(head[1] - 0x80)) if head[1] > 0x80 else head[1]
+            length = int.from_bytes(self.rfile.read(head[1] - 0x80), "big") if head[1] > 0x80 else head[1]
             (_, number), (tag, request), *controls = split(self.rfile.read(length))
             if tag not in (0x60, 0x63):
                 return
@@ -80,7 +80,7 @@ class Handler(socketserver.StreamRequestHandler):
         if controls:
             value = split(split(controls[0][1])[0][1])[-1][1]
             (_, size), (_, cookie) = split(split(value)[0][1])
-            if int.from_bytes(size) > self.server.page_limit:
+            if int.from_bytes(size, "big") > self.server.page_limit:
                 yield result(0x65, 11)
                 return
             first = int(cookie or 0)

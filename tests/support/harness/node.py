@@ -7,11 +7,11 @@ import random
 import signal
 import socket
 import subprocess
-import tomllib
 from collections.abc import Iterable
-from typing import Any, Self, cast
+from typing import Any, cast
 
 from .certificates import Authority, server_names
+from .compat import Self, add_note, tomllib
 from .endpoint import DOMAIN, Account, Endpoint
 from .wait import TIMEOUT_S, eventually, until
 
@@ -223,7 +223,7 @@ class Node(Endpoint):
             until(lambda: process.poll() is not None or self.is_ready(), "the node serves")
             assert process.returncode is None, f"the node has ended with {process.returncode}"
         except AssertionError as error:
-            error.add_note(self.log[-4000:])
+            add_note(error, self.log[-4000:])
             raise
 
     def end(self, sign: signal.Signals = signal.SIGKILL) -> None:
@@ -240,7 +240,7 @@ class Node(Endpoint):
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         if isinstance(error, Exception):
-            error.add_note(f"the end of the log:\n{self.log[-4000:]}")
+            add_note(error, f"the end of the log:\n{self.log[-4000:]}")
         save_profiles([self.process])
         self.end()
 
@@ -305,5 +305,5 @@ class Cluster:
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         if isinstance(error, Exception):
-            error.add_note(f"the end of the log:\n{self.log[-4000:]}")
+            add_note(error, f"the end of the log:\n{self.log[-4000:]}")
         self.end()

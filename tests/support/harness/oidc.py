@@ -22,13 +22,14 @@ import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import NamedTuple, Self
+from typing import NamedTuple
 from urllib.parse import parse_qsl, unquote_plus, urlencode, urljoin, urlsplit
 
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
 from .api import PORT as API_PORT
+from .compat import Self
 from .console import Form, Page
 from .endpoint import DOMAIN
 from .node import Node, Table, free_address, inline
@@ -55,7 +56,7 @@ class Key:
         self.kid, self.private = kid or secrets.token_hex(4), rsa.generate_private_key(65537, 2048)
 
     def jwk(self) -> Table:
-        modulus = base64url(self.private.public_key().public_numbers().n.to_bytes(256))
+        modulus = base64url(self.private.public_key().public_numbers().n.to_bytes(256, "big"))
         return {"kty": "RSA", "use": "sig", "alg": "RS256", "kid": self.kid, "n": modulus, "e": "AQAB"}
 
     def sign(self, claims: Table, **header: object) -> str:

@@ -4,13 +4,14 @@ The libraries `omemo` and `twomemo` do the cryptography. Devices and keys are it
 """
 
 import asyncio
-from typing import Any, Self
+from typing import Any
 from xml.etree.ElementTree import Element
 
 import omemo
 from slixmpp.exceptions import IqError
 from twomemo import Twomemo, etree
 
+from .compat import Self
 from .endpoint import Account, Endpoint
 from .slix import SlixClient
 from .wait import TIMEOUT_S

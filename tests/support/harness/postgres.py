@@ -5,10 +5,10 @@ import os
 import pathlib
 import subprocess
 from collections.abc import Iterator
-from typing import Self
 
 import pytest
 
+from .compat import Self
 from .node import ROOT, free_address
 
 LAUNCHER = ROOT / "tests/support/postgres"

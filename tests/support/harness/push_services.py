@@ -14,7 +14,7 @@ import traceback
 import urllib.parse
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Self
+from typing import Any
 
 import h2.config
 import h2.connection
@@ -27,6 +27,7 @@ from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 from .certificates import Authority
+from .compat import Self
 from .node import free_address
 from .wait import TIMEOUT_S, until
 
@@ -51,7 +52,7 @@ def verify(token: str, key: ec.EllipticCurvePublicKey | rsa.RSAPublicKey) -> tup
         key.verify(signature, signed, padding.PKCS1v15(), hashes.SHA256())
     else:
         assert json.loads(header)["alg"] == "ES256" and len(signature) == 64
-        r, s = int.from_bytes(signature[:32]), int.from_bytes(signature[32:])
+        r, s = int.from_bytes(signature[:32], "big"), int.from_bytes(signature[32:], "big")
         key.verify(encode_dss_signature(r, s), signed, ec.ECDSA(hashes.SHA256()))
     return json.loads(header), json.loads(claims)
 

@@ -18,7 +18,7 @@ def _read(source: socket.socket, buffer: bytearray) -> Iterator[tuple[bytes, lis
         while data := source.recv(1 << 20):
             buffer += data
             types = []
-            while len(buffer) >= 5 and len(buffer) > (length := int.from_bytes(buffer[1:5])):
+            while len(buffer) >= 5 and len(buffer) > (length := int.from_bytes(buffer[1:5], "big")):
                 types.append(buffer[0])
                 del buffer[: length + 1]
             yield data, types

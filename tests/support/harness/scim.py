@@ -6,10 +6,10 @@ import http.client
 import json
 import secrets
 from collections.abc import Iterable
-from typing import Self
 from urllib.parse import urlencode
 
 from .api import API, Api, Response
+from .compat import Self
 from .node import WEB_PORT, Node, Table
 from .wait import TIMEOUT_S
 

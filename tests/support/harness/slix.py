@@ -6,7 +6,7 @@ import functools
 import itertools
 import logging
 from collections.abc import Callable, Container
-from typing import Any, Self
+from typing import Any
 from xml.etree import ElementTree
 from xml.etree.ElementTree import Element
 
@@ -15,6 +15,7 @@ from slixmpp.xmlstream import StanzaBase, XMLStream
 from slixmpp.xmlstream.handler import Callback
 from slixmpp.xmlstream.matcher import StanzaPath
 
+from .compat import Self
 from .endpoint import Account, Endpoint
 from .wait import TIMEOUT_S
 from .xmpp import iq, name
@@ -93,7 +94,7 @@ class SlixClient(slixmpp.ClientXMPP):
         while True:
             try:
                 got = await asyncio.wait_for(self.presences.get(), TIMEOUT_S)
-            except TimeoutError:
+            except asyncio.TimeoutError:
                 raise AssertionError(f"{self.boundjid}: no presence {kinds} from {jid}") from None
             sender = got["from"].full if "/" in jid else got["from"].bare
             if sender == jid and got["type"] in kinds:
@@ -108,11 +109,14 @@ class SlixClient(slixmpp.ClientXMPP):
 
         The item is from the library's copy, because the server may answer that nothing has changed (RFC 6121 §2.6).
         """
-        async with asyncio.timeout(TIMEOUT_S):
+
+        async def poll() -> Any:
             while True:
                 await self.get_roster(timeout=TIMEOUT_S)
                 if self.client_roster.has_jid(jid) and self.client_roster[jid]["subscription"] == subscription:
                     return self.client_roster[jid]
+
+        return await asyncio.wait_for(poll(), TIMEOUT_S)
 
 
 async def befriend(alice: SlixClient, bob: SlixClient) -> None:
@@ -168,16 +172,19 @@ class Inbox:
 
     async def expect(self, path: str) -> Element:
         """Waits for the oldest such stanza and removes it."""
+
+        async def arrival() -> Element:
+            while not (found := [stanza for stanza in self.stanzas if matches(stanza, path)]):
+                self.changed.clear()
+                await self.changed.wait()
+            self.stanzas.remove(found[0])
+            return found[0]
+
         try:
-            async with asyncio.timeout(TIMEOUT_S):
-                while not (found := [stanza for stanza in self.stanzas if matches(stanza, path)]):
-                    self.changed.clear()
-                    await self.changed.wait()
-        except TimeoutError:
+            return await asyncio.wait_for(arrival(), TIMEOUT_S)
+        except asyncio.TimeoutError:
             last = "\n".join(ElementTree.tostring(stanza, "unicode")[:600] for stanza in self.stanzas[-5:])
             raise AssertionError(f"{self.owner()} has not received {path}; the last stanzas:\n{last}") from None
-        self.stanzas.remove(found[0])
-        return found[0]
 
     async def ask(self, kind: str, to: str | None, payload: str, path: str = "/iq[@type='result']") -> Element:
         """Sends a request and returns the answer, which has to match the path."""

@@ -5,6 +5,8 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
+from .compat import add_note
+
 # The maximum time for one step of a test, such as an answer. It is long enough for a busy machine.
 TIMEOUT_S = int(os.environ.get("ALTHING_TEST_DEADLINE_S", "60"))
 Value = TypeVar("Value")
@@ -31,6 +33,6 @@ def eventually(observe: Callable[[], Value], is_expected: Callable[[Value], obje
     try:
         until(is_reached, what)
     except AssertionError as error:
-        error.add_note(f"last observed: {last}")
+        add_note(error, f"last observed: {last}")
         raise
     return last[0]

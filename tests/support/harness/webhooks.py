@@ -11,8 +11,9 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 from email.message import Message
-from typing import Any, Self
+from typing import Any
 
+from .compat import Self
 from .node import Node, free_address
 from .wait import until
 

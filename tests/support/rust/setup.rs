@@ -161,7 +161,7 @@ pub fn binary() -> Result<PathBuf> {
         return Ok(path);
     }
     let test = std::env::current_exe()?;
-    // A test is in target/PROFILE/deps, the binary in target/PROFILE.
+    // The binary is in target/PROFILE. A test is below it, at a depth that depends on Cargo's version.
     let found = test.ancestors().skip(1).map(|place| place.join("althing")).find(|path| path.is_file());
     found.with_context(|| {
         format!("no `althing` beside {}: run `cargo build --bin althing`, or set ALTHING_BIN", test.display())

@@ -55,6 +55,11 @@ def test_each_test_target_has_a_level() -> None:
     assert targets == {"test-all", *variable("PARTS_OF_FULL"), *targets_of_test_all()}, ADVICE
 
 
+def test_the_jobs_run_each_target_once() -> None:
+    commands = "".join(make("--dry-run", "test-all", f"JOB={job}") for job in variable("JOBS"))
+    assert sorted(re.findall(r" (test-[\w-]+)", commands)) == sorted(set(targets_of_test_all())), ADVICE
+
+
 def test_targets_follow_the_naming_scheme() -> None:
     """Under another name, a test target would escape the check above."""
     makefiles = [text for path, text in sources(".mk").items() if re.match("tests/make/(?!aliases)", path)]

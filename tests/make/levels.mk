@@ -28,17 +28,27 @@ SLOW_NAMES := ::sled:: ::replicated_elsewhere:: a_node_that_gets_no_more_files a
 	nodes_of_the_first_release_are_refused a_redirected_chat_keeps_its_timestamp_behind an_endless_value_needs_bounded_memory \
 	check_chat_waits_for_a_new_cluster a_sleeper_gets_the_state_of_a_room
 
-# The targets of `make test-all`. After a colon is what the target needs from the machine; see tests/make/require.
-ALL_TESTS := test-full test-interface test-life-cycle test-postgres:postgresql test-partitions:postgresql test-groups:postgresql \
-	test-cluster test-federation test-health test-backup:postgresql,micromamba test-clocks:postgresql,libfaketime test-stalls \
-	test-nemesis test-nemesis-scenes test-nemesis-federation test-journey test-nemesis-proof test-patroni:postgresql,namespaces,micromamba \
-	test-session-model test-simulation-seeds test-simulation test-simulation-proof test-fuzz \
-	test-clients:apt test-comparison:apt,namespaces test-comparison-migrated:apt,namespaces \
-	test-web:npm test-web-library:apt test-desktop:apt,namespaces \
-	test-api:apt,namespaces test-acme:pebble test-check:apt,namespaces test-calls:apt,namespaces \
+# The targets of `make test-all`, by job. After a colon is what the target needs from the machine; see tests/make/require.
+# A job must fit a hosted runner: six hours on four cores, and 14 GB of disk. So targets that need the same build share a job.
+JOB_full := test-full test-interface test-life-cycle test-session-model test-simulation-seeds
+JOB_stores := test-postgres:postgresql test-partitions:postgresql test-groups:postgresql test-backup:postgresql,micromamba \
+	test-postgres-18:micromamba test-clocks:postgresql,libfaketime test-patroni:postgresql,namespaces,micromamba
+JOB_faults := test-cluster test-federation test-health test-nemesis test-nemesis-federation test-nemesis-proof
+JOB_optimized := test-stalls test-nemesis-scenes test-journey
+JOB_simulation := test-simulation test-simulation-proof test-fuzz
+JOB_clients := test-clients:apt test-comparison:apt,namespaces test-comparison-migrated:apt,namespaces test-web:npm \
+	test-web-library:apt test-desktop:apt,namespaces
+JOB_services := test-api:apt,namespaces test-acme:pebble test-check:apt,namespaces test-calls:apt,namespaces \
 	test-http:nginx-light,tinyproxy-bin,npm test-proxy:apt,namespaces,micromamba test-directory:apt,postgresql \
-	test-moving:apt,namespaces,postgresql test-ops:prometheus,docker-compose,shellcheck \
-	test-package:apt,namespaces,cgroup2 test-release:apt,namespaces test-image:apt,dockerd test-kubernetes:kubernetes
+	test-moving:apt,namespaces,postgresql
+JOB_packages := test-ops:prometheus,docker-compose,shellcheck test-package:apt,namespaces,cgroup2 test-release:apt,namespaces
+JOB_image := test-image:apt,dockerd test-kubernetes:kubernetes
+JOB_platforms := test-macos:rustup test-arm:rustup,gcc-aarch64-linux-gnu,libc6-dev-arm64-cross,qemu-user
+
+# The nightly workflow starts a runner for each of these.
+JOBS := full stores faults optimized simulation clients services packages image platforms
+ALL_TESTS := $(foreach job,$(JOBS),$(JOB_$(job)))
+CHOSEN_TESTS = $(if $(JOB),$(or $(JOB_$(JOB)),$(error JOB must be one of: $(JOBS))),$(ALL_TESTS))
 
 # Targets that only select some tests of `test-full`.
 PARTS_OF_FULL := test test-gate test-gate-python test-gate-rust test-wire
@@ -61,10 +71,15 @@ DOCTESTS = $(CARGO) test -q --workspace -- .rs
 BESIDE = $(if $(filter 1 2 3,$(shell nproc)),,--beside)
 WITH_RELEASES := tests/releases/with last older first 0.5.0 0.6.0 --
 
+.PHONY: target/released
+target/released:
+	$(WITH_RELEASES) true
+
 # ALTHING_TEST_SIZE=full adds the tests of the other levels that are in the same programs.
 unless_full = $(if $(filter full,$(ALTHING_TEST_SIZE)),,$(1))
 
-test: build $(VENV)/.installed ## test the main path of every feature; ONLY selects Rust tests of any level by name
+# Missing tools are reported before the long build.
+test: $(if $(ONLY),,check-system $(VENV)/.installed) build ## test the main path of every feature; ONLY selects Rust tests of any level by name
 ifdef ONLY
 	@CARGO='$(CARGO)' tests/steps rust='tests/make/only "$(GATE_PROGRAMS) --test simulation" $(ONLY)'
 else
@@ -88,8 +103,8 @@ test-gate-python: $(SERVER) $(VENV)/.installed
 test-gate-rust: build
 	@$(WITH_RELEASES) tests/steps $(GATE_RUST)
 
-test-all: ## run every test that this machine can, with a fresh SEED, and name the others (several hours)
-	@ALTHING_TEST_SIZE=full tests/make/all $(if $(filter file,$(origin SEED)),$$(date +%s),$(SEED)) $(ALL_TESTS)
+test-all: ## run every test that this machine can, with a fresh SEED, and name the others (several hours); JOB selects a part
+	@ALTHING_TEST_SIZE=full tests/make/all $(if $(filter file,$(origin SEED)),$$(date +%s),$(SEED)) $(CHOSEN_TESTS)
 
 test-full: build $(VENV)/.installed ## run the unit and integration tests of all levels, at full size
 ifdef ONLY
@@ -100,7 +115,7 @@ else
 endif
 
 test-interface: $(ALTHING) ## check that programs which use the released Rust interfaces still compile
-	$(PYTHON) tests/releases/interface.py check $(or $(CARGO_TARGET_DIR),target)/debug/deps tests/releases/interface-*.txt
+	$(PYTHON) tests/releases/interface.py check $(or $(CARGO_TARGET_DIR),target)/debug tests/releases/interface-*.txt
 
 test-wire: $(SERVER) ## run the wire scripts only; ONLY selects scripts
 	$(CARGO) test --workspace --test wire -- $(ONLY)
@@ -111,6 +126,13 @@ test-postgres: $(SERVER) $(VENV)/.installed ## run the wire scripts, the tests o
 		servers='$(CARGO) test --workspace --no-fail-fast --test server --test federation -- --skip=::slow_' \
 		python='$(PYTEST) -q -n 3 $(shell grep -l "store_config()" tests/integration/python/test_*.py)' \
 		nemesis='ALTHING_NEMESIS_SCENE=fixed $(call nemesis,$(SEED),60)'
+
+test-postgres-18: export ALTHING_TEST_POSTGRES = $(CURDIR)/target/postgresql-18/bin
+test-postgres-18: $(SERVER) $(VENV)/.installed ## run the conformance, failover and operator tests on PostgreSQL 18 (micromamba installs it)
+	[ -x $(ALTHING_TEST_POSTGRES)/initdb ] || micromamba create -q -y -p $(CURDIR)/target/postgresql-18 -c conda-forge postgresql=18
+	@tests/steps \
+		store='$(CARGO) test --workspace --test postgres' \
+		python='$(PYTEST) -q -rs -n 3 tests/integration/python/test_postgres.py'
 
 test-partitions: $(SERVER) $(VENV)/.installed ## run the conformance, backup and full-disk tests on a partitioned PostgreSQL table
 	@ALTHING_TEST_STORE=postgres ALTHING_TEST_PARTITIONS=1 tests/steps \

@@ -15,6 +15,9 @@ pgo: $(VENV)/.installed ## train and build the profile-guided binary of a releas
 release: ## build and sign all files of a release in target/dist; SIGNING_KEY=FINGERPRINT
 	deploy/release
 
+release-files: ## build only this architecture's packages and image, unsigned, for make release INCLUDE=FOLDER
+	deploy/release --unsigned
+
 # What is linked into the binary on Linux. The text above the table is written by hand.
 third-party: ## regenerate the list of libraries in deploy/THIRD-PARTY.md
 	@sed '/^|---/q' deploy/THIRD-PARTY.md > deploy/THIRD-PARTY.md.new

@@ -52,25 +52,51 @@ def install(repository: pathlib.Path, before: str = "") -> tuple[int, str]:
         return attempt(*unshare, "sh", "-ec", ENTER, "enter", DEBIAN, empty, repository, commands)
 
 
+def foreign_package(folder: pathlib.Path) -> pathlib.Path:
+    """An empty package for another architecture, as another machine would contribute it."""
+    architecture = "amd64" if run("dpkg", "--print-architecture").strip() == "arm64" else "arm64"
+    version = run(binary(), "--version").split()[1].replace("-", "~", 1) + "-1"
+    fields = {"Package": "althing", "Version": version, "Architecture": architecture}
+    fields |= {"Maintainer": "Nobody <nobody@example.invalid>", "Description": "empty"}
+    (folder / "empty/DEBIAN").mkdir(parents=True)
+    (folder / "empty/DEBIAN/control").write_text("".join(f"{name}: {value}\n" for name, value in fields.items()))
+    package = folder / f"included/althing_{version}_{architecture}.deb"
+    package.parent.mkdir()
+    run("dpkg-deb", "--build", folder / "empty", package)
+    return package
+
+
 def check(folder: pathlib.Path) -> None:
     key, release = new_key("maintainer"), folder / "release"
-    variables = [f"BINARY={binary()}", f"OUTPUT={release}", "PARTS=deb", "COMPRESSION=none"]
+    foreign, own = foreign_package(folder), folder / "own"
+    variables = [f"BINARY={binary()}", "PARTS=deb", "COMPRESSION=none"]
+    run("env", *variables, f"OUTPUT={own}", ROOT / "deploy/release", "--unsigned")
+    assert [file.suffix for file in own.iterdir()] == [".deb"]
+    variables += [f"OUTPUT={release}", f"INCLUDE={foreign.parent}"]
     build = lambda *more: attempt("env", *variables, *more, ROOT / "deploy/release")
-    for wrong in ("SIGNING_KEY=", "SIGNING_KEY=nobody@", "PARTS=rpm"):
+    for wrong in ("SIGNING_KEY=", "SIGNING_KEY=nobody@", "PARTS=rpm", f"INCLUDE={folder}", f"INCLUDE={own}"):
         code, shown = build(f"SIGNING_KEY={key}", wrong)
         assert code != 0 and wrong.split("=")[0] in shown and not release.exists(), shown
     code, shown = build(f"SIGNING_KEY={key}")
     assert code == 0, shown
     assert "exists" in build(f"SIGNING_KEY={key}")[1]
     run("gpgv", "--keyring", release / "apt/althing.gpg", release / "SHA256SUMS.asc", release / "SHA256SUMS")
-    assert ".deb: OK" in run("env", "--chdir", release, "sha256sum", "--check", "SHA256SUMS")
+    assert run("env", "--chdir", release, "sha256sum", "--check", "SHA256SUMS").count(".deb: OK") == 2
     print("ok: the checksums and their signature", flush=True)
+
+    architecture = foreign.stem.rpartition("_")[2]
+    dists = release / "apt/dists/stable"
+    index = (dists / f"main/binary-{architecture}/Packages").read_text()
+    assert re.findall(r"^Filename: pool/(.*)", index, re.MULTILINE) == [foreign.name], index
+    assert re.search(rf"^Architectures: .*{architecture}", (dists / "InRelease").read_text(), re.MULTILINE)
+    print("ok: the repository has both architectures", flush=True)
 
     code, shown = install(release / "apt")
     assert code == 0 and run(binary(), "--version") in shown, shown
     print("ok: apt install", flush=True)
 
-    code, shown = install(release / "apt", "printf x | dd of=$(echo /srv/apt/pool/*) bs=1 seek=9999999 conv=notrunc")
+    damage = "printf x | dd of=$(echo /srv/apt/pool/*_$(dpkg --print-architecture).deb) bs=1 seek=9999999 conv=notrunc"
+    code, shown = install(release / "apt", damage)
     assert code != 0 and "Hash Sum mismatch" in shown, shown
     run("gpg", "--yes", "--output", release / "apt/althing.gpg", "--export", new_key("stranger"))
     code, shown = install(release / "apt")

@@ -18,8 +18,8 @@ use althing_cluster::task::{DescribePlugins, ReloadPlugins, TaskReply};
 use althing_engine::assembly::stream_config;
 use althing_engine::core::cached_tables::CachedTable;
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::mode::{Modes, TeamDomains};
 use althing_engine::routing::filters::plugins::{self as engine_hooks, Hooks};
-use althing_modules::mode::Modes;
 use althing_modules::push::{self, PluginServices};
 use althing_modules::reserved::reserve_for_plugins;
 use althing_services::conditions::{self, Topic};
@@ -135,11 +135,29 @@ async fn load(node: &Arc<NodeContext>) -> Result<(), StorageError> {
     Ok(())
 }
 
+/// The name of the plug-in that puts its domains into team mode.
+#[doc(hidden)]
+pub const TEAM_MODE: &str = "team-mode";
+
+/// The domains for which [`TEAM_MODE`] is enabled.
+fn team_domains(plugins: &PluginSet) -> TeamDomains {
+    // An operator's own plug-in may have had this name before the bundled one existed.
+    let hooks_omemo = |handler: &Handler| matches!(handler, Handler::Stanza(interest) if interest.namespace.as_deref() == Some("urn:xmpp:omemo:2"));
+    let found = plugins
+        .enabled()
+        .find(|plugin| plugin.head.name == TEAM_MODE && plugin.description.handlers.iter().any(hooks_omemo));
+    match found {
+        None => TeamDomains::None,
+        Some(plugin) if plugin.domains.is_empty() => TeamDomains::All,
+        Some(plugin) => TeamDomains::Only(plugin.domains.clone()),
+    }
+}
+
 fn put_in_force(node: &Arc<NodeContext>, plugins: PluginSet) {
     let (state, plugins) = (node.state::<Plugins>(), Arc::new(plugins));
     // Also for disabled plug-ins, which can be enabled again.
     reserve_for_plugins(node, plugins.0.iter().flat_map(|plugin| plugin.addresses.clone()).collect());
-    Modes::of(node).replace(crate::bundled::team_domains(&plugins));
+    Modes::of(node).replace(team_domains(&plugins));
     crate::bots::put_in_force(node, &plugins);
     let before = state.installed.send_replace(Arc::clone(&plugins));
     let has_hooks = plugins.enabled().any(|plugin| plugin.handlers().any(|(_, handler)| handler.is_hook()));

@@ -16,6 +16,8 @@ pub mod effect;
 pub mod faults;
 pub mod jobs;
 pub mod message_entry;
+#[doc(hidden)]
+pub mod mode;
 pub mod module;
 pub mod offer;
 pub mod own_requests;

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use althing_base::metrics::Registration;
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::mode::{Mode, Modes};
 use althing_engine::routing::filters::plugins::Decision;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
@@ -30,7 +31,6 @@ use super::page::{
 use super::registration::{Permit, Preauth, counted_as, find_permit, register};
 use super::texts::Text;
 use super::{InvitationError, Links, Token, chat_login, is_enabled_on, reset, team};
-use crate::mode::{Mode, Modes};
 use crate::register::new_address;
 
 /// Maximum size of a submitted form in bytes. The longest name and password fit, with each byte encoded as three.

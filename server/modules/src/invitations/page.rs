@@ -5,6 +5,7 @@ use qrcode::QrCode;
 use qrcode::render::svg;
 use time::OffsetDateTime;
 
+use althing_engine::core::mode::Mode;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{Invitation, InvitationPurpose, ResetLink};
@@ -12,7 +13,6 @@ use althing_storage::{Invitation, InvitationPurpose, ResetLink};
 use super::Links;
 use super::language::Language;
 use super::texts::Text;
-use crate::mode::Mode;
 
 /// The style of all pages.
 pub(super) const STYLE: &str = include_str!("page.css");

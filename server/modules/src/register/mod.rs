@@ -64,7 +64,7 @@ impl Module for Register {
         state.add(Limiters::default());
         state.add(CreationLocks::default());
         state.add(PluginAddresses::default());
-        state.add(crate::mode::Modes::default());
+        state.add(althing_engine::core::mode::Modes::default());
         Ok(())
     }
 

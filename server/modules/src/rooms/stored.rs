@@ -241,7 +241,7 @@ async fn read_stanzas(node: &NodeContext, room: &BareJid, read: &Read) -> Result
         Wanted::ArchivePage(query, authors) => {
             let Some(reader) = read.request.from() else { return Ok(Vec::new()) };
             if query.namespace == ns::LEGACY_MAM
-                && let Err(error) = crate::legacy_namespaces::check_support(node)
+                && let Err(error) = crate::check_legacy_namespaces(node)
             {
                 return Ok(read.request.error(error).into_iter().collect());
             }

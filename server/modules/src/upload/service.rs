@@ -25,7 +25,6 @@ use althing_storage::{IN_BUCKET, StorageError};
 
 use super::slot::{self, SlotKey, SlotRequest};
 use super::{Uploads, legacy, quota};
-use crate::legacy_namespaces;
 
 /// Maximum number of requests that are answered at the same time.
 const MAX_PARALLEL: usize = 32;
@@ -66,7 +65,7 @@ impl Service {
         let Some(request) = payload.filter(|payload| is_legacy || payload.has_ns(ns::UPLOAD)) else {
             return stanza.error(StanzaCondition::ServiceUnavailable);
         };
-        if is_legacy && let Err(error) = legacy_namespaces::check_support(node) {
+        if is_legacy && let Err(error) = crate::check_legacy_namespaces(node) {
             return stanza.error(error);
         }
         let granted = match owner(stanza.from(), node) {

@@ -3,7 +3,7 @@
 //! Users' uploads share this origin, so the content security policy does not trust the origin as a whole.
 
 use std::io::Write as _;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddrV4};
 use std::sync::OnceLock;
 
 use base64::Engine as _;
@@ -18,7 +18,7 @@ use serde_json::json;
 
 use althing_base::config::Config;
 use althing_base::tls::a_label;
-use althing_modules::mode::{Mode, Modes};
+use althing_engine::core::mode::{Mode, Modes};
 
 use super::accept_encoding::accepts_gzip;
 use super::portal::{domain_of, has_host, public_origins};
@@ -240,6 +240,17 @@ fn serves_local_browsers(config: &Config) -> bool {
         && config.listen.web.iter().any(|address| web.allowed_origins.contains(&format!("http://{address}")))
 }
 
+/// Whether an allowed origin is a node of `althing dev`, and not an application. The nodes have the same port on different
+/// addresses or, where only 127.0.0.1 exists, ports in steps of 100.
+fn is_demo_node(config: &Config, origin: &str) -> bool {
+    let address = origin.strip_prefix("http://").and_then(|address| address.parse::<SocketAddrV4>().ok());
+    let Some(node) = address.filter(|address| address.ip().is_loopback()) else { return false };
+    config.listen.web.iter().any(|own| {
+        let distance = own.port().abs_diff(node.port());
+        distance == 0 || (config.cluster.enabled && distance < 900 && distance.is_multiple_of(100))
+    })
+}
+
 /// The part of the configuration that the page needs. Anyone can read it, so it names only the requested domain.
 struct Settings<'a> {
     domain: &'a str,
@@ -255,9 +266,6 @@ struct Settings<'a> {
 impl<'a> Settings<'a> {
     fn new(config: &'a Config, domain: &'a str) -> Self {
         let origins = config.web.allowed_origins.iter().map(String::as_str);
-        // All nodes use the same port. Other origins belong to applications.
-        let has_web_port =
-            |origin: &str| config.listen.web.iter().any(|own| origin.ends_with(&format!(":{}", own.port())));
         Settings {
             domain,
             has_sign_on: config.oidc(domain).is_some(),
@@ -265,9 +273,7 @@ impl<'a> Settings<'a> {
             upload_url: config.upload_url(domain),
             bucket_url: config.upload.bucket_url.as_deref(),
             demo_nodes: origins
-                .filter(|origin| {
-                    origin.starts_with("http://127.") && has_web_port(origin) && serves_local_browsers(config)
-                })
+                .filter(|origin| is_demo_node(config, origin) && serves_local_browsers(config))
                 .collect(),
         }
     }
@@ -423,6 +429,12 @@ mod tests {
         assert_eq!(
             Settings::new(&config, "localhost").demo_sockets(),
             ["ws://127.0.0.1:5282/xmpp-websocket"]
+        );
+        config.cluster.enabled = true;
+        config.web.allowed_origins.extend(["http://127.0.0.1:5382".into(), "http://127.0.0.1:8082".into()]);
+        assert_eq!(
+            Settings::new(&config, "localhost").demo_nodes,
+            ["http://127.0.0.1:5282", "http://127.0.0.1:5382"]
         );
         config.web.chat = false;
         assert!(!serves_local_browsers(&config));

@@ -426,7 +426,7 @@ async fn all_fields_of_all_forms_have_their_registered_types() {
         (
             "boolean",
             "allowinvites changesubject membersonly moderatedroom passwordprotectedroom persistentroom publicroom \
-                     muc#register_allow muc#request_allow enablearchiving include-groupchat",
+                     muc#register_allow muc#request_allow enablearchiving include-groupchat allow_subscription",
         ),
         (
             "text-single",

@@ -7,6 +7,8 @@ use std::os::fd::AsRawFd;
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
+use crate::platform;
+
 /// A kind of connection. Each kind leaves a different number of file descriptors free.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Connection {
@@ -46,7 +48,7 @@ pub fn limit() -> usize {
 /// An error of the operating system.
 pub fn raise_limit() -> std::io::Result<()> {
     let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
+    limit.current = platform::highest_file_limit(limit);
     Ok(setrlimit(Resource::Nofile, limit)?)
 }
 

@@ -6,10 +6,12 @@ use std::os::fd::AsFd;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::BoxFuture;
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::clock_gettime;
 use socket2::SockRef;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
+
+use crate::platform;
 
 /// A listener that was bound before the runtime was created.
 pub(crate) use std::net::TcpListener as BoundListener;
@@ -17,7 +19,7 @@ pub(crate) use std::net::TcpListener as BoundListener;
 /// The time since the machine was started, including the time while it slept or the process was stopped.
 #[must_use]
 pub fn boot_time() -> Duration {
-    let now = clock_gettime(ClockId::Boottime);
+    let now = clock_gettime(platform::BOOT_CLOCK);
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
     Duration::new(seconds, u32::try_from(now.tv_nsec).unwrap_or(0))
 }
@@ -36,9 +38,7 @@ pub(crate) fn random() -> u64 {
 pub(crate) fn tune(stream: &impl AsFd, silence: Duration) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(true)?;
-    #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(silence))?;
-    Ok(())
+    platform::set_ack_timeout(&socket, silence)
 }
 
 /// Runs `work` on another runtime, until it ends or this future is dropped. `None` if it has panicked, or that runtime has stopped.

@@ -1,6 +1,6 @@
 //! Lowers the priority of threads that must not delay Raft and leases.
 
-use rustix::process::{getpid, getpriority_process, setpriority_process};
+use crate::platform;
 
 /// Added to the nice value. Such a thread has a third of the weight of the others. With much less, it would hold shared locks for
 /// long, and other programs of the machine would starve it.
@@ -8,13 +8,8 @@ const NICE_INCREMENT: i32 = 5;
 
 /// Lowers the priority of the calling thread, and of the threads that it starts. Only Linux has a nice value for each thread.
 pub fn lower() {
-    if !cfg!(target_os = "linux") {
-        return;
-    }
     // Relative to the main thread, because this one may have inherited the lower priority.
-    let lowered =
-        getpriority_process(Some(getpid())).and_then(|nice| setpriority_process(None, nice + NICE_INCREMENT));
-    if let Err(error) = lowered {
+    if let Err(error) = platform::lower_thread_priority(NICE_INCREMENT) {
         tracing::debug!(%error, "cannot lower the thread priority");
     }
 }

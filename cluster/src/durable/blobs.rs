@@ -1,24 +1,18 @@
 //! Syncs sled's blob files. sled writes each page above 128 KiB to a separate file, and never syncs it.
 
-use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
-use std::mem::MaybeUninit;
-use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
-use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
-use rustix::io::Errno;
+
+use crate::platform::WriteWatch;
 
 /// After this time, the kernel has written a file to disk by itself (`vm.dirty_expire_centisecs`, 30 s).
 const WRITEBACK_DELAY: Duration = Duration::from_secs(600);
 /// A file gets the time of the kernel's last clock tick, which is slightly in the past.
 const CLOCK_TICK: Duration = Duration::from_secs(1);
-/// Size of the buffer for events in bytes, enough for about 80 files.
-const EVENT_BUFFER: usize = 4_096;
 
 /// The folder `blobs/` of a database, with a record of the files that are not synced yet.
 pub(super) struct Blobs {
@@ -30,7 +24,7 @@ pub(super) struct Blobs {
 struct Unsynced {
     /// Reports each file that sled has closed after writing, because listing a large folder at each flush would take
     /// too long. `None` if the system has no free watch; then the folder is listed.
-    watch: Option<OwnedFd>,
+    watch: Option<WriteWatch>,
     /// Files that were written before this time are synced.
     since: SystemTime,
 }
@@ -38,16 +32,16 @@ struct Unsynced {
 impl Blobs {
     /// Starts to watch the folder, and syncs the files that a killed process may have left unsynced.
     pub(super) fn open(path: PathBuf) -> io::Result<Self> {
-        let watch = watch(&path).inspect_err(|error| {
+        let watch = WriteWatch::open(&path).inspect_err(|error| {
             tracing::warn!(
                 %error,
                 "cannot create an inotify watch (fs.inotify.max_user_instances): disk flushes will be slower"
             );
         });
-        Blobs::with(path, watch.ok())
+        Blobs::with(path, watch.ok().flatten())
     }
 
-    fn with(path: PathBuf, watch: Option<OwnedFd>) -> io::Result<Self> {
+    fn with(path: PathBuf, watch: Option<WriteWatch>) -> io::Result<Self> {
         let mut unsynced = Unsynced { watch, since: SystemTime::now() - WRITEBACK_DELAY };
         let folder = File::open(&path)?;
         sync_recent(&path, &mut unsynced.since)?;
@@ -60,7 +54,7 @@ impl Blobs {
     pub(super) fn sync(&self) -> io::Result<()> {
         // Hold the lock while syncing: a second caller must not return before the files of the first one are on disk.
         let mut unsynced = self.unsynced.lock();
-        let written = unsynced.watch.as_ref().map_or(Ok(None), written)?;
+        let written = unsynced.watch.as_ref().map_or(Ok(None), WriteWatch::written)?;
         let any = match written {
             Some(names) => {
                 names.iter().try_for_each(|name| sync_file(&self.path.join(name)))?;
@@ -69,29 +63,6 @@ impl Blobs {
             None => sync_recent(&self.path, &mut unsynced.since)?,
         };
         if any { self.folder.sync_all() } else { Ok(()) }
-    }
-}
-
-fn watch(path: &Path) -> io::Result<OwnedFd> {
-    let watch = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
-    inotify::add_watch(&watch, path, WatchFlags::CLOSE_WRITE)?;
-    Ok(watch)
-}
-
-/// The names of the files that were written since the last call; `None` if the kernel has dropped events.
-fn written(watch: &OwnedFd) -> io::Result<Option<Vec<PathBuf>>> {
-    let mut buffer = [MaybeUninit::uninit(); EVENT_BUFFER];
-    let mut events = inotify::Reader::new(watch, &mut buffer);
-    let (mut names, mut all) = (Vec::new(), true);
-    loop {
-        match events.next() {
-            Ok(event) => {
-                all &= !event.events().contains(ReadFlags::QUEUE_OVERFLOW);
-                names.extend(event.file_name().map(|name| OsStr::from_bytes(name.to_bytes()).into()));
-            }
-            Err(Errno::AGAIN) => return Ok(all.then_some(names)),
-            Err(error) => return Err(error.into()),
-        }
     }
 }
 
@@ -129,36 +100,11 @@ pub(super) fn sync_file(path: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// Blobs that learn of written files by a watch (`watched`), or by the times of the files.
-    fn blobs(watched: bool) -> (tempfile::TempDir, Blobs) {
-        let dir = tempfile::tempdir().unwrap();
-        std::fs::write(dir.path().join("1"), "left by a killed process").unwrap();
-        let watch = watched.then(|| watch(dir.path()).unwrap());
-        let blobs = Blobs::with(dir.path().to_owned(), watch).unwrap();
-        (dir, blobs)
-    }
-
-    #[test]
-    fn files_that_were_written_are_named_once() {
-        let (dir, blobs) = blobs(true);
-        let watch = blobs.unsynced.lock().watch.take().unwrap();
-        assert_eq!(written(&watch).unwrap(), Some(vec![]));
-        // These are more events than the buffer can hold.
-        let mut expected: Vec<PathBuf> = (100..400).map(|name: u32| name.to_string().into()).collect();
-        for name in &expected {
-            std::fs::write(dir.path().join(name), "a page").unwrap();
-        }
-        std::fs::remove_file(dir.path().join("100")).unwrap();
-        let mut found = written(&watch).unwrap().unwrap();
-        found.sort();
-        expected.sort();
-        assert_eq!(found, expected);
-        assert_eq!(written(&watch).unwrap(), Some(vec![]));
-    }
-
     #[test]
     fn without_a_watch_recent_files_are_found_by_their_time() {
-        let (dir, blobs) = blobs(false);
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("1"), "left by a killed process").unwrap();
+        let blobs = Blobs::with(dir.path().to_owned(), None).unwrap();
         blobs.sync().unwrap();
         let mut since = SystemTime::now();
         File::open(dir.path().join("1")).unwrap().set_modified(since - WRITEBACK_DELAY).unwrap();

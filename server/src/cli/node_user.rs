@@ -9,7 +9,8 @@ use std::path::Path;
 use anyhow::{Context, anyhow};
 use rustix::fs::{Access, Mode, OFlags};
 use rustix::process::geteuid;
-use rustix::thread::{self, CapabilitySet, CapabilitySets, Gid, Uid};
+
+use althing_cluster::platform::{self, Credentials};
 
 /// The user of the systemd unit, from `deploy/package/althing.sysusers`.
 const SERVICE_USER: &str = "althing";
@@ -89,7 +90,8 @@ impl NodeUser {
     /// That of `work`, or the system does not permit the change of user.
     pub(super) fn run<T: Send>(&self, work: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
         let as_user = || {
-            self.switch_thread().with_context(|| format!("root cannot act as {self}"))?;
+            platform::switch_thread_user(self.credentials())
+                .with_context(|| format!("root cannot act as {self}"))?;
             work()
         };
         std::thread::scope(|scope| scope.spawn(as_user).join())
@@ -101,26 +103,11 @@ impl NodeUser {
     /// # Errors
     /// The system does not permit it.
     pub(super) fn switch_process(&self) -> io::Result<()> {
-        // Root in a container may lack it.
-        let ports = thread::capabilities(None)?.permitted & CapabilitySet::NET_BIND_SERVICE;
-        thread::set_keep_capabilities(true)?;
-        self.switch_thread()?;
-        thread::set_capabilities(
-            None,
-            CapabilitySets { effective: ports, permitted: ports, inheritable: ports },
-        )?;
-        if ports.is_empty() {
-            return Ok(());
-        }
-        // Only ambient capabilities remain when a node starts itself again.
-        Ok(thread::configure_capability_in_ambient_set(ports, true)?)
+        platform::switch_process_user(self.credentials())
     }
 
-    fn switch_thread(&self) -> io::Result<()> {
-        let groups: Vec<Gid> = self.groups.iter().copied().map(Gid::from_raw).collect();
-        thread::set_thread_groups(&groups)?;
-        thread::set_thread_gid(Gid::from_raw(self.gid))?;
-        Ok(thread::set_thread_uid(Uid::from_raw(self.uid))?)
+    fn credentials(&self) -> Credentials<'_> {
+        Credentials { uid: self.uid, gid: self.gid, groups: &self.groups }
     }
 
     /// Gives an open file or directory to this user.

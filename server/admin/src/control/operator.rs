@@ -1,9 +1,9 @@
 //! Names the operator of a connection to the admin socket, for the log and the audit log.
 
-use std::os::unix::fs::MetadataExt as _;
-
 use tokio::fs::read_to_string;
 use tokio::net::UnixStream;
+
+use althing_cluster::platform;
 
 /// The name of the user of the system who has connected. After `sudo`, it is the user who has logged in, if Linux knows them.
 pub(super) async fn name(stream: &UnixStream) -> String {
@@ -13,17 +13,12 @@ pub(super) async fn name(stream: &UnixStream) -> String {
 
 /// The same for this process.
 pub(super) async fn own_name() -> String {
-    let Ok(own) = tokio::fs::metadata("/proc/self").await else { return "unknown".to_owned() };
-    name_of_process(Some("self".to_owned()), own.uid()).await
+    let Some(uid) = platform::process_uid() else { return "unknown".to_owned() };
+    name_of_process(Some("self".to_owned()), uid).await
 }
 
 async fn name_of_process(pid: Option<String>, uid: u32) -> String {
-    let login = match pid {
-        Some(pid) => read_to_string(format!("/proc/{pid}/loginuid")).await.unwrap_or_default(),
-        None => String::new(),
-    };
-    // A process that no login has started has the largest number.
-    let uid = login.trim().parse::<u32>().ok().filter(|uid| *uid != u32::MAX).unwrap_or(uid);
+    let uid = pid.as_deref().and_then(platform::login_uid).unwrap_or(uid);
     name_in(&read_to_string("/etc/passwd").await.unwrap_or_default(), uid)
 }
 

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
-use rustix::fs::{Advice, fadvise};
 
 use althing_base::config::AgeRecipients;
+use althing_cluster::platform;
 use althing_modules::upload::Absence;
 use althing_proto::time::Timestamp;
 use althing_storage::{BackupRun, DiskFile, UploadId, UploadList};
@@ -201,7 +201,7 @@ impl Options {
         let written = self.write_stream(source, &partial.file)?;
         partial.file.sync_all().context(NOT_WRITTEN)?;
         // Where the file system supports this, verification reads the disk instead of the page cache.
-        let _unsupported = fadvise(&partial.file, 0, None, Advice::DontNeed);
+        platform::drop_from_cache(&partial.file);
         partial.file.rewind()?;
         written.verify(source, &mut partial.file).context(NOT_VERIFIED)?;
         if partial.replaces {

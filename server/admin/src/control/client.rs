@@ -14,6 +14,7 @@ use super::line;
 use super::protocol::{
     ANSWER_BYTES, Answer, OperationInput, ROOM_ANSWER_BYTES, Request, SOCKET, UNKNOWN_REQUEST,
 };
+use super::short_path::ShortPath;
 use crate::operations::Operation;
 use crate::operations::values::Page;
 
@@ -66,13 +67,20 @@ impl AdminClient {
     /// # Errors
     /// See [`AdminClient::connect`].
     pub async fn connect_to(path: &Path) -> anyhow::Result<Option<Self>> {
-        match UnixStream::connect(path).await {
+        let connected = match ShortPath::to(path) {
+            Ok(short) => UnixStream::connect(short.path()).await,
+            Err(error) if path.exists() => {
+                let context =
+                    format!("the path {} is too long: set TMPDIR to a writable directory", path.display());
+                return Err(error).context(context);
+            }
+            Err(_) => return Ok(None),
+        };
+        match connected {
             Ok(stream) => Ok(Some(AdminClient::over(stream))),
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {
                 Ok(None)
             }
-            // A socket cannot have this path, so no node runs there.
-            Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(None),
             Err(error) => Err(error).with_context(|| {
                 format!(
                     "the admin socket {} cannot be used; run the command as the node's own user",

@@ -22,6 +22,7 @@ pub mod protocol;
 pub mod recovery;
 pub mod remote;
 pub mod restore;
+mod short_path;
 pub mod socket;
 pub mod status;
 pub mod users;

@@ -26,6 +26,7 @@ use althing_cluster::supervisor::Supervisor;
 use super::backend::AdminBackend;
 use super::client::Transport;
 use super::protocol::{Answer, REQUEST_BYTES, Request, SOCKET, UNKNOWN_REQUEST};
+use super::short_path::ShortPath;
 use super::{line, operator};
 use crate::operations::OPERATOR_NAME;
 
@@ -48,7 +49,7 @@ impl AdminSocket {
     /// a tokio `LocalSet`.
     ///
     /// # Errors
-    /// The path is too long for a socket, another node answers on it, or the system reports an error.
+    /// Another node answers on the socket, or the system reports an error.
     pub fn open(dir: &Path, backend: Arc<dyn AdminBackend>) -> anyhow::Result<Self> {
         Self::open_supervised(dir, backend, &Supervisor::default())
     }
@@ -87,6 +88,10 @@ impl Drop for AdminSocket {
 /// Creates the socket under a temporary name, sets its permissions, and only then listens and renames it. So nobody can connect
 /// before the permissions are set, and an old socket is replaced atomically.
 fn bind(path: &Path) -> anyhow::Result<UnixListener> {
+    let short = ShortPath::to(path).context(
+        "its path is too long: choose a shorter node.data_dir, or set TMPDIR to a writable directory",
+    )?;
+    let path = short.path();
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
         bail!("another node is listening on it; two nodes cannot share node.data_dir");
     }
@@ -95,7 +100,7 @@ fn bind(path: &Path) -> anyhow::Result<UnixListener> {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
         _ => {}
     }
-    let address = SockAddr::unix(&fresh).context("its path is too long: choose a shorter node.data_dir")?;
+    let address = SockAddr::unix(&fresh)?;
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.bind(&address)?;
     fs::set_permissions(&fresh, Permissions::from_mode(0o600))?;
@@ -307,13 +312,19 @@ mod tests {
     }
 
     #[test]
-    fn a_long_path_is_refused_in_words() {
+    fn the_socket_works_in_a_deep_folder() {
         let dir = tempfile::tempdir().unwrap();
         let deep = dir.path().join("d".repeat(120));
         fs::create_dir(&deep).unwrap();
         actix_rt::System::new().block_on(async {
-            let error = format!("{:#}", AdminSocket::open(&deep, Arc::new(Echo::default())).unwrap_err());
-            assert!(error.contains("choose a shorter node.data_dir"), "{error}");
+            assert!(AdminClient::connect(&deep).await.unwrap().is_none());
+            let socket = AdminSocket::open(&deep, Arc::new(Echo::default())).unwrap();
+            let mut client = AdminClient::connect(&deep).await.unwrap().unwrap();
+            client.ask(&Request::BackupBegin { id: 7 }).await.unwrap();
+            let second = AdminSocket::open(&deep, Arc::new(Echo::default())).unwrap_err();
+            assert!(format!("{second:#}").contains("another node is listening"), "{second:#}");
+            drop(socket);
+            assert_eq!(fs::read_dir(&deep).unwrap().count(), 0);
         });
     }
 }

@@ -1,7 +1,6 @@
 //! The files of `althing dev`: certificates, and a configuration for each node.
 
 use std::fs;
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -11,6 +10,7 @@ use althing_base::config::{Config, read_text};
 use althing_services::identity::{ensure_alone, write};
 
 use super::DevArgs;
+use super::loopback::Loopback;
 use crate::cli::cert::cluster::{self as cluster_certificates, ClusterCertificate};
 use crate::cli::cert::dev::{self as certificates, DevCertificates};
 
@@ -41,13 +41,14 @@ pub(super) struct NodeFiles {
 }
 
 /// Creates everything that is missing in the data directory, and writes the configurations.
-pub(super) fn prepare(args: &DevArgs) -> anyhow::Result<Vec<NodeFiles>> {
+pub(super) fn prepare(args: &DevArgs, loopback: Loopback) -> anyhow::Result<Vec<NodeFiles>> {
     fs::create_dir_all(&args.data).with_context(|| format!("{} cannot be created", args.data.display()))?;
     let root = fs::canonicalize(&args.data).with_context(|| format!("{}", args.data.display()))?;
     let certificates = certificates::ensure(&root.join("certs"), std::slice::from_ref(&args.domain))?;
     let overlay = args.overlay.as_deref().map(read_overlay).transpose()?.unwrap_or_default();
-    let members = members(args, &root)?;
-    let prepare = |index: usize| prepare_node(args, index, &root, &certificates, &members, &overlay);
+    let members = members(args, loopback, &root)?;
+    let prepare =
+        |index: usize| prepare_node(args, loopback, index, &root, &certificates, &members, &overlay);
     (0..args.nodes).map(prepare).collect()
 }
 
@@ -60,14 +61,14 @@ struct Members {
     certificates: Vec<ClusterCertificate>,
 }
 
-fn members(args: &DevArgs, root: &Path) -> anyhow::Result<Members> {
+fn members(args: &DevArgs, loopback: Loopback, root: &Path) -> anyhow::Result<Members> {
     let initial = initial_nodes(root, args.nodes)?;
     if args.nodes == 1 {
         return Ok(Members::default());
     }
     let names: Vec<String> = (0..args.nodes).map(cluster_name).collect();
     let addresses =
-        (0..initial).map(|index| Ok(format!("{}={}", cluster_name(index), address(index, LINKS)?)));
+        (0..initial).map(|index| Ok(format!("{}={}", cluster_name(index), loopback.address(index, LINKS)?)));
     Ok(Members {
         initial: addresses.collect::<anyhow::Result<_>>()?,
         certificates: cluster_certificates::ensure(&root.join("certs/cluster"), &names)?,
@@ -111,15 +112,9 @@ fn cluster_name(index: usize) -> String {
     format!("dev-{index}")
 }
 
-/// Node `index` listens on 127.0.0.(index+1).
-fn address(index: usize, port: u16) -> anyhow::Result<String> {
-    let last =
-        u8::try_from(index + 1).context("there are not enough loopback addresses for this many nodes")?;
-    Ok(format!("{}:{port}", Ipv4Addr::new(127, 0, 0, last)))
-}
-
 fn prepare_node(
     args: &DevArgs,
+    loopback: Loopback,
     index: usize,
     root: &Path,
     certificates: &DevCertificates,
@@ -130,11 +125,11 @@ fn prepare_node(
     let was_single = index == 0 && members.initial.len() == 1;
     let dir = root.join(if was_single { SINGLE } else { &name });
     fs::create_dir_all(&dir).with_context(|| format!("{} cannot be created", dir.display()))?;
-    let mut table = configuration(args, index, &name, certificates)?;
-    table.extend(cluster_section(members, index)?);
+    let mut table = configuration(args, loopback, index, &name, certificates)?;
+    table.extend(cluster_section(members, loopback, index)?);
     // An overlay that moves this port does so because another server runs, which may have the port of the API too.
     if overlay.get("listen").and_then(|listen| listen.get("http")).is_none() {
-        let api = section(vec![("api", vec![address(index, 5285)?].into())]);
+        let api = section(vec![("api", vec![loopback.address(index, 5285)?].into())]);
         merge_overlay(&mut table, &Table::from_iter([("listen".to_owned(), api)]));
     }
     merge_overlay(&mut table, overlay);
@@ -144,7 +139,7 @@ fn prepare_node(
             table.get_mut("web").and_then(|web| web.get_mut("allowed_origins"))
     {
         for node in 0..args.nodes {
-            origins.insert(node, Value::String(format!("http://{}", address(node, WEB)?)));
+            origins.insert(node, Value::String(format!("http://{}", loopback.address(node, WEB)?)));
         }
     }
     let from = args.overlay.as_ref().map(|file| format!(" with overrides from {}", file.display()));
@@ -160,12 +155,13 @@ fn prepare_node(
 /// The configuration of node `index`, without keys that have their default values.
 fn configuration(
     args: &DevArgs,
+    loopback: Loopback,
     index: usize,
     name: &str,
     certificates: &DevCertificates,
 ) -> anyhow::Result<Table> {
     let has_plain_web = args.plaintext || args.browser;
-    let address = |port: u16| address(index, port).map(Value::String);
+    let address = |port: u16| loopback.address(index, port).map(Value::String);
     let mut sections = vec![
         ("node", section(vec![("name", name.into()), ("data_dir", "data".into())])),
         ("xmpp", section(vec![("domains", Value::Array(vec![args.domain.as_str().into()]))])),
@@ -229,19 +225,23 @@ fn configuration(
 }
 
 /// The section `[cluster]` of node `index`. `None` for a single node.
-fn cluster_section(members: &Members, index: usize) -> anyhow::Result<Option<(String, Value)>> {
+fn cluster_section(
+    members: &Members,
+    loopback: Loopback,
+    index: usize,
+) -> anyhow::Result<Option<(String, Value)>> {
     let Some(files) = members.certificates.get(index) else { return Ok(None) };
     let initial = members.initial.iter().cloned().map(Value::String).collect();
     let mut keys = vec![
         ("enabled", true.into()),
-        ("listen", address(index, LINKS)?.into()),
+        ("listen", loopback.address(index, LINKS)?.into()),
         ("initial", Value::Array(initial)),
         ("ca", path(&files.ca)),
         ("certificate", path(&files.certificate)),
         ("key", path(&files.key)),
     ];
     if index >= members.initial.len() {
-        keys.push(("advertise", address(index, LINKS)?.into()));
+        keys.push(("advertise", loopback.address(index, LINKS)?.into()));
     }
     Ok(Some(("cluster".to_owned(), section(keys))))
 }
@@ -305,10 +305,25 @@ mod tests {
     }
 
     fn prepare_with(dir: &Path, options: &[&str]) -> anyhow::Result<Vec<NodeFiles>> {
+        prepare_on(Loopback::Addresses, dir, options)
+    }
+
+    fn prepare_on(loopback: Loopback, dir: &Path, options: &[&str]) -> anyhow::Result<Vec<NodeFiles>> {
         let data = dir.join("data");
         let mut line = vec!["dev", "--data", data.to_str().unwrap()];
         line.extend(options);
-        prepare(&Line::try_parse_from(line).unwrap().args)
+        prepare(&Line::try_parse_from(line).unwrap().args, loopback)
+    }
+
+    #[test]
+    fn nodes_that_share_an_address_have_their_own_ports() {
+        let dir = tempfile::tempdir().unwrap();
+        let nodes = prepare_on(Loopback::Ports, dir.path(), &["--nodes", "2", "--browser"]).unwrap();
+        let listen: Vec<_> = nodes.iter().map(|node| node.config.listen.c2s[0].to_string()).collect();
+        assert_eq!(listen, ["127.0.0.1:5222", "127.0.0.1:5322"]);
+        let config = &nodes[1].config;
+        assert_eq!(config.cluster.initial, ["dev-0=127.0.0.1:5275", "dev-1=127.0.0.1:5375"]);
+        assert_eq!(config.web.allowed_origins, ["http://127.0.0.1:5282", "http://127.0.0.1:5382"]);
     }
 
     #[test]

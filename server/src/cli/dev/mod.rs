@@ -2,6 +2,7 @@
 
 mod child;
 mod layout;
+mod loopback;
 mod plugins;
 mod ready;
 
@@ -25,6 +26,7 @@ use super::console::print_line;
 use super::signals::EndSignals;
 use child::Child;
 use layout::NodeFiles;
+use loopback::Loopback;
 use plugins::Plugins;
 
 /// Demo accounts, created by `--demo`.
@@ -50,7 +52,8 @@ pub(super) struct DevArgs {
     /// Number of nodes; node i listens on 127.0.0.(i+1)
     ///
     /// Two or more nodes form a cluster, bootstrapped on the first start. You can raise the number later; a single node
-    /// then becomes a cluster and keeps its data.
+    /// then becomes a cluster and keeps its data. Where only 127.0.0.1 exists, as on macOS, node i adds 100 * i to each
+    /// port instead.
     #[arg(long, value_name = "N", default_value = "1", value_parser = nodes)]
     nodes: usize,
     /// Domain of the server
@@ -101,7 +104,7 @@ fn nodes(text: &str) -> anyhow::Result<usize> {
 /// Runs the nodes as child processes until a signal arrives.
 pub(super) fn dev(args: &DevArgs) -> anyhow::Result<ExitCode> {
     let plugins = Plugins::new(&args.plugins, &args.settings)?;
-    let nodes = layout::prepare(args)?;
+    let nodes = layout::prepare(args, Loopback::detect())?;
     for node in &nodes {
         check_ports(node)?;
     }

@@ -34,9 +34,9 @@ impl StorageBackend for Late {
     async fn run(&self, command: Command) -> Result<Reply, StorageError> {
         if matches!(command, Command::ChangeStreams(_)) {
             let _held = self.held.lock().await;
-            let refuses =
-                self.refuses.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
-            if refuses.is_ok() {
+            // The lock makes both steps atomic.
+            if self.refuses.load(Ordering::SeqCst) > 0 {
+                self.refuses.fetch_sub(1, Ordering::SeqCst);
                 return Err(StorageError::Unavailable { why: "it has no leader".to_owned() });
             }
         }

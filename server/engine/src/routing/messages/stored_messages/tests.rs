@@ -33,9 +33,14 @@ struct Failing {
 }
 
 fn fails(times: &AtomicU32) -> Result<(), StorageError> {
-    let one = |left: u32| left.checked_sub(1);
-    let failed = times.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one).is_ok();
-    if failed { Err(StorageError::Unavailable { why: "it fails".to_owned() }) } else { Ok(()) }
+    let mut left = times.load(Ordering::Relaxed);
+    while left > 0 {
+        match times.compare_exchange(left, left - 1, Ordering::Relaxed, Ordering::Relaxed) {
+            Ok(_) => return Err(StorageError::Unavailable { why: "it fails".to_owned() }),
+            Err(current) => left = current,
+        }
+    }
+    Ok(())
 }
 
 impl Failing {

@@ -20,6 +20,8 @@ target/release/althing:
 
 # Installed again when the pinned versions change.
 $(VENV)/.installed: tests/support/requirements.txt
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 10))' 2>/dev/null || { \
+		echo "Python 3.10 or later is needed: install it as python3, or name it with PYTHON=PATH"; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { \
 		echo "python3 with venv is needed: apt-get install python3-venv"; exit 1; }
 	$(PYTHON) -m venv $(VENV)

@@ -11,7 +11,7 @@ from harness import push_server
 from harness.client import Client
 from harness.clock import FAKETIME, FakeClock
 from harness.endpoint import DOMAIN, Account
-from harness.health import until_condition
+from harness.health import until_condition, until_level
 from harness.ldap import MockDirectory
 from harness.node import Cluster, Node, inline
 from harness.oidc import Browser, Provider
@@ -279,6 +279,19 @@ def test_phones_work_during_an_outage_and_with_an_expired_secret(tmp_path):
         provider.start()
         assert_suspended(client)
         until_condition(site.node, "sso", None)
+
+
+@pytest.mark.slow
+def test_an_expired_secret_is_reported_although_no_refresh_is_due(tmp_path):
+    with Site(tmp_path) as site:
+        provider, ann = site.provider, site.provider.add()
+        secret, provider.secret = provider.secret, "renewed"
+        site.log_in(ann)
+        until_level(site.node, "sso", "warning")
+        assert "secret" in until_condition(site.node, "sso", "warning")["fix"]
+        provider.secret = secret
+        site.log_in(ann)
+        until_level(site.node, "sso", None)
 
 
 @pytest.mark.gate

@@ -30,7 +30,7 @@ use althing_storage::{
 use super::policy::{Action, FollowUp, Policy, Request, Verdict, ensure_grant};
 use super::watch::{Opening, Watch};
 use super::{claims, notices};
-use crate::conditions::AddedTopic;
+use crate::conditions::{AddedTopic, Condition, Severity};
 use crate::memberships;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -64,6 +64,13 @@ pub async fn run(node: Arc<NodeContext>) {
         let results = join_all(rounds).await;
         let conditions = watches.iter().flat_map(|(domain, watch)| watch.borrow().conditions(domain));
         AddedTopic::SSO.set(&node, "", conditions.collect());
+        let rejections = config
+            .extensions()
+            .sources
+            .oidc
+            .iter()
+            .filter_map(|source| rejected_logins(&node, &source.domain));
+        AddedTopic::SSO.set(&node, "logins", rejections.collect());
         let suspended: usize = watches.values().map(|watch| watch.borrow().suspended).sum();
         node.metrics.sources.suspended.set(i64::try_from(suspended).unwrap_or(i64::MAX));
         results.into_iter().collect::<Result<(), _>>()?;
@@ -71,6 +78,16 @@ pub async fn run(node: Arc<NodeContext>) {
     };
     // `Scope::OneNode` would cancel a round when another node takes over, and lose the tokens that are in use.
     Job::new("single_sign_on", TICK, Scope::EveryNode).run(&node, round).await;
+}
+
+/// The condition for a client secret that was rejected in a login on this node. A round notices that only when a refresh is due,
+/// and never if no account has a token. Its condition has the same subject, so only one of them is listed.
+fn rejected_logins(node: &NodeContext, domain: &str) -> Option<Condition> {
+    let step = provider_of(node, domain)?.login_rejection()?;
+    let summary =
+        format!("Single sign-on for {domain} is failing, so nobody can log in with a browser: {}", step.text);
+    let fix = format!("{} Then run `althing reload` and `althing check sso`.", step.cure);
+    Some(AddedTopic::SSO.condition(Severity::Warning, summary, fix).about(domain))
 }
 
 /// One pass over the bound accounts of a domain.

@@ -43,6 +43,8 @@ pub use response::{ErrorCodes, RefusalCause};
 const METADATA_AGE: Duration = Duration::from_secs(5 * 60);
 /// Minimum time between two reads of the metadata, also after a failure: anybody can begin a login.
 const MIN_READ_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a login's rejected client secret is reported. The next login may reach another node.
+const REJECTION_REPORT_TIME: Duration = Duration::from_secs(3_600);
 
 /// A login in progress. It must be kept secret, and bound to the browser (RFC 9700 §2.1.1).
 #[derive(Clone, Serialize, Deserialize)]
@@ -115,6 +117,12 @@ struct Discovery {
     at: Instant,
 }
 
+/// A login that failed because the provider did not accept this server.
+struct Rejection {
+    step: Step,
+    at: Instant,
+}
+
 /// The client for the provider of one domain.
 pub struct Provider {
     config: OidcSource,
@@ -125,6 +133,8 @@ pub struct Provider {
     discovery: tokio::sync::Mutex<Option<Discovery>>,
     verifier: Verifier,
     doubts: Mutex<Doubts>,
+    /// Cleared when the provider next issues tokens.
+    rejection: Mutex<Option<Rejection>>,
     /// The configured claims seen in any refresh or userinfo. If a refresh lacks one, the person has lost its last value.
     refreshed_claims: Mutex<BTreeSet<String>>,
     /// For each request.
@@ -149,6 +159,7 @@ impl Provider {
             discovery: tokio::sync::Mutex::default(),
             verifier: Verifier { issuer: source.issuer.clone(), audience: source.client_id.clone(), keys },
             doubts: Mutex::default(),
+            rejection: Mutex::default(),
             refreshed_claims: Mutex::default(),
             time_limit: Duration::from_secs(config.sources.timeout_s),
             logins: Semaphore::new(config.sources.logins_at_once),
@@ -158,6 +169,13 @@ impl Provider {
     #[must_use]
     pub fn config(&self) -> &OidcSource {
         &self.config
+    }
+
+    /// The error of a recent login, if the provider rejected this server's credentials and has issued no tokens since.
+    #[must_use]
+    pub fn login_rejection(&self) -> Option<Step> {
+        let rejection = self.rejection.lock();
+        rejection.as_ref().filter(|it| it.at.elapsed() < REJECTION_REPORT_TIME).map(|it| it.step.clone())
     }
 
     /// Begins a login. Returns the URL to which the browser goes.
@@ -195,7 +213,10 @@ impl Provider {
             ("redirect_uri", &attempt.redirect_uri),
             ("code_verifier", &attempt.verifier),
         ];
-        let tokens = self.request_tokens(&metadata, form, callback.code).await.map_err(Failure::step)?;
+        let tokens = self
+            .request_tokens(&metadata, form, callback.code)
+            .await
+            .map_err(|failure| self.record_login_failure(failure))?;
         steps.push(Step::passed("grant", "the provider accepts the client and the code"));
         let id_token = tokens.id.as_deref().ok_or_else(|| {
             Step::unavailable(
@@ -285,6 +306,16 @@ impl Provider {
         RefreshReport { is_checked, ..outcome.into() }
     }
 
+    fn record_login_failure(&self, failure: Failure) -> Step {
+        // Anybody can cause `GrantOrClient` with a made-up code.
+        let is_rejection = failure.cause == Cause::Client;
+        let step = failure.step();
+        if is_rejection {
+            *self.rejection.lock() = Some(Rejection { step: step.clone(), at: Instant::now() });
+        }
+        step
+    }
+
     fn record_failure(&self, person: &Person, mut failure: Failure) -> RefreshReport {
         if failure.cause == Cause::GrantOrClient {
             failure.cause = self.doubts.lock().record_failure(&person.id);
@@ -348,7 +379,9 @@ impl Provider {
         }
         let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish();
         let response = web::submit_once(&self.client, request, form, self.time_limit).await?;
-        response::parse(response.status(), response.body(), &[secret, grant])
+        let tokens = response::parse(response.status(), response.body(), &[secret, grant])?;
+        *self.rejection.lock() = None;
+        Ok(tokens)
     }
 
     async fn check_id_token(&self, token: &str, nonce: Option<&str>) -> Result<Claims, Step> {

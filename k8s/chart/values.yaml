@@ -93,6 +93,8 @@ postgresql:
   passwordSecret: { name: "", key: password }
   # A Secret with the database's CA certificate. If set, the pods require TLS and verify the host name.
   caSecret: { name: "", key: ca.crt }
+  # Set this if a failover keeps the database's synchronously replicated disk, so that read replicas cause no durability warning.
+  replicatedDisk: false
   # The NetworkPolicy opens this port, and those in `url`. If the database is behind a Service, use its target port.
   port: 5432
 

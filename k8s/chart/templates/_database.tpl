@@ -3,7 +3,7 @@ The values of `postgresql` as JSON, if they name a database; otherwise an empty 
 After `helm upgrade --reuse-values`, values that the release did not have are missing, so they get their defaults here too.
 */}}
 {{- define "althing.database" -}}
-{{- $defaults := dict "url" "" "port" 5432 "urlSecret" (dict "key" "uri") "passwordSecret" (dict "key" "password") "caSecret" (dict "key" "ca.crt") -}}
+{{- $defaults := dict "url" "" "port" 5432 "replicatedDisk" false "urlSecret" (dict "key" "uri") "passwordSecret" (dict "key" "password") "caSecret" (dict "key" "ca.crt") -}}
 {{- $database := mergeOverwrite $defaults (.Values.postgresql | default dict) -}}
 {{- if and $database.url $database.urlSecret.name -}}
 {{- fail "set either postgresql.url or postgresql.urlSecret.name" -}}
@@ -11,7 +11,7 @@ After `helm upgrade --reuse-values`, values that the release did not have are mi
 {{- if regexMatch "://[^/@]*:[^/]*@|(^|[?& ])password *=" $database.url -}}
 {{- fail "postgresql.url has a password, which everybody could read in the pod: use postgresql.passwordSecret or postgresql.urlSecret" -}}
 {{- end -}}
-{{- range $key := list "backend" "url" "password_file" "ca" -}}
+{{- range $key := list "backend" "url" "password_file" "ca" "replicated_disk" -}}
 {{- if hasKey (get $.Values.config "storage" | default dict) $key -}}
 {{- fail (printf "remove config.storage.%s: the values of postgresql set it" $key) -}}
 {{- end -}}
@@ -45,6 +45,10 @@ because the jobs read that file too: they ask the servers, and get no access to 
 {{- if .caSecret.name }}
 - name: ALTHING__STORAGE__CA
   value: /etc/althing/database/ca.pem
+{{- end }}
+{{- if .replicatedDisk }}
+- name: ALTHING__STORAGE__REPLICATED_DISK
+  value: "true"
 {{- end }}
 {{- end }}
 

@@ -161,7 +161,9 @@ fn durability(primary: &Server) -> Vec<Finding> {
         None => {
             vec![Verdict::Warning.of(STEP, "the database does not report whether commits survive a crash")]
         }
-        Some(0) => vec![Verdict::Ok.of(STEP, "commits survive a crash; no standby is connected")],
+        Some(0) => {
+            vec![Verdict::Ok.of(STEP, "commits survive a crash; no failover to a standby is expected")]
+        }
         Some(_) => {
             vec![Verdict::Ok.of(STEP, "commits survive a crash, and a failover to a synchronous standby")]
         }

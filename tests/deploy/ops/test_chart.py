@@ -686,6 +686,12 @@ def test_the_url_of_the_database_can_be_a_secret():
     assert open_ports(objects["NetworkPolicy", NAME]) == {53, 25060}
 
 
+def test_the_servers_learn_that_the_disk_of_the_database_is_replicated():
+    objects = render({"postgresql": {"url": DATABASE, "replicatedDisk": True}})
+    (container,) = objects["StatefulSet", NAME]["spec"]["template"]["spec"]["containers"]
+    assert {"name": "ALTHING__STORAGE__REPLICATED_DISK", "value": "true"} in container["env"]
+
+
 @pytest.mark.parametrize("url", ["host=a,b port=6432,6433 user=u1", "postgres://u1@a,b/db?port=6432,6433"])
 def test_ports_in_the_options_of_the_database_are_open(url):
     assert open_ports(render({"postgresql": {"url": url}})["NetworkPolicy", NAME]) == {53, 5432, 6432, 6433}

@@ -1,6 +1,7 @@
 """A server on PostgreSQL, as its operator sees it. The Rust tests have the engine, the wire scripts and the nemesis."""
 
 import asyncio
+import contextlib
 import itertools
 import json
 import os
@@ -8,6 +9,7 @@ import pathlib
 import shutil
 import signal
 import ssl
+import subprocess
 import urllib.parse
 import urllib.request
 
@@ -20,7 +22,7 @@ from harness.endpoint import Account
 from harness.health import until_condition
 from harness.node import Cluster, Node, free_address
 from harness.pep import BUNDLE, PUBSUB, add_contacts, log_in_with_pep
-from harness.postgres import PORT, SUPERUSER, Postgres, is_installed, layout
+from harness.postgres import LAUNCHER, PORT, SUPERUSER, Postgres, is_installed, layout
 from harness.round_trips import CountingProxy
 from harness.slix import SlixClient
 from harness.sources import available, begin_plain
@@ -356,6 +358,32 @@ def findings(node, verdict):
     """The texts of `althing check database` with this verdict, by their steps."""
     report = json.loads(node.execute("check", "database", "--json", code=None).stdout.splitlines()[0])
     return {check["step"]: check["text"] for check in report["checks"] if check["verdict"] == verdict}
+
+
+@contextlib.contextmanager
+def replication_client(postgres, name, mode):
+    """A session with this `application_name`. The mode `database` is logical replication, and `true` is physical."""
+    url = f"{postgres.url('postgres')}?replication={mode}&application_name={name}"
+    count = f"SELECT count(*) FROM pg_stat_replication WHERE application_name = '{name}'"
+    with subprocess.Popen([LAUNCHER, "run", postgres.directory, "psql", "-X", url], stdin=subprocess.PIPE):
+        until(lambda: postgres.sql(count) == "1")
+        yield
+    until(lambda: postgres.sql(count) == "0")
+
+
+@pytest.mark.slow
+def test_only_a_physical_standby_can_make_a_failover_risky(postgres, nodes):
+    url = postgres.chat_url(postgres.create())
+    node = nodes(url)
+    with replication_client(postgres, "feed", "database"), replication_client(postgres, "pg_receivewal", "true"):
+        assert "durability" in findings(node, "ok")
+    with replication_client(postgres, "replica", "true"):
+        assert "durability" in findings(node, "warning")
+        use(node, url, 'password_file = "password"\nreplicated_disk = true')
+        assert "durability" in findings(node, "ok")
+        node.start()
+        assert "durability" in findings(node, "ok")
+        assert node.metric("althing_database_durable") == 1
 
 
 def test_logins_share_few_connections_and_a_node_without_one_is_not_ready(postgres, nodes):

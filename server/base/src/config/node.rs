@@ -93,6 +93,11 @@ section! {
         /// clients. Both resume when there is space again.
         reserve_mib: u64 = 256, in 0..=1048576;
     }
+    added {
+        /// Whether PostgreSQL's disk is replicated synchronously, and a failover uses that disk instead of promoting a standby, as
+        /// with many managed databases. Asynchronous read replicas then cause no durability warning.
+        replicated_disk: bool = false;
+    }
 }
 
 impl Storage {

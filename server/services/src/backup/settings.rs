@@ -114,7 +114,7 @@ const MACHINE: KeyList = &[
     ("auth", "allow_plaintext"),
     ("invitations", "url"),
     ("federation", "listen listen_tls private_targets ca"),
-    ("storage", "backend ca readers engine cache_mib reserve_mib"),
+    ("storage", "backend ca readers engine cache_mib reserve_mib replicated_disk"),
     ("backup", "destination continuous"),
     ("restore", "wait"),
     ("health", "database_gib"),

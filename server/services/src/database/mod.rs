@@ -58,6 +58,8 @@ const POSITION_FILE: &str = "database-position";
 pub struct Database {
     engine: Arc<Postgres>,
     options: PostgresOptions,
+    /// `storage.replicated_disk`.
+    has_replicated_disk: bool,
     data_dir: PathBuf,
     node: NodeId,
     /// The ID under which this node owns a database. A node of a cluster knows it when it has found its cluster.
@@ -127,9 +129,13 @@ impl Database {
         lock: Option<File>,
     ) -> anyhow::Result<Self> {
         let position_file = Some(config.node.data_dir.join(POSITION_FILE));
+        let has_replicated_disk = config.extensions().storage.replicated_disk;
+        let engine = Postgres::start(PostgresOptions { position_file, ..options.clone() })?;
+        engine.set_replicated_disk(has_replicated_disk);
         Ok(Database {
-            engine: Postgres::start(PostgresOptions { position_file, ..options.clone() })?,
+            engine,
             options,
+            has_replicated_disk,
             data_dir: config.node.data_dir.clone(),
             node,
             owner: OnceLock::new(),

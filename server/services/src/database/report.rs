@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use althing_storage::postgres;
-use althing_storage::postgres::{DatabaseError, PostgresOptions, Report};
+use althing_storage::postgres::{DatabaseError, Durability, PostgresOptions, Report};
 
 use super::Database;
 use super::claim::Claim;
@@ -114,7 +114,8 @@ pub struct Server {
     pub can_create_tables: bool,
     /// Whose the database is.
     pub ownership: Ownership,
-    /// The number of connected standbys; `None` if the server does not tell how durable its commits are.
+    /// The number of connected standbys that a failover may promote; `None` if the server does not tell how durable its
+    /// commits are.
     pub standbys: Option<u32>,
     /// How acknowledged data can be lost, each with its cure.
     pub warnings: Vec<String>,
@@ -197,8 +198,23 @@ impl DatabaseReport {
         options: &PostgresOptions,
         ownership: impl Fn(Option<u128>) -> Ownership,
     ) -> Result<Self, DatabaseError> {
+        Self::read_with_disk(options, false, ownership).await
+    }
+
+    /// As [`read`](Self::read), with the value of `storage.replicated_disk`.
+    ///
+    /// # Errors
+    /// A file that the options name cannot be read.
+    pub async fn read_with_disk(
+        options: &PostgresOptions,
+        has_replicated_disk: bool,
+        ownership: impl Fn(Option<u128>) -> Ownership,
+    ) -> Result<Self, DatabaseError> {
         let hosts = Box::pin(postgres::inspect(options)).await?.into_iter().map(|host| {
-            let answer = host.result.map_err(Failure::from).map(|report| {
+            let answer = host.result.map_err(Failure::from).map(|mut report| {
+                if has_replicated_disk {
+                    report.durability = report.durability.map(Durability::on_replicated_disk);
+                }
                 let ownership = ownership(report.owner);
                 Server::of(report, ownership)
             });
@@ -227,7 +243,8 @@ impl Database {
             (Some(own), None) if claim == Some(Claim::Pending(own)) => Ownership::Free,
             (Some(_), None) => Ownership::Empty,
         };
-        let report = DatabaseReport::read(&self.options, ownership).await?;
+        let report =
+            DatabaseReport::read_with_disk(&self.options, self.has_replicated_disk, ownership).await?;
         Ok(DatabaseReport { problem: self.problem(), ..report })
     }
 }

@@ -1,7 +1,5 @@
 //! Prints the checklist of `althing check`.
 
-use std::path::Path;
-
 use anyhow::{Context as _, bail, ensure};
 use futures_util::StreamExt as _;
 use serde::Serialize;
@@ -49,7 +47,7 @@ pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result
         Err(error) if only == Some(Part::Database) && node_options.is_local() => {
             let config = Config::load(&node_options.config.path)?;
             let postgres = config.storage.postgres().ok_or(error)?;
-            return Box::pin(database_alone(&postgres, &config.node.data_dir, *format)).await;
+            return Box::pin(database_alone(&postgres, &config, *format)).await;
         }
         located => located?,
     };
@@ -135,10 +133,11 @@ fn title(part: Part) -> &'static str {
 }
 
 /// Tests the database of a node that is not running.
-async fn database_alone(options: &PostgresOptions, data_dir: &Path, format: Format) -> anyhow::Result<()> {
-    let read = || DatabaseReport::read(options, |_| Ownership::Unknown);
+async fn database_alone(options: &PostgresOptions, config: &Config, format: Format) -> anyhow::Result<()> {
+    let has_replicated_disk = config.extensions().storage.replicated_disk;
+    let read = || DatabaseReport::read_with_disk(options, has_replicated_disk, |_| Ownership::Unknown);
     // Peer authentication and file permissions depend on the system user.
-    let findings = database_findings(&match NodeUser::of_data_dir(data_dir) {
+    let findings = database_findings(&match NodeUser::of_data_dir(&config.node.data_dir) {
         Some(user) => {
             user.run(|| Ok(Builder::new_current_thread().enable_all().build()?.block_on(read())?))?
         }

@@ -3,14 +3,19 @@
 use super::connection::{BEGIN, Call, Connection, ROLLBACK};
 use super::error::{DatabaseError, Failure, optional};
 
-/// Default application names of WAL archivers. They confirm commits like a standby, but cannot be promoted.
-const ARCHIVERS: [&str; 2] = ["pg_receivewal", "barman_receive_wal"];
+/// Default application names of WAL archivers and backup tools. They connect like a standby, but cannot be promoted.
+const ARCHIVERS: [&str; 4] =
+    ["pg_receivewal", "pg_basebackup", "barman_receive_wal", "barman_streaming_backup"];
 
-/// The last column lists archivers under any name: they never replay. Only members of `pg_monitor` can see that.
-const DURABILITY: &str = "SELECT current_setting('fsync'), current_setting('synchronous_commit'), \
-                          current_setting('synchronous_standby_names'), (SELECT count(*) FROM pg_stat_replication), \
-                          ARRAY(SELECT application_name FROM pg_stat_replication \
-                          WHERE flush_lsn IS NOT NULL AND replay_lsn IS NULL)";
+const DURABILITY: &str = "SELECT current_setting('fsync'), current_setting('synchronous_commit'), current_setting('synchronous_standby_names')";
+
+/// The name of each replication client, and whether it is known to be no standby.
+///
+/// Only logical replication connects to a database, which every role can see. A backup tool or archiver never replays, but only
+/// members of `pg_monitor` can see that: for other roles, the state and the positions are NULL.
+const REPLICATION_CLIENTS: &str = "SELECT COALESCE(client.application_name, ''), COALESCE(activity.datid IS NOT NULL \
+     OR client.state = 'backup' OR (client.write_lsn IS NOT NULL AND client.replay_lsn IS NULL), false) \
+     FROM pg_stat_replication AS client LEFT JOIN pg_stat_activity AS activity USING (pid)";
 
 /// A partitioned table has no size of its own, and a plain one has no partition tree.
 const SIZE: &str = "SELECT sum(pg_total_relation_size(relid))::bigint FROM (SELECT relid FROM pg_partition_tree('althing_cold') \
@@ -59,15 +64,22 @@ pub struct Durability {
     pub fsync: bool,
     /// The value of `synchronous_commit`.
     pub synchronous_commit: String,
-    /// Whether `synchronous_standby_names` is set, and WAL archivers alone cannot satisfy it.
+    /// Whether `synchronous_standby_names` is set, and WAL archivers or logical readers alone cannot satisfy it.
     pub has_synchronous_standby: bool,
-    /// Number of standbys that are connected.
+    /// Number of physical standbys that are connected.
     pub standbys: u32,
     /// Number of hosts in the URL.
     pub hosts: usize,
 }
 
 impl Durability {
+    /// The durability if a failover restarts the server from a replica of its disk. That equals a crash of a single server, so
+    /// neither standbys nor additional hosts count.
+    #[must_use]
+    pub fn on_replicated_disk(self) -> Self {
+        Durability { standbys: 0, hosts: 1, ..self }
+    }
+
     /// Whether a commit survives a power cut of the server.
     #[must_use]
     pub fn survives_crash(&self) -> bool {
@@ -129,30 +141,46 @@ pub struct Counters {
 pub(super) fn read_durability(connection: &Connection, hosts: usize) -> Result<Option<Durability>, Failure> {
     let rows = optional(connection.query(Call::new(DURABILITY)))?.unwrap_or_default();
     let Some(row) = rows.first() else { return Ok(None) };
+    let Some(clients) = optional(connection.query(Call::new(REPLICATION_CLIENTS)))? else { return Ok(None) };
+    let mut standbys = 0;
+    let mut others = Vec::new();
+    for client in &clients {
+        let name: &str = client.try_get(0)?;
+        if client.try_get::<_, bool>(1)? || is_listed(name, &ARCHIVERS) {
+            others.push(name);
+        } else {
+            standbys += 1;
+        }
+    }
     Ok(Some(Durability {
         fsync: row.try_get::<_, &str>(0)? == "on",
         synchronous_commit: row.try_get(1)?,
-        has_synchronous_standby: requires_standby(row.try_get(2)?, &row.try_get::<_, Vec<&str>>(4)?),
-        standbys: u32::try_from(row.try_get::<_, i64>(3)?).unwrap_or(u32::MAX),
+        has_synchronous_standby: requires_standby(row.try_get(2)?, &others),
+        standbys,
         hosts,
     }))
 }
 
+/// PostgreSQL ignores the case of application names in `synchronous_standby_names`.
+fn is_listed(name: &str, names: &[&str]) -> bool {
+    names.iter().any(|listed| listed.eq_ignore_ascii_case(name))
+}
+
 /// Whether this value of `synchronous_standby_names` makes each commit wait for a server that can be promoted.
-/// PostgreSQL has validated it as `[FIRST | ANY] count (name, ...)` or `name, ...`, and ignores the case of names.
-fn requires_standby(setting: &str, archivers: &[&str]) -> bool {
+/// PostgreSQL has validated it as `[FIRST | ANY] count (name, ...)` or `name, ...`. `others` are the connected clients that
+/// are no standbys.
+fn requires_standby(setting: &str, others: &[&str]) -> bool {
     let (method, list) = setting.split_once('(').unwrap_or(("", setting));
     let required: usize = method.split_whitespace().find_map(|word| word.parse().ok()).unwrap_or(1);
-    let mut named_archivers = 0;
+    let mut named_others = 0;
     for name in list.split(',') {
         let name = name.trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | ')'));
         if matches!(name, "" | "*") {
             return false;
         }
-        let is_named = |known: &[&str]| known.iter().any(|archiver| archiver.eq_ignore_ascii_case(name));
-        named_archivers += usize::from(is_named(&ARCHIVERS) || is_named(archivers));
+        named_others += usize::from(is_listed(name, &ARCHIVERS) || is_listed(name, others));
     }
-    named_archivers < required
+    named_others < required
 }
 
 /// Fails with [`DatabaseError::NoStandby`] if commits of nodes are stuck.

@@ -1,7 +1,7 @@
 //! The handle of the store in PostgreSQL, and what its threads share.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use althing_cluster::disk::SpaceLevel;
@@ -50,6 +50,8 @@ pub(super) struct Shared {
     /// The format to which the writer has to raise the tables before it writes.
     pub(super) needed_format: AtomicU32,
     pub(super) status: watch::Sender<Status>,
+    /// See [`Postgres::set_replicated_disk`].
+    has_replicated_disk: AtomicBool,
     gate: FailoverGate,
     counters: Mutex<Counters>,
 }
@@ -140,7 +142,10 @@ impl Shared {
         self.update(|status| (status.is_connected, status.problem) = (false, Some(error)));
     }
 
-    pub(super) fn set_durability(&self, durability: Option<Durability>, host: &str) {
+    pub(super) fn set_durability(&self, mut durability: Option<Durability>, host: &str) {
+        if self.has_replicated_disk.load(Ordering::Relaxed) {
+            durability = durability.map(Durability::on_replicated_disk);
+        }
         let warnings = |of: &Option<Durability>| of.as_ref().map(Durability::warnings).unwrap_or_default();
         let known = warnings(&self.status.borrow().durability);
         for reason in warnings(&durability).into_iter().filter(|reason| !known.contains(reason)) {
@@ -176,6 +181,7 @@ impl Postgres {
             backup: Arc::default(),
             needed_format: AtomicU32::new(LADDER.first().postgres),
             status: watch::Sender::new(Status::default()),
+            has_replicated_disk: AtomicBool::new(false),
             gate: FailoverGate::default(),
             counters: Mutex::default(),
             options,
@@ -191,6 +197,12 @@ impl Postgres {
             drop(running);
         })?;
         Ok(Arc::new(store))
+    }
+
+    /// States whether the database fails over with its disk; see [`Durability::on_replicated_disk`]. Call it before
+    /// [`attach`](Self::attach).
+    pub fn set_replicated_disk(&self, is_replicated: bool) {
+        self.shared.has_replicated_disk.store(is_replicated, Ordering::Relaxed);
     }
 
     /// Connects as this node, and creates or upgrades the tables. After any failure, now or later, the store tries again by

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
+use serde_json::{Value, json, to_value};
 
 use althing_admin::operations::domains::{
     Domain, DomainAction, DomainRemoval, DomainSetting, DomainState, GetDomainSettings, ListDomains,
@@ -55,6 +56,8 @@ pub(super) struct SettingsArgs {
     /// Isolate it from all other domains and servers; this ends existing subscriptions with them
     #[arg(long)]
     isolated: bool,
+    #[command(flatten)]
+    safeguards: Safeguards,
     #[command(flatten)]
     common: CommonOptions,
 }
@@ -129,7 +132,53 @@ fn put(args: ChangeArgs, is_new: bool) -> anyhow::Result<()> {
         isolated: (settings.isolated || no_isolated).then_some(settings.isolated),
         only: Some(if is_new { DomainAction::Create } else { DomainAction::Change }),
     };
-    let change = settings.common.open()?.run(&input)?;
+    let common = &settings.common;
+    let action = format!("{} {}", if is_new { "Add" } else { "Change" }, input.domain);
+    let perform = |pass| store(&input, is_new, common, pass);
+    settings.safeguards.run_change(common.config_file(), common.format, &action, &perform)
+}
+
+/// Predicts what the server deletes after a change of a domain. A domain that was never added has no data.
+fn side_effects(node: &mut Connection, input: &PutDomain, pass: Pass) -> anyhow::Result<Losses> {
+    let mut losses = Losses::default();
+    let new_days = input.retention_days.filter(|days| *days > 0);
+    let isolates = input.isolated == Some(true);
+    if new_days.is_none() && !input.reset_retention && !isolates {
+        return Ok(losses);
+    }
+    let Ok(name) = DomainPart::new(&input.domain) else { return Ok(losses) };
+    let domains = node.list(&ListDomains { after: None, limit: Limit::default() })?;
+    let Some(old) = domains.into_iter().find(|it| it.domain == name.as_str()) else { return Ok(losses) };
+    // The node's `archive.retention_days` is not known here, so any change from or to it may shorten the retention.
+    let max_age = match (old.retention_days, new_days) {
+        (Some(old_days @ 1..), Some(days)) if days >= old_days => None,
+        (_, Some(days)) => Some(format!("{days} days")),
+        (Some(_), None) if input.reset_retention => Some("archive.retention_days".to_owned()),
+        (_, None) => None,
+    };
+    if let Some(max_age) = max_age {
+        let note = format!("Archived messages that are older than {max_age} are deleted in the background.");
+        losses.add_deferred(pass, Losses::of("domains' older archived messages", old.domain.clone()), note);
+    }
+    if isolates && !old.isolated {
+        let note = "Isolation ends the subscriptions with users of other domains.".to_owned();
+        losses.add_deferred(pass, Losses::of("domains' external subscriptions", old.domain), note);
+    }
+    Ok(losses)
+}
+
+fn store(
+    input: &PutDomain,
+    is_new: bool,
+    common: &CommonOptions,
+    pass: Pass,
+) -> anyhow::Result<Outcome<Value>> {
+    let mut node = common.open()?;
+    let predicted = side_effects(&mut node, input, pass);
+    if pass == Pass::Preview {
+        return Ok(Outcome { fields: json!({"changed": false}), summary: String::new(), losses: predicted? });
+    }
+    let change = node.run(input)?;
     let name = &change.domain.domain;
     ensure!(change.created || !is_new, "{name} has already been added; `althing domain change` changes it");
     note_unanswered(change.unanswered);
@@ -147,7 +196,11 @@ fn put(args: ChangeArgs, is_new: bool) -> anyhow::Result<()> {
         true => "changed",
         false => "unchanged",
     };
-    settings.common.format.print(&change, || format!("{name}: {result}"))
+    let mut losses = Losses::default();
+    if let Some(predicted) = losses.tolerate("the affected data", predicted) {
+        losses.merge(predicted);
+    }
+    Ok(Outcome { fields: to_value(&change)?, summary: format!("{name}: {result}"), losses })
 }
 
 fn own_settings(args: OwnSettingsArgs) -> anyhow::Result<()> {

@@ -9,6 +9,7 @@ use althing_admin::operations::values::Changed;
 
 use super::CommonOptions;
 use super::backup::Progress;
+use super::connection::Input;
 use super::delete_user::list_account;
 use super::destruction::{Losses, Outcome, Pass, Safeguards};
 
@@ -50,12 +51,31 @@ struct MessageArgs {
     id: String,
     #[command(flatten)]
     common: CommonOptions,
+    #[command(flatten)]
+    safeguards: Safeguards,
 }
 
 impl MessageArgs {
-    fn print(&self, result: Changed) -> anyhow::Result<()> {
-        let text = if result.changed { "removed" } else { "was already removed" };
-        self.common.format.print(&result, || format!("{}: {text}", self.id))
+    /// Removes the message from the archive of `owner`, by the operation `input`.
+    fn remove(&self, owner: &str, input: &impl Input<Output = Changed>) -> anyhow::Result<()> {
+        let MessageArgs { id, common, safeguards } = self;
+        let perform = |pass: Pass| -> anyhow::Result<_> {
+            let mut losses = Losses::default();
+            let fields = match pass {
+                Pass::Preview => {
+                    losses.notes.push("The ID is checked only when the message is removed.".to_owned());
+                    Changed { changed: false }
+                }
+                Pass::Real => common.open()?.run(input)?,
+            };
+            if fields.changed || pass == Pass::Preview {
+                losses.add_name("archived messages", id.clone());
+            }
+            let result = if fields.changed { "removed" } else { "was already removed" };
+            Ok(Outcome { fields, summary: format!("{id}: {result}"), losses })
+        };
+        let action = format!("Permanently remove this message from the archive of {owner}");
+        safeguards.run(common.config_file(), common.format, &action, &perform)
     }
 }
 
@@ -97,14 +117,15 @@ fn counted(UserErasure { messages, room_messages, items, reports, .. }: &UserEra
     format!("messages: {messages}, in rooms: {room_messages}, pubsub items: {items}, reports: {reports}")
 }
 
-pub(super) fn remove_user_message(UserMessageArgs { jid, message }: UserMessageArgs) -> anyhow::Result<()> {
-    let input = RemoveUserMessage { user: jid, id: message.id.clone() };
-    message.print(message.common.open()?.run(&input)?)
+pub(super) fn remove_user_message(UserMessageArgs { jid, message }: &UserMessageArgs) -> anyhow::Result<()> {
+    message.remove(jid, &RemoveUserMessage { user: jid.clone(), id: message.id.clone() })
 }
 
 pub(super) fn remove_room_message(
-    RoomMessageArgs { room, message, reason }: RoomMessageArgs,
+    RoomMessageArgs { room, message, reason }: &RoomMessageArgs,
 ) -> anyhow::Result<()> {
-    let input = RemoveRoomMessage { room, id: message.id.clone(), reason };
-    message.print(message.common.open()?.run(&input)?)
+    message.remove(
+        room,
+        &RemoveRoomMessage { room: room.clone(), id: message.id.clone(), reason: reason.clone() },
+    )
 }

@@ -10,10 +10,13 @@ use althing_admin::operations::values::Limit;
 
 use super::backup::Progress;
 use super::console::print_next;
+use super::destruction::{Losses, Outcome, Pass, Safeguards};
 use super::room::print_json;
 use super::table::table;
 use super::vocabulary::parse_bytes;
 use super::{CommonOptions, domain};
+
+const NO_FILE: &str = "no file matches this URL or id: it may have expired, or be on another server";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum FileCommand {
@@ -26,6 +29,8 @@ pub(super) enum FileCommand {
         urls: Vec<String>,
         #[command(flatten)]
         common: CommonOptions,
+        #[command(flatten)]
+        safeguards: Safeguards,
     },
 }
 
@@ -51,18 +56,36 @@ pub(super) struct FileListArgs {
 pub(super) fn file(command: FileCommand) -> anyhow::Result<()> {
     match command {
         FileCommand::List(args) => list(args),
-        FileCommand::Delete { urls, common } => {
-            let mut node = common.open()?;
-            for url in urls {
-                let deleted = node.run(&TakeDownFile { url: url.clone() });
-                let file = deleted.with_context(|| format!("cannot delete {url}"))?;
-                common.format.print(&file, || {
-                    format!("{}: deleted; {} bytes of {}", file.url, file.size, file.owner)
-                })?;
-            }
-            Ok(())
+        FileCommand::Delete { urls, common, safeguards } => {
+            let perform = |url: &str, pass: Pass| {
+                delete(url, &common, pass).with_context(|| format!("cannot delete {url}"))
+            };
+            safeguards.run_each(common.config_file(), common.format, "Delete these files", &urls, &perform)
         }
     }
+}
+
+fn delete(url: &str, common: &CommonOptions, pass: Pass) -> anyhow::Result<Outcome<UploadedFile>> {
+    let mut node = common.open()?;
+    let url = url.to_owned();
+    let file = match pass {
+        Pass::Preview => {
+            let input = ListFiles {
+                owner: None,
+                url: Some(url),
+                min_size: None,
+                after: None,
+                limit: Limit::default(),
+            };
+            node.list(&input)?.pop().context(NO_FILE)?
+        }
+        Pass::Real => node.run(&TakeDownFile { url })?,
+    };
+    Ok(Outcome {
+        summary: format!("{}: deleted; {} bytes of {}", file.url, file.size, file.owner),
+        losses: Losses::of("uploaded files", format!("{} of {}", file.name, file.owner)),
+        fields: file,
+    })
 }
 
 fn list(FileListArgs { owner, domain, url, min_size, common }: FileListArgs) -> anyhow::Result<()> {
@@ -82,7 +105,7 @@ fn list(FileListArgs { owner, domain, url, min_size, common }: FileListArgs) -> 
     }
     drop(progress);
     if input.url.is_some() && files.is_empty() {
-        bail!("no file matches this URL or id: it may have expired, or be on another server");
+        bail!(NO_FILE);
     }
     files.sort_by_key(|file| Reverse(file.size));
     if common.format.json {

@@ -3,7 +3,7 @@
 use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use althing_admin::control::groups::{GroupAnswer, GroupRequest, ListedMember};
 use althing_admin::control::protocol::{Answer, Request};
@@ -14,6 +14,7 @@ use althing_storage::GroupName;
 use super::backup::{Progress, note};
 use super::connection::Connection;
 use super::console::{Format, print_json_lines, print_next};
+use super::destruction::{Losses, Outcome, Pass, Safeguards};
 use super::table::{Table, table};
 use super::{CommonOptions, NodeOptions, OTHER_ANSWER};
 
@@ -22,7 +23,12 @@ pub(super) enum GroupCommand {
     /// Create an empty group
     Create(GroupArgs),
     /// Remove all members of a group, and delete it
-    Delete(GroupArgs),
+    Delete {
+        #[command(flatten)]
+        group: GroupArgs,
+        #[command(flatten)]
+        safeguards: Safeguards,
+    },
     /// Add users to a group: they and the other members become contacts
     Add(MemberArgs),
     /// Remove users from a group; contacts they added themselves are kept
@@ -53,9 +59,9 @@ impl GroupArgs {
         GroupName { domain: self.domain.as_deref(), name: &self.group }
     }
 
-    fn confirm(&self, result: &str) -> anyhow::Result<()> {
-        let fields = json!({"name": self.group, "domain": self.domain, "result": result});
-        self.format.confirm(&fields, format_args!("{}: {result}", self.name()))
+    /// The output with `--json` for a change.
+    fn fields(&self, result: &str) -> Value {
+        json!({"name": self.group, "domain": self.domain, "result": result})
     }
 }
 
@@ -96,7 +102,11 @@ struct ShownGroup<'a> {
 pub(super) fn group(command: GroupCommand) -> anyhow::Result<()> {
     match command {
         GroupCommand::Create(args) => create(args),
-        GroupCommand::Delete(args) => delete(args),
+        GroupCommand::Delete { group, safeguards } => {
+            let action = format!("Delete the group {}", group.name());
+            safeguards
+                .run(&group.node_options.config.path, group.format, &action, &|pass| delete(&group, pass))
+        }
         GroupCommand::Add(args) => set_members(args, true),
         GroupCommand::Remove(args) => set_members(args, false),
         GroupCommand::List(args) => list(args),
@@ -119,13 +129,22 @@ fn create(args: GroupArgs) -> anyhow::Result<()> {
     let (group, node_options) = (args.name(), &args.node_options);
     let answer = ask(&mut node_options.open()?, GroupRequest::Create { group: group.key() })?;
     expect_answer!(GroupAnswer::Done { changed } = answer);
-    args.confirm(if changed { "created" } else { "exists already" })
+    let result = if changed { "created" } else { "exists already" };
+    args.format.confirm(&args.fields(result), format_args!("{group}: {result}"))
 }
 
-fn delete(args: GroupArgs) -> anyhow::Result<()> {
+fn delete(args: &GroupArgs, pass: Pass) -> anyhow::Result<Outcome<Value>> {
     let (group, node_options) = (args.name(), &args.node_options);
     let (mut node, mut progress) = (node_options.open()?, Progress::default());
-    let mut left = members(&mut node, group)?.len();
+    let listed = members(&mut node, group)?;
+    let mut left = listed.len();
+    let mut losses = Losses::of("groups", group.to_string());
+    for member in listed {
+        losses.add_name("group memberships", member.jid);
+    }
+    if pass == Pass::Preview {
+        return Ok(Outcome { fields: args.fields("unchanged"), summary: String::new(), losses });
+    }
     // Each request removes members for some seconds.
     while ask(&mut node, GroupRequest::Delete { group: group.key() })?
         != (GroupAnswer::Done { changed: true })
@@ -135,7 +154,7 @@ fn delete(args: GroupArgs) -> anyhow::Result<()> {
         progress.report(|| format!("{left} members are left"));
     }
     drop(progress);
-    args.confirm("deleted")
+    Ok(Outcome { fields: args.fields("deleted"), summary: format!("{group}: deleted"), losses })
 }
 
 /// Continues after a user that fails, so that one typing error does not stop a long list.

@@ -15,7 +15,7 @@ use super::CommonOptions;
 use super::account_access::AccountAccess;
 use super::backup::Progress;
 use super::connection::{Connection, input};
-use super::destruction::{Losses, confirm};
+use super::destruction::{Losses, Safeguards, confirm, print_preview};
 use super::plugin::summarize;
 
 /// Describes private mode in one line.
@@ -29,9 +29,8 @@ pub(super) const TEAM: &str = "team mode: OMEMO is refused, so history, search a
 pub(super) struct ModeArgs {
     /// The new mode of all domains; without it, the current mode is shown
     mode: Option<NewMode>,
-    /// Remove the users' published OMEMO keys without asking for confirmation
-    #[arg(long, short, requires = "mode")]
-    yes: bool,
+    #[command(flatten)]
+    safeguards: Safeguards,
     #[command(flatten)]
     common: CommonOptions,
 }
@@ -40,12 +39,17 @@ pub(super) struct ModeArgs {
 enum NewMode {
     /// Apps can encrypt with OMEMO, and invitations recommend them first
     Private,
-    /// OMEMO is refused, and invitations recommend the web chat first
+    /// OMEMO is refused, and invitations recommend the web chat first; removing published keys always needs confirmation
     Team,
 }
 
-pub(super) fn mode(ModeArgs { mode, yes, common }: &ModeArgs) -> anyhow::Result<()> {
-    if matches!(mode, Some(NewMode::Team)) && !yes {
+pub(super) fn mode(ModeArgs { mode, safeguards, common }: &ModeArgs) -> anyhow::Result<()> {
+    let is_team = matches!(mode, Some(NewMode::Team));
+    if safeguards.dry_run {
+        let users = if is_team { list_omemo_users(common)? } else { Vec::new() };
+        return print_preview(common.format, &json!({}), &lost_keys(users));
+    }
+    if is_team && !safeguards.yes {
         confirm_team_mode(common)?;
     }
     let mut node = common.open()?;
@@ -87,7 +91,7 @@ pub(super) fn start_in_team_mode(config: &Config) -> anyhow::Result<()> {
 
 /// Unlike other removals, this one ignores `commands.confirm`: it ends the encryption of other people's chats.
 fn confirm_team_mode(common: &CommonOptions) -> anyhow::Result<()> {
-    let users = common.open()?.list(&ListOmemoUsers::default())?;
+    let users = list_omemo_users(common)?;
     if users.is_empty() {
         return Ok(());
     }
@@ -96,14 +100,23 @@ fn confirm_team_mode(common: &CommonOptions) -> anyhow::Result<()> {
         "nothing was changed: team mode removes the published OMEMO keys (users: {}). Pass --yes to confirm",
         users.len()
     );
+    confirm("Switch to team mode", Ok(lost_keys(users)))
+}
+
+fn list_omemo_users(common: &CommonOptions) -> anyhow::Result<Vec<String>> {
+    Ok(common.open()?.list(&ListOmemoUsers::default())?.into_iter().map(|listed| listed.user).collect())
+}
+
+fn lost_keys(users: Vec<String>) -> Losses {
     let mut losses = Losses::default();
-    for listed in users {
-        losses.add_name("users' published OMEMO keys", listed.user);
+    for user in users {
+        losses.add_name("users' published OMEMO keys", user);
+    }
+    if !losses.is_empty() {
+        let note = "Encrypted chats stop working until their users turn off OMEMO in their apps.";
+        losses.notes.push(note.to_owned());
     }
     losses
-        .notes
-        .push("Encrypted chats stop working until their users turn off OMEMO in their apps.".to_owned());
-    confirm("Switch to team mode", Ok(losses))
 }
 
 fn install_plugin(node: &mut Connection) -> anyhow::Result<PluginStatus> {

@@ -1,13 +1,15 @@
 //! `althing report`: the open reports of abuse.
 
+use anyhow::ensure;
 use clap::Subcommand;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use althing_admin::operations::reports::{CloseReport, ListReports, Report};
 use althing_admin::operations::values::Limit;
 
 use super::CommonOptions;
 use super::console::print_next;
+use super::destruction::{Losses, Outcome, Pass, Safeguards};
 use super::room::print_json;
 use super::table::table;
 
@@ -31,27 +33,46 @@ pub(super) enum ReportCommand {
         ids: Vec<String>,
         #[command(flatten)]
         common: CommonOptions,
+        #[command(flatten)]
+        safeguards: Safeguards,
     },
 }
 
 pub(super) fn report(command: ReportCommand) -> anyhow::Result<()> {
     match command {
         ReportCommand::List { domain, common } => list(domain, &common),
-        ReportCommand::Close { ids, common } => {
-            let mut node = common.open()?;
-            for id in ids {
-                node.run(&CloseReport { id: id.clone(), domain: None })?;
-                common
-                    .format
-                    .confirm(&json!({"id": id, "result": "closed"}), format_args!("{id}: closed"))?;
-            }
-            Ok(())
+        ReportCommand::Close { ids, common, safeguards } => {
+            let perform = |id: &str, pass: Pass| close(id, &common, pass);
+            safeguards.run_each(common.config_file(), common.format, "Close these reports", &ids, &perform)
         }
     }
 }
 
+fn close(id: &str, common: &CommonOptions, pass: Pass) -> anyhow::Result<Outcome<Value>> {
+    let result = match pass {
+        Pass::Preview => {
+            let is_open = read_reports(None, common)?.iter().any(|report| report.id == id);
+            ensure!(is_open, "no open report has the id {id}");
+            "unchanged"
+        }
+        Pass::Real => {
+            common.open()?.run(&CloseReport { id: id.to_owned(), domain: None })?;
+            "closed"
+        }
+    };
+    Ok(Outcome {
+        fields: json!({"id": id, "result": result}),
+        summary: format!("{id}: {result}"),
+        losses: Losses::of("abuse reports", id.to_owned()),
+    })
+}
+
+fn read_reports(domain: Option<String>, common: &CommonOptions) -> anyhow::Result<Vec<Report>> {
+    common.open()?.list(&ListReports { domain, after: None, limit: Limit(25) })
+}
+
 fn list(domain: Option<String>, common: &CommonOptions) -> anyhow::Result<()> {
-    let reports = common.open()?.list(&ListReports { domain, after: None, limit: Limit(25) })?;
+    let reports = read_reports(domain, common)?;
     if common.format.json {
         return reports.iter().try_for_each(print_json);
     }

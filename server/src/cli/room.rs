@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::operations::domains::Domain;
-use althing_admin::operations::rooms::{PurgeRoomMessages, PurgedRoomMessages};
+use althing_admin::operations::rooms::{PreviewRoomPurge, PurgeRoomMessages, PurgedRoomMessages};
 use althing_modules::rooms::operator::{Change, Hat, PASSWORD_OPTION, RoomDetails, RoomOption, RoomSummary};
 use althing_proto::jid::{self, BareJid};
 use althing_proto::muc::Affiliation;
@@ -17,6 +17,12 @@ use super::console::print_next;
 use super::destruction::{Losses, Outcome, Pass, Safeguards};
 use super::table::{Table, table};
 use super::user::read_password;
+
+// The options that decide whether a room and its archive are kept.
+const PERSISTENT: &str = "persistentroom";
+const ARCHIVED: &str = "enablearchiving";
+const MEMBERS_ONLY: &str = "membersonly";
+const SUBSCRIPTIONS: &str = "allow_subscription";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum RoomCommand {
@@ -46,6 +52,8 @@ pub(super) enum RoomCommand {
         target: Target,
         #[command(flatten)]
         options: OptionArgs,
+        #[command(flatten)]
+        safeguards: Safeguards,
     },
     /// Make a user an owner, admin or member of a room, ban the user, or remove the affiliation
     Affiliate {
@@ -60,6 +68,8 @@ pub(super) enum RoomCommand {
         /// The reason, shown to the occupants
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
+        #[command(flatten)]
+        safeguards: Safeguards,
     },
     /// Replace the titles that clients show beside a member's nickname (XEP-0317)
     Hats {
@@ -95,6 +105,8 @@ pub(super) enum RoomCommand {
         /// The reason, shown to the occupants
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
+        #[command(flatten)]
+        safeguards: Safeguards,
     },
     /// Remove one message from a room's archive and from clients (XEP-0425)
     RemoveMessage(super::erase::RoomMessageArgs),
@@ -178,18 +190,22 @@ pub(super) fn room(command: RoomCommand) -> anyhow::Result<()> {
     let (target, change) = match command {
         RoomCommand::List { domain, common } => return list(domain.as_deref(), &common),
         RoomCommand::Show(target) => return show(target),
-        RoomCommand::Purge { target, user, reason } => return purge(target, user, reason),
-        RoomCommand::RemoveMessage(args) => return super::erase::remove_room_message(args),
+        RoomCommand::Purge { target, user, reason, safeguards } => {
+            let action = format!("Permanently remove the messages of {user} from {}", target.room);
+            let perform = |pass| purge(&target, &user, reason.as_deref(), pass);
+            return safeguards.run(target.common.config_file(), target.common.format, &action, &perform);
+        }
+        RoomCommand::RemoveMessage(args) => return super::erase::remove_room_message(&args),
         RoomCommand::Create { target, owner, options } => {
             (target, Change::Create { owner, options: options.read()? })
         }
-        RoomCommand::Set { target, options } => {
+        RoomCommand::Set { target, options, safeguards } => {
             let options = options.read()?;
             ensure!(!options.is_empty(), "give OPTION=VALUE: `althing room show` lists the options");
-            (target, Change::Configure(options))
+            return apply_guarded(&target, &Change::Configure(options), safeguards);
         }
-        RoomCommand::Affiliate { target, user, affiliation, reason } => {
-            (target, Change::Affiliate { user, affiliation, reason })
+        RoomCommand::Affiliate { target, user, affiliation, reason, safeguards } => {
+            return apply_guarded(&target, &Change::Affiliate { user, affiliation, reason }, safeguards);
         }
         RoomCommand::Hats { target, user, hats, .. } => (target, Change::SetHats { user, hats }),
         RoomCommand::Kick { target, nick, reason } => (target, Change::Kick { nick, reason }),
@@ -207,42 +223,145 @@ fn destroy<'a>(target: &'a Target, change: &Change, pass: Pass) -> anyhow::Resul
     let Target { room, common } = target;
     let (mut node, mut losses) = (common.open()?, Losses::default());
     let details = read_details(&mut node, room);
-    let (details, result) = match pass {
-        Pass::Preview => (Some(details?), "unchanged"),
+    let details = match pass {
+        Pass::Preview => Some(details?),
         Pass::Real => {
             node.change(Request::RoomChange { room: room.clone(), change: change.clone() })?;
-            (losses.tolerate("the room's data", details), change.result())
+            losses.tolerate("the room's data", details)
         }
     };
-    losses.add_name("rooms", room.to_string());
-    if let Some(RoomDetails { summary, affiliations, .. }) = details {
-        losses.add_count("archived messages", summary.messages);
-        losses.add_count("occupants", summary.occupants.into());
-        for member in affiliations {
-            losses.add_name("affiliations", format!("{} ({})", member.user, member.affiliation.name()));
+    match details {
+        Some(details) => {
+            losses.merge(contents(&details));
+            losses.add_count("occupants", details.summary.occupants.into());
         }
+        None => losses.add_name("rooms", room.to_string()),
     }
-    Ok(Outcome {
-        fields: Changed { room: room.as_str(), result },
-        summary: format!("{room}: {result}"),
-        losses,
-    })
+    Ok(outcome(room, change, pass, losses))
 }
 
-fn purge(target: Target, user: BareJid, reason: Option<String>) -> anyhow::Result<()> {
-    let (mut node, mut removed) = (target.common.open()?, 0);
-    let mut input =
-        PurgeRoomMessages { room: target.room.to_string(), user: user.to_string(), reason, after: None };
+/// The data that is deleted with a room.
+fn contents(RoomDetails { summary, affiliations, .. }: &RoomDetails) -> Losses {
+    let mut losses = Losses::of("rooms", summary.room.clone());
+    losses.add_count("archived messages", summary.messages);
+    for member in affiliations {
+        losses.add_name("affiliations", format!("{} ({})", member.user, member.affiliation.name()));
+    }
+    losses
+}
+
+fn outcome<'a>(room: &'a BareJid, change: &Change, pass: Pass, losses: Losses) -> Outcome<Changed<'a>> {
+    let result = if pass == Pass::Real { change.result() } else { "unchanged" };
+    Outcome { fields: Changed { room: room.as_str(), result }, summary: format!("{room}: {result}"), losses }
+}
+
+/// Applies a change that can delete the room or its archive as a side effect.
+fn apply_guarded(target: &Target, change: &Change, safeguards: Safeguards) -> anyhow::Result<()> {
+    let Target { room, common } = target;
+    let ends_storage = [PERSISTENT, ARCHIVED].iter().any(|name| new_flag(change, name) == Some(false));
+    let restricts_access = new_flag(change, MEMBERS_ONLY) == Some(true)
+        || matches!(change, Change::Affiliate { affiliation: Affiliation::None | Affiliation::Outcast, .. });
+    let perform = |pass: Pass| -> anyhow::Result<_> {
+        let mut node = common.open()?;
+        let mut losses = Losses::default();
+        let details = match pass {
+            Pass::Preview => {
+                (ends_storage || restricts_access).then(|| read_details(&mut node, room)).transpose()?
+            }
+            Pass::Real => {
+                // Scripts change many affiliations, and reading a large room for each would be slow.
+                let details = ends_storage.then(|| read_details(&mut node, room));
+                node.change(Request::RoomChange { room: room.clone(), change: change.clone() })?;
+                details.and_then(|details| losses.tolerate("the room's data", details))
+            }
+        };
+        if let Some(details) = details {
+            losses.merge(side_effects(&details, change, pass));
+        }
+        Ok(outcome(room, change, pass, losses))
+    };
+    safeguards.run_change(common.config_file(), common.format, &format!("Change {room}"), &perform)
+}
+
+/// The value of a Boolean option, if it is in the list.
+fn flag(options: &[RoomOption], name: &str) -> Option<bool> {
+    let mut values = options.iter().filter(|option| option.name == name).map(|option| option.value.as_str());
+    values.next_back().map(|value| matches!(value, "true" | "1"))
+}
+
+/// The value that `change` gives to a Boolean option.
+fn new_flag(change: &Change, name: &str) -> Option<bool> {
+    match change {
+        Change::Configure(options) => flag(options, name),
+        _ => None,
+    }
+}
+
+/// Predicts what a room deletes after `change`.
+fn side_effects(details: &RoomDetails, change: &Change, pass: Pass) -> Losses {
+    let RoomDetails { summary, options, affiliations, .. } = details;
+    let was_on = |name: &str| flag(options, name) == Some(true);
+    let is_on = |name: &str| new_flag(change, name).unwrap_or_else(|| was_on(name));
+    let members = || affiliations.iter().filter(|member| member.affiliation >= Affiliation::Member);
+    let has_members = match change {
+        Change::Affiliate { user, affiliation, .. } => {
+            *affiliation >= Affiliation::Member || members().any(|member| member.user != *user)
+        }
+        _ => members().next().is_some(),
+    };
+    let was_inaccessible = was_on(MEMBERS_ONLY) && members().next().is_none();
+    let becomes_temporary = was_on(PERSISTENT) && !is_on(PERSISTENT);
+    if becomes_temporary && summary.occupants == 0 && !is_on(SUBSCRIPTIONS) {
+        return contents(details);
+    }
+    let mut losses = Losses::default();
+    if becomes_temporary {
+        let note =
+            "A temporary room is deleted with its archive as soon as it has no occupants or subscribers.";
+        losses.add_deferred(pass, contents(details), note.to_owned());
+    } else if is_on(MEMBERS_ONLY) && !has_members && !was_inaccessible {
+        let note = "A members-only room without members is deleted with its archive, unless it was created through the API.";
+        losses.add_deferred(pass, contents(details), note.to_owned());
+    }
+    if was_on(ARCHIVED) && !is_on(ARCHIVED) && losses.is_empty() {
+        losses.add_count("archived messages, except the recent history for new occupants", summary.messages);
+    }
+    losses
+}
+
+fn purge(
+    Target { room, common }: &Target,
+    user: &BareJid,
+    reason: Option<&str>,
+    pass: Pass,
+) -> anyhow::Result<Outcome<PurgedRoomMessages>> {
+    let mut node = common.open()?;
+    let mut all = PurgedRoomMessages { removed: 0, next: None };
     loop {
-        let step = node.run(&input)?;
-        removed += step.removed;
-        let Some(next) = step.next else { break };
-        input.after = Some(next);
+        let after = all.next;
+        let step = match pass {
+            Pass::Preview => {
+                node.run(&PreviewRoomPurge { room: room.to_string(), user: user.to_string(), after })?
+            }
+            Pass::Real => node.run(&PurgeRoomMessages {
+                room: room.to_string(),
+                user: user.to_string(),
+                reason: reason.map(str::to_owned),
+                after,
+            })?,
+        };
+        all = PurgedRoomMessages { removed: all.removed + step.removed, next: step.next };
+        if all.next.is_none() {
+            break;
+        }
     }
-    match target.common.format.json {
-        true => print_json(&PurgedRoomMessages { removed, next: None }),
-        false => print_next(format!("{}: {removed} messages of {user} removed", target.room)),
-    }
+    let mut losses = Losses::default();
+    losses.add_count("messages in rooms", all.removed);
+    Ok(Outcome {
+        summary: format!("{room}: {} messages of {user} removed", all.removed),
+        fields: all,
+        losses,
+    })
 }
 
 /// Prints one page after the other, so neither side needs memory for more than one.

@@ -23,6 +23,7 @@ use super::account_access::{AccountOptions, AccountQuery};
 use super::backup::note;
 use super::connection::Connection;
 use super::console::{Format, print_json_lines, print_next};
+use super::destruction::{Losses, Outcome, Pass, Safeguards};
 use super::session::counted;
 use super::table::{Table, table};
 
@@ -75,6 +76,8 @@ pub(super) struct Sender {
     sender: String,
     #[command(flatten)]
     format: Format,
+    #[command(flatten)]
+    safeguards: Safeguards,
 }
 
 /// Arguments that say which accounts.
@@ -175,7 +178,7 @@ pub(super) fn user(command: UserCommand) -> anyhow::Result<()> {
         UserCommand::Show(args) => args.config.with(|access| show(access, &args)),
         UserCommand::Delete(args) => super::delete_user::delete(&args),
         UserCommand::Erase(args) => super::erase::erase(&args),
-        UserCommand::RemoveMessage(args) => super::erase::remove_user_message(args),
+        UserCommand::RemoveMessage(args) => super::erase::remove_user_message(&args),
         UserCommand::ResetLink(args) => super::reset_link::create(args),
         UserCommand::Devices(args) => super::devices::list(&args),
         UserCommand::Revoke(args) => super::devices::revoke(&args),
@@ -372,25 +375,40 @@ fn enable(AccountQuery { config, jid, format }: &AccountQuery) -> anyhow::Result
     Ok(())
 }
 
-fn purge_sent(Sender { config, sender, format }: &Sender) -> anyhow::Result<()> {
+fn purge_sent(Sender { config, sender, format, safeguards }: &Sender) -> anyhow::Result<()> {
     let address =
         althing_proto::jid::parse(sender).with_context(|| format!("\"{sender}\" is not an address"))?;
     if address.resource().is_some() {
         bail!("\"{sender}\" has a resource; a sender is user@domain, or a domain");
     }
-    let mut shown = Instant::now();
-    let show_progress = |all: &PurgedSender| {
-        if let Some(at) = all.next.as_ref().filter(|_| shown.elapsed() >= PROGRESS_INTERVAL) {
-            shown = Instant::now();
-            // A closed output must not stop the removal.
-            let _shown = format.comment(format_args!("at {at}: {} messages removed so far", all.messages));
+    let address = address.into_bare();
+    let perform = |pass: Pass| -> anyhow::Result<_> {
+        let mut shown = Instant::now();
+        let show_progress = |all: &PurgedSender| {
+            if let Some(at) = all.next.as_ref().filter(|_| shown.elapsed() >= PROGRESS_INTERVAL) {
+                shown = Instant::now();
+                // A closed output must not stop the removal.
+                let _shown =
+                    format.comment(format_args!("at {at}: {} messages removed so far", all.messages));
+            }
+        };
+        let mut losses = Losses::of("senders' pending messages and subscription requests", sender.clone());
+        if pass == Pass::Preview {
+            losses.notes.push("They are counted only when they are removed.".to_owned());
+            return Ok(Outcome { fields: json!({"sender": sender}), summary: String::new(), losses });
         }
+        let PurgedSender { messages, accounts, .. } =
+            config.with(|access| access.purge_sender(&address, show_progress))?;
+        Ok(Outcome {
+            fields: json!({"sender": sender, "messages": messages, "accounts": accounts}),
+            summary: format!(
+                "{sender}: {messages} pending messages removed from {accounts} accounts, and any subscription requests"
+            ),
+            losses,
+        })
     };
-    let outcome = config.with(|access| access.purge_sender(&address.into_bare(), show_progress));
-    let PurgedSender { messages, accounts, .. } = outcome?;
-    format.confirm(&json!({"sender": sender, "messages": messages, "accounts": accounts}), format_args!(
-        "{sender}: {messages} pending messages removed from {accounts} accounts, and any subscription requests"
-    ))
+    let action = format!("Permanently remove what is pending from {sender}");
+    safeguards.run(config.config_file(), *format, &action, &perform)
 }
 
 /// Checks the address before it asks for the password.

@@ -184,6 +184,20 @@ def test_dry_runs_change_nothing_and_predict_the_report(node):
     }
 
 
+def test_smaller_removals_have_dry_runs_too(node):
+    user, room = busy_user(node)
+    assert "messages in rooms: 3" in node.run("room", "purge", room, user, "--dry-run")
+    assert node.run("room", "purge", room, user) == f"{room}: 3 messages of {user} removed\n"
+    assert "would be removed" in node.run("user", "purge-sent", user, "--dry-run")
+    assert node.rows("user", "purge-sent", user)[0]["messages"] == 2
+
+    node.run("group", "create", "doomed")
+    node.run("group", "add", "doomed", user)
+    assert rehearse(node, "group", "delete", "doomed") == {"groups": ["doomed"], "group memberships": [user]}
+    assert rehearse(node, "room", "set", room, "roomname=Harmless") == {}
+    assert rehearse(node, "room", "set", room, "persistentroom=false")["rooms"] == [room]
+
+
 def on_terminal(line, response=None):
     """Runs a command on a terminal, and types `response` after its question. Returns its exit code and the screen."""
     keyboard, terminal = pty.openpty()
@@ -223,6 +237,20 @@ def test_commands_ask_on_a_terminal(node):
     user = node.add_user().jid
     done = node.execute("user", "delete", user)
     assert done.stdout == f"{user}: deleted\n" and f"removed:\n  accounts: 1\n    {user}\n" in done.stderr
+
+
+def test_a_change_asks_only_if_it_destroys_data(node):
+    _, room = busy_user(node)
+    node.run("domain", "add", "retention.test", "--retention-days", 30)
+    for words, harmless, destructive in (
+        (("room", "set", room), "roomname=Lobby", "persistentroom=false"),
+        (("room", "set", room), "enablearchiving=true", "enablearchiving=0"),
+        (("domain", "change", "retention.test"), "--retention-days=60", "--retention-days=7"),
+    ):
+        assert on_terminal(node.command(*words, harmless))[0] == 0
+        code, screen = on_terminal(node.command(*words, destructive), b"n\n")
+        assert code == 1 and "would be removed" in screen, screen
+    assert node.rows("room", "show", room)[0]["summary"]["messages"] == 3
 
 
 def test_only_a_configuration_from_init_asks(tmp_path):

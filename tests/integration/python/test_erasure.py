@@ -231,7 +231,7 @@ def test_one_message_is_removed(nodes, tmp_path):
     limited = Api(first, create_key(first, "--scope", "users:write", "--domain", OTHER))
     assert limited.request("DELETE", f"/v1/users/{ben.jid}/messages/{sent[0]['id']}").error == "forbidden"
     results = [second.rows("user", "remove-message", ben.jid, sent[0]["id"]) for _ in range(2)]
-    assert results == [[{"changed": True}], [{"changed": False}]]
+    assert [result["changed"] for (result,) in results] == [True, False]
     assert texts(api, f"/v1/users/{ann.jid}") == texts(api, f"/v1/users/{ben.jid}") == [None, "fine"]
     assert b"a mistake" not in backup(first, tmp_path)
     assert "no message with this id" in first.run("user", "remove-message", ann.jid, "other", fails=True)

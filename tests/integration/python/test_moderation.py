@@ -132,7 +132,9 @@ def test_one_command_removes_all_that_a_user_wrote_in_a_room(nodes):
             ids.add(stanza.find("{*}stanza-id").get("id"))
 
     # The long reason fills the room's steps early.
-    assert third.rows("room", "purge", room, eve.jid, "--reason", "x" * 1_000) == [{"removed": count, "next": None}]
+    for options in (["--dry-run"], ["--reason", "x" * 1_000]):
+        (purged,) = third.rows("room", "purge", room, eve.jid, *options)
+        assert (purged["removed"], purged["next"]) == (count, None)
     assert {owner.wait_for("{*}retract/{*}moderated").find("{*}retract").get("id") for _ in ids} == ids
     api, path = Api(first), f"/v1/rooms/{room}"
     archive = json.dumps(api.items(f"{path}/messages"))

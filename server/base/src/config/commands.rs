@@ -5,8 +5,8 @@ use super::section::section;
 section! {
     /// The commands of `althing` that use this file.
     Commands = "commands" {
-        /// Whether `user delete`, `user erase`, `room destroy`, `spam purge` and `domain remove --purge` ask for confirmation if
-        /// standard input is a terminal. `--yes` skips the question.
+        /// Whether commands that destroy data, such as `user delete` and `room purge`, ask for confirmation if standard input is
+        /// a terminal. `--yes` skips the question.
         confirm: bool = false;
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use althing_admin::operations::plugins::{
     DisablePlugin, EnablePlugin, GetPluginLog, GetPluginSource, ListPlugins, PluginLogLine, PluginNode,
@@ -23,6 +23,7 @@ use althing_plugins::bundled;
 
 use super::connection::input;
 use super::console::{Format, print_json_lines, print_next};
+use super::destruction::{Losses, Outcome, Pass, Safeguards};
 use super::{CommonOptions, domain};
 
 #[derive(Debug, Subcommand)]
@@ -93,7 +94,12 @@ pub(super) enum ManageCommand {
     /// Restore the previous version, with its settings and domains
     Rollback(NameArgs),
     /// Remove a plug-in with its settings and stored values
-    Remove(NameArgs),
+    Remove {
+        #[command(flatten)]
+        plugin: NameArgs,
+        #[command(flatten)]
+        safeguards: Safeguards,
+    },
     /// Print the recent console output and failures of a plug-in, from all nodes
     Logs(NameArgs),
     /// Skip the event that a failing handler keeps retrying
@@ -273,12 +279,10 @@ fn manage(command: ManageCommand) -> anyhow::Result<()> {
         ManageCommand::Disable(plugin) => print_status(&plugin.common, run!(plugin, DisablePlugin)?),
         ManageCommand::Enable(plugin) => print_status(&plugin.common, run!(plugin, EnablePlugin)?),
         ManageCommand::Rollback(plugin) => print_status(&plugin.common, run!(plugin, RollBackPlugin)?),
-        ManageCommand::Remove(plugin) => {
-            run!(plugin, RemovePlugin)?;
-            let NameArgs { name, common } = plugin;
-            common
-                .format
-                .confirm(&json!({"name": name, "result": "removed"}), format_args!("{name}: removed"))
+        ManageCommand::Remove { plugin, safeguards } => {
+            let NameArgs { name, common } = &plugin;
+            let action = format!("Remove the plug-in {name}");
+            safeguards.run(common.config_file(), common.format, &action, &|pass| remove(&plugin, pass))
         }
         ManageCommand::Logs(plugin) => {
             let log = run!(plugin, GetPluginLog)?;
@@ -302,6 +306,19 @@ fn manage(command: ManageCommand) -> anyhow::Result<()> {
             })
         }
     }
+}
+
+fn remove(plugin: &NameArgs, pass: Pass) -> anyhow::Result<Outcome<Value>> {
+    let name = &plugin.name;
+    let result = match pass {
+        Pass::Preview => run!(plugin, GetPluginSource).map(|_| "unchanged")?,
+        Pass::Real => run!(plugin, RemovePlugin).map(|_| "removed")?,
+    };
+    Ok(Outcome {
+        fields: json!({"name": name, "result": result}),
+        summary: format!("{name}: {result}"),
+        losses: Losses::of("plug-ins with their settings and stored values", name.clone()),
+    })
 }
 
 /// Plug-ins log what users send, which must not control the terminal or forge lines.

@@ -43,7 +43,7 @@ pub use list_members::ListRoomMembers;
 pub use list_occupants::{ListOccupants, Occupant, OccupantRole};
 pub use list_of_user::ListUserRooms;
 pub use options::{PrivateMessageSenders, RoomOptionChanges, RoomOptions};
-pub use purge::{PurgeRoomMessages, PurgedRoomMessages};
+pub use purge::{PreviewRoomPurge, PurgeRoomMessages, PurgedRoomMessages};
 pub use put::{NewRoomMember, PutRoom, StoredRoom};
 pub use put_member::{PutRoomMember, StoredRoomMember};
 pub use remove_member::RemoveRoomMember;
@@ -60,6 +60,7 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<ListOccupants>(),
     Entry::of::<KickOccupant>(),
     Entry::of::<PurgeRoomMessages>(),
+    Entry::of::<PreviewRoomPurge>(),
     Entry::of::<RemoveRoomMessage>(),
     Entry::of::<ListUserRooms>(),
     Entry::of::<subscribers::AddRoomSubscribers>(),

@@ -1,6 +1,8 @@
 //! Removes all that a user has written in a room.
 
+use althing_modules::rooms::operator;
 use althing_modules::rooms::purge::{self, Purge, Purged};
+use althing_proto::jid::BareJid;
 use althing_proto::muc::Affiliation;
 use althing_proto::stanza_id::StanzaId;
 
@@ -46,15 +48,53 @@ impl Operation for PurgeRoomMessages {
 
     async fn run(self, call: &Call<'_>) -> Result<PurgedRoomMessages, Error> {
         let room = call.room(&self.room)?;
-        let author = parse_member(call, &self.user, Affiliation::Outcast)?;
-        // The archive would take the room's address for that of all occupants.
-        if author == room || author.node().is_none() {
-            return Err(Error::invalid(format!("{author} is not a user: write user@domain")));
-        }
-        let before =
-            self.after.map(|after| after.parse::<StanzaId>()).transpose().map_err(|_| invalid_cursor())?;
+        let author = parse_author(call, &self.user, &room)?;
+        let before = parse_cursor(self.after.as_deref())?;
         let request = Purge { room, author, reason: self.reason, before };
         let Purged { removed, next } = purge::purge(call.node, request, &call.caller.role).await?;
         Ok(PurgedRoomMessages { removed, next: next.map(|id| id.to_string()) })
     }
+}
+
+/// Preview the removal of a user's messages from a room
+///
+/// Counts what `purge_room_messages` would remove, and changes nothing. Repeat it with `after` until `next` is null.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PreviewRoomPurge {
+    /// The address of the room, such as `team@conference.example.org`.
+    pub room: String,
+    /// The real address of the author, on any server.
+    pub user: String,
+    /// The value of `next` in the previous result.
+    pub after: Option<String>,
+}
+
+impl Operation for PreviewRoomPurge {
+    type Output = PurgedRoomMessages;
+
+    const SPEC: Spec = Spec::get("preview_room_purge", "/v1/rooms/{room}/authors/{user}/purge", Scope::All)
+        .example(r#"{"room": "team@conference.example.org", "user": "eve@example.net"}"#);
+
+    async fn run(self, call: &Call<'_>) -> Result<PurgedRoomMessages, Error> {
+        let room = call.room(&self.room)?;
+        let author = parse_author(call, &self.user, &room)?;
+        let before = parse_cursor(self.after.as_deref())?;
+        operator::overview(call.node, &room).await?;
+        let (ids, next) = purge::find(call.node, &room, &author, before, purge::has_content).await?;
+        Ok(PurgedRoomMessages { removed: ids.len() as u64, next: next.map(|id| id.to_string()) })
+    }
+}
+
+fn parse_author(call: &Call<'_>, text: &str, room: &BareJid) -> Result<BareJid, Error> {
+    let author = parse_member(call, text, Affiliation::Outcast)?;
+    // The archive would take the room's address for that of all occupants.
+    if author == *room || author.node().is_none() {
+        return Err(Error::invalid(format!("{author} is not a user: write user@domain")));
+    }
+    Ok(author)
+}
+
+fn parse_cursor(after: Option<&str>) -> Result<Option<StanzaId>, Error> {
+    after.map(str::parse::<StanzaId>).transpose().map_err(|_| invalid_cursor())
 }

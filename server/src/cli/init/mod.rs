@@ -17,10 +17,12 @@ use clap::Args;
 use serde_json::json;
 
 use althing_base::config::Config;
+use althing_proto::jid;
 use althing_proto::sasl::Secret;
 use althing_proto::time::Timestamp;
 
 use super::account_access::AccountAccess;
+use super::backup::number;
 use super::connection::Connection;
 use super::console::Format;
 use super::node_user::{NodeUser, create_dir, create_shared_dir, directory_of, share};
@@ -39,7 +41,7 @@ const ANSWER_BYTES: u64 = 100;
 #[derive(Debug, Args)]
 pub(super) struct InitArgs {
     /// The domain in user addresses: example.org for alice@example.org
-    #[arg(required_unless_present_any = ["restore", "from"])]
+    #[arg(required_unless_present_any = ["restore", "from", "if_missing"])]
     domain: Option<String>,
     /// Translate this ejabberd.yml or prosody.cfg.lua, compare both servers' rules, and list what cannot be carried over. Its certificates are kept, unless
     /// --certificate or --accept-terms is given
@@ -61,6 +63,9 @@ pub(super) struct InitArgs {
     /// Read the administrator's password from the first line of standard input instead of prompting
     #[arg(long)]
     password_stdin: bool,
+    /// Give the administrator a random password that is not shown; `althing user passwd` sets another one
+    #[arg(long, conflicts_with = "password_stdin")]
+    random_password: bool,
     /// Accept the certificate authority's terms of service without prompting
     #[arg(long, conflicts_with = "certificate")]
     accept_terms: bool,
@@ -79,6 +84,9 @@ pub(super) struct InitArgs {
     /// Directory for the data [default: /var/lib/althing]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Directory for continuous backups [default: `backups` in the data directory]
+    #[arg(long, value_name = "DIR", env = "ALTHING_BACKUP_DIR")]
+    backup_dir: Option<PathBuf>,
     /// Also configure coturn for audio and video calls, as `althing calls setup` does
     #[arg(long)]
     calls: bool,
@@ -91,6 +99,9 @@ pub(super) struct InitArgs {
     /// Replace an existing configuration, and keep a copy of it. Accounts and data are preserved
     #[arg(long)]
     replace: bool,
+    /// Succeed without changes if the configuration already exists, so that a container can run this before each start
+    #[arg(long, conflicts_with_all = ["replace", "restore", "from"])]
+    if_missing: bool,
     #[command(flatten)]
     format: Format,
     #[command(flatten)]
@@ -101,6 +112,11 @@ impl InitArgs {
     fn data_dir(&self) -> PathBuf {
         self.data_dir.clone().unwrap_or_else(|| Config::default().node.data_dir)
     }
+
+    /// By default, it is in the data directory, because the service can write nowhere else.
+    fn backup_dir(&self) -> PathBuf {
+        self.backup_dir.clone().unwrap_or_else(|| self.data_dir().join("backups"))
+    }
 }
 
 /// The configuration gets its name last, so the command can be repeated after any failure.
@@ -110,6 +126,17 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
     ensure!(!file.is_dir(), "{} is a directory; --config names the file", file.display());
     // Replacing a device such as /dev/null would break the whole machine.
     ensure!(file.is_file() || !file.exists(), "{} is not a regular file. Use another name", file.display());
+    if args.if_missing {
+        if exists {
+            return keep_configuration(args);
+        }
+        ensure!(
+            args.domain.is_some(),
+            "{} does not exist yet, so a domain is required. With Compose, set \
+             ALTHING_INIT=\"example.org --accept-terms\"",
+            file.display()
+        );
+    }
     ensure!(
         args.replace || !exists,
         "{} exists. Edit it, or use --replace, which keeps a copy of it",
@@ -183,9 +210,13 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
         },
         None => {
             let admin = plan.admins.first().context("there is no administrator")?;
-            let is_new = add_administrator(&config, admin, args.password_stdin)?;
+            let is_new = add_administrator(&config, admin, args)?;
             let account = if is_new { "made" } else { "already exists and keeps its password" };
-            format!("{admin}: {account}; this is the administrator")
+            let advice = match is_new && args.random_password {
+                true => format!(". Choose its password with `althing user passwd {admin}`"),
+                false => String::new(),
+            };
+            format!("{admin}: {account}; this is the administrator{advice}")
         }
     };
     if args.team {
@@ -244,6 +275,24 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
     };
     format.confirm(&result, steps)?;
     restarted.map(drop)
+}
+
+/// `--if-missing` with an existing configuration. Another domain is an error, since the operator expects it to be served.
+fn keep_configuration(args: &InitArgs) -> anyhow::Result<()> {
+    let file = &args.config.path;
+    if let Some(name) = &args.domain {
+        let domains = Config::load_for_command(file)?.xmpp.domains;
+        let is_served = |domain: &str| domains.iter().any(|served| served == domain);
+        ensure!(
+            jid::parse(name).is_ok_and(|address| is_served(address.domain().as_str())),
+            "{} is for {}, not {name}. A domain cannot be renamed: add one with `althing domain add`, or start \
+             over with a new configuration and data directory",
+            file.display(),
+            domains.join(", ")
+        );
+    }
+    let result = json!({ "file": file.to_string_lossy(), "unchanged": true });
+    args.format.confirm(&result, format_args!("{}: already exists; nothing was changed", file.display()))
 }
 
 /// A configuration under a temporary name. Dropping it removes the file.
@@ -328,14 +377,18 @@ fn ask_for_terms(directory: &str) -> anyhow::Result<()> {
 }
 
 /// Returns `false` if the account exists. It is not changed then, and no password is asked for.
-fn add_administrator(config: &Config, admin: &str, from_stdin: bool) -> anyhow::Result<bool> {
+fn add_administrator(config: &Config, admin: &str, args: &InitArgs) -> anyhow::Result<bool> {
     Connection::with(Box::pin(AccountAccess::by(config)), |accounts| {
         if !accounts.usage(admin)?.is_empty() {
             return Ok(false);
         }
-        if !from_stdin && io::stdin().is_terminal() {
+        if args.random_password {
+            let password = format!("{:016x}{:016x}{:016x}", number()?, number()?, number()?);
+            return accounts.add(admin, Secret::new(password));
+        }
+        if !args.password_stdin && io::stdin().is_terminal() {
             writeln!(io::stderr(), "Choose a password for the administrator, {admin}.")?;
         }
-        accounts.add(admin, Secret::new(read_password(from_stdin)?))
+        accounts.add(admin, Secret::new(read_password(args.password_stdin)?))
     })
 }

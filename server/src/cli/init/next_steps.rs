@@ -17,6 +17,8 @@ use crate::cli::{DEFAULT_CONFIG, calls};
 
 /// Stands in for an address that this machine does not know.
 const UNKNOWN_ADDRESS: &str = "(the public IPv4 address of this machine)";
+/// `compose.yaml` sets this variable to the name of the server's service.
+const COMPOSE_SERVICE: &str = "ALTHING_COMPOSE_SERVICE";
 
 /// The instructions for the server with the configuration `config` in `file`, which may have replaced another one.
 pub(super) fn text(plan: &Plan, config: &Config, file: &Path, is_replaced: bool, has_calls: bool) -> String {
@@ -24,7 +26,10 @@ pub(super) fn text(plan: &Plan, config: &Config, file: &Path, is_replaced: bool,
     let (call_ports, call_setup) = match has_calls {
         true => (format!("\n   {}\n", calls::firewall_advice()), String::new()),
         false => {
-            let commands = format!("apt install coturn\n     althing calls setup{}", config_option(file));
+            let commands = match compose_service() {
+                Some(_) => "docker compose --profile calls up -d".to_owned(),
+                None => format!("apt install coturn\n     althing calls setup{}", config_option(file)),
+            };
             (String::new(), format!("\n\n5. For audio and video calls between networks:\n\n     {commands}"))
         }
     };
@@ -69,7 +74,7 @@ pub(super) fn after_translation(
     }
     let mut commands = commands(config, file, is_replaced);
     // The users have accounts, so nobody needs an invitation.
-    commands.retain(|command| !command.starts_with("althing invite"));
+    commands.retain(|command| !command.contains("althing invite"));
     format!(
         "\n{}\n1. Stop {unit}, and import its data. For SQL databases and uploaded files, see docs/operators/moving.md.\n\n     \
          {export}systemctl disable --now {unit}\n     {}\n\n\
@@ -175,12 +180,22 @@ fn commands(config: &Config, file: &Path, is_replaced: bool) -> Vec<String> {
         (true, true) => "systemctl restart althing".to_owned(),
         (false, _) => format!("althing run{option}"),
     };
-    let mut commands = vec![start];
+    let mut commands = Vec::new();
     // It waits for the first orders.
     commands.extend(config.acme.enabled.then(|| format!("althing cert renew{option}")));
     commands.push(format!("althing check{option}"));
     commands.extend(config.invitations.enabled.then(|| format!("althing invite{option}")));
-    commands
+    match compose_service() {
+        Some(service) => {
+            let inside = commands.iter().map(|command| format!("docker compose exec {service} {command}"));
+            std::iter::once("docker compose up -d".to_owned()).chain(inside).collect()
+        }
+        None => std::iter::once(start).chain(commands).collect(),
+    }
+}
+
+fn compose_service() -> Option<String> {
+    std::env::var(COMPOSE_SERVICE).ok()
 }
 
 fn config_option(file: &Path) -> String {

@@ -99,8 +99,7 @@ impl Plan {
             Some(dir) => format!("[node]\ndata_dir = {}\n\n", quoted_path(dir)?),
             None => String::new(),
         };
-        // The service and the container can write only to the data directory.
-        let backups = quoted_path(&args.data_dir().join("backups"))?;
+        let backups = quoted_path(&args.backup_dir())?;
         let hosts = match backup.filter(|head| !head.hosts.is_empty()) {
             Some(head) => format!("hosts = {}\n", toml::Value::try_from(&head.hosts)?),
             None => String::new(),

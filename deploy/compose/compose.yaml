@@ -1,5 +1,5 @@
 # Three nodes of one cluster on one machine, to try it out. Everything on one machine fails together: for
-# service that lasts, use three machines, or k8s/.
+# service that lasts, use three machines, or k8s/. To install a single server, see docs/operators/docker.md.
 #
 #   deploy/image/build                                           # the image althing:dev
 #   export COMPOSE_FILE=deploy/compose/compose.yaml
@@ -8,6 +8,7 @@
 #   docker cp "$(docker compose ps -q althing-0):/etc/althing/tls/ca.pem" .   # what clients have to trust
 #
 # Clients log in to any of the three: 127.0.0.1, ports 5222, 5322 and 5422 (STARTTLS), domain `localhost`.
+# The first node also serves uploaded files, and the web chat at https://localhost:5281/chat/.
 # calls.yaml adds a relay for audio and video calls.
 # `down` stops in order, `down -v` forgets accounts and certificates too. Certificates lie in volumes that all
 # three share, with the keys of their CAs: fine to try it out, not for service.
@@ -64,7 +65,7 @@ services:
       ALTHING__NODE__NAME: althing-0
       ALTHING__CLUSTER__CERTIFICATE: /etc/althing/cluster/althing-0.pem
       ALTHING__CLUSTER__KEY: /etc/althing/cluster/althing-0.key
-    ports: ["127.0.0.1:5222:5222", "127.0.0.1:5223:5223", "127.0.0.1:5269:5269", "127.0.0.1:5270:5270", "127.0.0.1:5280:5280"]
+    ports: ["127.0.0.1:5222:5222", "127.0.0.1:5223:5223", "127.0.0.1:5269:5269", "127.0.0.1:5270:5270", "127.0.0.1:5280:5280", "127.0.0.1:5281:5281"]
     volumes:
       - "./althing.toml:/etc/althing/althing.toml:ro"
       - "tls:/etc/althing/tls:ro"

@@ -1,20 +1,32 @@
-# The runtime image: one static binary, the certificate authorities and four empty folders. `deploy/image/build`
-# makes the context. No stage compiles: the binary in the image is the one that was tested.
+# The image: one static binary, the certificate authorities and some empty folders. There are two ways to build it:
+#
+#   docker build --file deploy/image/Dockerfile .    compiles in a container, as compose.yaml does
+#   deploy/image/build                               skips the first stage, and takes a binary from this machine
+FROM docker.io/library/rust:1.95-bookworm AS compile
+
+# `dist` gives a somewhat faster server, but needs much more time and memory to build.
+ARG PROFILE=release
+WORKDIR /source
+COPY . .
+RUN IMAGE_TOOL=none deploy/image/build && mv target/image /image && rm -rf target
+
 FROM scratch
 
 # A number, not a name, so that Kubernetes can see that it is not root.
 USER 10001:10001
 
 # Folders that the user owns: volumes that are mounted there for the first time take this from the image.
-COPY --chown=10001:10001 rootfs/ /
-COPY althing /usr/bin/althing
+COPY --from=compile --chown=10001:10001 /image/rootfs/ /
+COPY --from=compile /image/althing /usr/bin/althing
 # For the requests of the server itself: to buckets with uploaded files or backups, and those of `althing check`.
-COPY ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
+COPY --from=compile /image/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 
 ENV ALTHING_CONFIG=/etc/althing/althing.toml PATH=/usr/bin
+# Imports, restores and plug-in tests need scratch space, and only the data directory is always writable.
+ENV TMPDIR=/var/lib/althing
 VOLUME /var/lib/althing
-# STARTTLS, direct TLS, other nodes, metrics and probes.
-EXPOSE 5222 5223 5269 5270 5275 5280
+# ACME, the web, clients, federation, other nodes, metrics and probes, the API, and the file transfer proxy.
+EXPOSE 80 443 5222 5223 5269 5270 5275 5280 5285 7777
 
 # The process is the first of its container. It catches SIGTERM itself and ends in order.
 STOPSIGNAL SIGTERM

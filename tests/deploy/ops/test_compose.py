@@ -1,4 +1,4 @@
-"""The compose file: docker-compose reads it, and the three nodes are alike and locked down."""
+"""The Compose files: docker-compose reads them, the three nodes are alike, and every container is locked down."""
 
 import os
 import tomllib
@@ -24,6 +24,12 @@ def with_calls():
     return yaml.safe_load(run("docker-compose", *files, "config", env=environment))["services"]
 
 
+@pytest.fixture(scope="module")
+def installation():
+    command = ["docker-compose", "--file", ROOT / "compose.yaml", "--profile", "calls", "config"]
+    return yaml.safe_load(run(*command, env=os.environ | {"ALTHING_INIT": "example.org"}))["services"]
+
+
 def nodes(services):
     return {name: service for name, service in services.items() if name.startswith("althing-")}
 
@@ -44,7 +50,7 @@ def test_nodes_share_neither_data_nor_ports(services):
     data = [volume for service in nodes(services).values() for volume in service["volumes"] if "data-" in str(volume)]
     assert len(data) == len({str(volume) for volume in data}) == 3
     ports = [str(port) for service in nodes(services).values() for port in service["ports"]]
-    assert len(ports) == len(set(ports)) == 15
+    assert len(ports) == len(set(ports)) == 16
     assert all("127.0.0.1" in port for port in ports), "not for the whole network without asking"
 
 
@@ -64,8 +70,23 @@ def test_calls_share_one_secret_between_coturn_and_all_nodes(with_calls):
         assert service["environment"]["ALTHING__SERVICES__EXTERNAL"] == listed and "certs" in service["depends_on"]
 
 
-def test_every_container_is_locked_down(services, with_calls):
-    for name, service in (*services.items(), *with_calls.items()):
+def test_the_installation_builds_its_image_and_sets_up_the_domain(installation):
+    setup, server = installation["setup"], installation["althing"]
+    assert (ROOT / setup["build"]["dockerfile"]).is_file() and setup["image"] == server["image"]
+    assert setup["command"].split() == ["init", "--if-missing", "--random-password", "example.org"]
+    assert "setup" in server["depends_on"] and setup["volumes"] == server["volumes"]
+
+
+def test_the_installation_publishes_only_its_public_ports_to_the_network():
+    ports = [
+        port.split(":") for port in yaml.safe_load((ROOT / "compose.yaml").read_text())["services"]["althing"]["ports"]
+    ]
+    public = {int(port) for address, port, _ in ports if address != "127.0.0.1"}
+    assert public == {80, 443, 5222, 5223, 5269, 5270, 7777}
+
+
+def test_every_container_is_locked_down(services, with_calls, installation):
+    for name, service in (*services.items(), *with_calls.items(), *installation.items()):
         assert service["read_only"] is True, name
         assert service["user"] == "10001:10001", name
         assert service["cap_drop"] == ["ALL"], name

@@ -174,7 +174,8 @@ def test_the_image_has_the_user_and_the_folders_of_the_pod(pod, container):
     assert run("shellcheck", ROOT / "deploy/image/build") == ""
     folders = re.search(r"rootfs/\{(.*)\}", (ROOT / "deploy/image/build").read_text()).group(1).split(",")
     mounts = {mount["mountPath"].lstrip("/") for mount in container["volumeMounts"]}
-    # Only Compose mounts the folder for calls: its volume takes the owner that the folder has in the image.
+    # Only Compose mounts the folders for calls and backups: a volume takes the owner that its folder has in the image.
     calls = yaml.safe_load((ROOT / "deploy/compose/calls.yaml").read_text())["services"]["althing-0"]
-    mounts |= {volume.split(":")[1].lstrip("/") for volume in calls["volumes"]}
+    server = yaml.safe_load((ROOT / "compose.yaml").read_text())["services"]["althing"]
+    mounts |= {volume.split(":")[1].lstrip("/") for volume in calls["volumes"] + server["volumes"]}
     assert set(folders) <= mounts

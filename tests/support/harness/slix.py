@@ -5,6 +5,7 @@ import copy
 import functools
 import itertools
 import logging
+import sys
 from collections.abc import Callable, Container
 from typing import Any
 from xml.etree import ElementTree
@@ -54,6 +55,9 @@ class SlixClient(slixmpp.ClientXMPP):
         if endpoint:
             self.enable_plaintext, self.enable_starttls, self.enable_direct_tls = False, not direct_tls, direct_tls
         self.auto_authorize, self.auto_subscribe = None, False
+        if sys.version_info < (3, 11):
+            # The last slixmpp for Python 3.10 tries SCRAM-PLUS without binding data, which uses up the login attempts.
+            self.plugin["feature_mechanisms"].use_mechs = {"SCRAM-SHA-512", "SCRAM-SHA-256", "SCRAM-SHA-1", "PLAIN"}
         self.register_plugin("xep_0030")
         self.register_plugin("xep_0199")
         if register:

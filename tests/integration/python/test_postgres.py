@@ -383,7 +383,7 @@ def test_only_a_physical_standby_can_make_a_failover_risky(postgres, nodes):
         assert "durability" in findings(node, "ok")
         node.start()
         assert "durability" in findings(node, "ok")
-        assert node.metric("althing_database_durable") == 1
+        until(lambda: node.metric("althing_database_durable") == 1)
 
 
 def test_logins_share_few_connections_and_a_node_without_one_is_not_ready(postgres, nodes):

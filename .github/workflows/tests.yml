@@ -93,9 +93,9 @@ jobs:
             sleep 1
           done
           curl --fail --silent --show-error --output /dev/null "$link"
-          target/debug/althing check chat --config .dev/cluster/dev-0/althing.toml --ca .dev/cluster/certs/ca.pem
+          target/debug/althing check chat --config .dev/cluster/dev-0/althing.toml
       - if: failure()
-        run: find .dev -name '*.log' -exec tail -n 100 {} +
+        run: find .dev -name log -type f -exec tail -n 100 {} +
 
   all:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

@@ -68,7 +68,8 @@ class Prometheus:
             with urllib.request.urlopen(url, timeout=10) as response:
                 return json.load(response)["data"]
         except urllib.error.HTTPError as error:
-            return json.load(error).get("error", str(error))
+            # A starting Prometheus responds with plain text.
+            return None if error.code == 503 else json.load(error).get("error", str(error))
         except OSError:
             return None
 

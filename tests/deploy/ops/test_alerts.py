@@ -21,7 +21,7 @@ def test_rules_do_what_their_tests_say(tmp_path):
     groups = yaml.safe_load((ALERTS / "althing.rules.yml").read_text())["groups"]
     suite = yaml.safe_load((ALERTS / "althing.test.yml").read_text())
     for number, test in enumerate(suite["tests"]):
-        needed = [group | {"rules": [rule for rule in group["rules"] if is_needed(rule, test)]} for group in groups]
+        needed = [group | {"rules": needed_rules(group, test)} for group in groups]
         rule_file = tmp_path / f"{number}.rules.yml"
         rule_file.write_text(json.dumps({"groups": needed}))
         alone = suite | {"rule_files": [rule_file.name], "tests": [test]}
@@ -29,10 +29,14 @@ def test_rules_do_what_their_tests_say(tmp_path):
     run("promtool", "test", "rules", *tmp_path.glob("*.test.yml"))
 
 
-def is_needed(rule: dict, test: dict) -> bool:
-    """Alerts read the recording rules, and a query can read any rule."""
-    checked = [case["alertname"] for case in test["alert_rule_test"]]
-    return "record" in rule or "promql_expr_test" in test or rule["alert"] in checked
+def needed_rules(group: dict, test: dict) -> list[dict]:
+    """Alerts read the recording rules of the first group and of their own, and a query can read any rule."""
+    if "promql_expr_test" in test or group["name"] == "althing.recording":
+        return group["rules"]
+    checked = {case["alertname"] for case in test["alert_rule_test"]}
+    if not any(rule.get("alert") in checked for rule in group["rules"]):
+        return []
+    return [rule for rule in group["rules"] if "record" in rule or rule["alert"] in checked]
 
 
 def test_each_alert_has_a_test_in_which_it_is_quiet_and_one_in_which_it_fires(rules):

@@ -70,7 +70,7 @@ services:
     pull_policy: never
     network_mode: host
     command: calls setup --coturn-config /etc/althing/calls/turnserver.conf ${ALTHING_CALLS:-}
-    volumes: ["config:/etc/althing", "data:/var/lib/althing", "backups:/var/backups/althing", "calls:/etc/althing/calls"]
+    volumes: ["config:/etc/althing", "data:/var/lib/althing", "calls:/etc/althing/calls"]
     depends_on:
       althing: {condition: service_healthy}
 

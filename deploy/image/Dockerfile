@@ -6,9 +6,8 @@ FROM docker.io/library/rust:1.95-bookworm AS compile
 
 # `dist` gives a somewhat faster server, but needs much more time and memory to build.
 ARG PROFILE=release
-WORKDIR /source
-COPY . .
-RUN IMAGE_TOOL=none deploy/image/build && mv target/image /image && rm -rf target
+COPY . /source
+RUN IMAGE_TOOL=none /source/deploy/image/build && mv /source/target/image /image && rm -rf /source/target
 
 FROM scratch
 

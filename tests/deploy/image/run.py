@@ -1,128 +1,39 @@
 #!/usr/bin/env python3
-"""Builds the runtime image and tries it: the compose file's three containers become a cluster, two clients on different
-nodes talk, one node stops and comes back, all end in order on SIGTERM.
+"""Builds the image and tries it.
 
-    tests/deploy/image/run.py [--single] [--keep]
+    tests/deploy/image/run.py [--only PART] [--previous BINARY] [--keep]
 
---single  one container without a cluster, instead of the compose file
---keep    leave containers and daemon as they are at the end, to look at them
+cluster       three containers become a cluster, clients on different nodes talk, one node stops and comes back
+installation  one command sets up a server for a domain, which is then used, upgraded and restored: installation.py
+single        one container without Compose; runs only with --only
+
+--previous    also upgrade an installation from this binary of an earlier release
+--keep        leave containers and daemon as they are at the end, to look at them
 
 Needs root and docker. Where no daemon runs, one is started in a network namespace of its own, with its data in a
-temporary folder; nothing of it stays. IMAGE_BINARY and PROFILE are for deploy/image/build.
+temporary folder; nothing of it stays. IMAGE_BINARY, IMAGE_DYNAMIC and PROFILE are for deploy/image/build.
+No image is pulled, so neither the Dockerfile's compiling stage nor coturn's container is tested.
 """
 
 import argparse
-import contextlib
 import json
 import os
 import pathlib
 import secrets
-import shutil
 import subprocess
 import sys
 import tempfile
-import time
 
-ROOT = pathlib.Path(__file__).resolve().parents[3]
+from engine import IMAGE, ROOT, build, check_container, daemon, eventually, inspect, report, run, stop
+from installation import installation
+
 INSIDE = pathlib.Path(__file__).with_name("inside.py")
 COMPOSE = ROOT / "deploy/compose/compose.yaml"
-IMAGE = "althing:image-test"
 PROJECT = "althing-image-test"
 NODES = ["althing-0", "althing-1", "althing-2"]
 # Published ports on 127.0.0.1, as in the compose file.
 C2S = {"althing-0": 5222, "althing-1": 5322, "althing-2": 5422}
 HTTP = {"althing-0": 5280, "althing-1": 5380, "althing-2": 5480}
-# What a node may take to end, in seconds: less than the grace periods of compose.yaml and statefulset.yaml.
-STOP_S = 30
-
-
-def report(text):
-    print(f"-- {text}", flush=True)
-
-
-def run(*command, **options):
-    """Runs a command to its end; returns what it wrote, or fails with it."""
-    done = subprocess.run([str(word) for word in command], capture_output=True, text=True, timeout=1800, **options)
-    if done.returncode != 0:
-        raise SystemExit(f"FAILED ({done.returncode}): {' '.join(map(str, command))}\n{done.stdout}{done.stderr}")
-    return done.stdout.strip()
-
-
-def eventually(what, seconds, condition):
-    """Waits until the condition holds."""
-    deadline = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > deadline:
-            raise SystemExit(f"FAILED: {what}: not within {seconds} s")
-        time.sleep(0.1)
-
-
-@contextlib.contextmanager
-def daemon(keep):
-    """A docker daemon. Gives the words that a command needs in front to run where its ports are."""
-    if subprocess.run(["docker", "info"], capture_output=True).returncode == 0:
-        yield []
-        return
-    if os.geteuid() != 0:
-        raise SystemExit("no docker daemon answers, and only root can start one")
-    folder = pathlib.Path(tempfile.mkdtemp(prefix="althing-image-"))
-    space = folder.name
-    run("ip", "netns", "add", space)
-    run("ip", "-n", space, "link", "set", "lo", "up")
-    # Not `ip netns exec`: it mounts /sys anew, and the daemon finds no control groups there.
-    inside = ["nsenter", f"--net=/run/netns/{space}"]
-    (folder / "exec").mkdir()
-    options = ["--bridge=none", "--data-root", folder / "root", "--exec-root", folder / "exec"]
-    options += ["--pidfile", folder / "pid", "-H", f"unix://{folder}/docker.sock"]
-    options += ["--default-address-pool", "base=10.99.128.0/18,size=24"]
-    with open(folder / "log", "wb") as log:
-        process = subprocess.Popen([*inside, "dockerd", *map(str, options)], stdout=log, stderr=log)
-    os.environ["DOCKER_HOST"] = f"unix://{folder}/docker.sock"
-    try:
-        answers = lambda: subprocess.run(["docker", "info"], capture_output=True).returncode == 0  # noqa: E731
-        eventually("a docker daemon of our own", 60, lambda: answers() or process.poll() is not None)
-        if process.poll() is not None:
-            raise SystemExit("FAILED: dockerd\n" + (folder / "log").read_text(errors="replace")[-4000:])
-        yield inside
-    finally:
-        if keep:
-            report(f"kept: export DOCKER_HOST={os.environ['DOCKER_HOST']}; enter with {' '.join(inside)}")
-        else:
-            process.terminate()
-            process.wait(60)
-            subprocess.run(["ip", "netns", "del", space])
-            # The daemon unmounts its file systems while it ends.
-            shutil.rmtree(folder, ignore_errors=True)
-
-
-def inspect(container, form):
-    return run("docker", "inspect", "--format", form, container)
-
-
-def check_container(container):
-    """The container runs as it is meant to: no root, nothing to write but its volumes."""
-    assert inspect(container, "{{.Config.User}}") == "10001:10001"
-    assert inspect(container, "{{.HostConfig.ReadonlyRootfs}}") == "true"
-    assert inspect(container, "{{.HostConfig.CapDrop}}") == "[ALL]"
-    process = pathlib.Path("/proc", inspect(container, "{{.State.Pid}}"), "status").read_text()
-    fields = dict(line.split(":\t", 1) for line in process.splitlines() if ":\t" in line)
-    assert set(fields["Uid"].split()) == {"10001"}, fields["Uid"]
-    assert int(fields["CapEff"], 16) == 0 and int(fields["NoNewPrivs"]) == 1
-
-
-def stop(containers):
-    """SIGTERM to all at once: each must end by itself, with success."""
-    begun = time.monotonic()
-    run("docker", "stop", "--time", STOP_S * 2, *containers)
-    took = time.monotonic() - begun
-    codes = {container: inspect(container, "{{.State.ExitCode}}") for container in containers}
-    if set(codes.values()) != {"0"} or took > STOP_S:
-        logs = [
-            subprocess.run(["docker", "logs", "--tail", "30", one], capture_output=True, text=True) for one in codes
-        ]
-        output = "\n".join(log.stderr for log in logs)
-        raise SystemExit(f"FAILED: after SIGTERM: exit codes {codes}, {took:.1f} s\n{output}")
-    report(f"{len(containers)} ended in order, {took:.1f} s after SIGTERM")
 
 
 def account(name):
@@ -200,6 +111,7 @@ def cluster(inside, folder, keep):
             words = ["althing", "user", "add", "--password-stdin", one["jid"]]
             run("docker", "exec", "-i", containers["althing-1"], *words, input=one["password"])
         trial.chat(alice, bob, ["althing-0", "althing-2"])
+        run(*inside, "curl", "-fsS", "--noproxy", "*", "--cacert", folder / "ca.pem", "https://localhost:5281/chat/")
         stop([containers["althing-2"]])
         trial.chat(alice, bob, ["althing-0", "althing-1"])
         run("docker", "start", containers["althing-2"])
@@ -219,14 +131,19 @@ def cluster(inside, folder, keep):
 
 def main():
     parser = argparse.ArgumentParser()
-    parser.add_argument("--single", action="store_true")
+    parser.add_argument("--only", choices=["cluster", "installation", "single"])
+    parser.add_argument("--previous", type=os.path.abspath)
     parser.add_argument("--keep", action="store_true")
     options = parser.parse_args()
     with daemon(options.keep) as inside, tempfile.TemporaryDirectory(prefix="althing-image-test-") as folder:
         report("building the image")
-        run(ROOT / "deploy/image/build", IMAGE, env={**os.environ, "IMAGE_TOOL": "docker"})
-        trial = single if options.single else cluster
-        trial(inside, pathlib.Path(folder), options.keep)
+        build()
+        if options.only == "single":
+            single(inside, pathlib.Path(folder), options.keep)
+        if options.only in (None, "cluster"):
+            cluster(inside, pathlib.Path(folder), options.keep)
+        if options.only in (None, "installation"):
+            installation(inside, pathlib.Path(folder), options.keep, options.previous)
     report("passed")
 
 

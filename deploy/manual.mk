@@ -8,7 +8,7 @@ REFERENCES := config:docs/reference/config.md metrics:docs/reference/metrics.md 
 # Tables between marks in pages that are written by hand.
 TABLES := xeps:docs/developers/specifications.md
 
-references: $(ALTHING)
+references: $(ALTHING) $(VENV)/.installed
 	@for pair in $(REFERENCES); do \
 		$(ALTHING) reference $${pair%%:*} > $${pair#*:}.new && mv $${pair#*:}.new $${pair#*:} || exit 1; \
 	done
@@ -20,7 +20,7 @@ references: $(ALTHING)
 			index($$0, "<!-- Made by `althing reference " name "`") { inside = 1; while ((getline row < table) > 0) print row }' \
 			$${pair#*:} > $${pair#*:}.new && mv $${pair#*:}.new $${pair#*:} && rm $${pair#*:}.table || exit 1; \
 	done
-	@$(PYTHON) tests/integration/python/test_doap.py
+	@$(WITH_HARNESS) tests/integration/python/test_doap.py
 
 book: $(MDBOOK) ## build the manual as a site in target/book, and check its links
 	$(PYTHON) deploy/book/build.py $(MDBOOK)

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use althing_base::runtime::clock;
 use althing_modules::rooms::export::ExportedSettings;
-use althing_modules::rooms::operator::Member;
+use althing_modules::rooms::operator::Membership;
 use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
@@ -232,9 +232,9 @@ impl Store {
     }
 
     /// The affiliations of a room, including bans.
-    pub(super) fn room_members(&mut self, room: &BareJid) -> anyhow::Result<Vec<Member>> {
+    pub(super) fn room_members(&mut self, room: &BareJid) -> anyhow::Result<Vec<Membership>> {
         let rows = self.list(ReadRoomRows::new(room, RoomPart::Affiliations))?;
-        rows.iter().map(|row| Ok(Member::from_row(&row.value)?)).collect()
+        rows.iter().map(|row| Ok(Membership::from_row(&row.value)?)).collect()
     }
 
     /// Waits while the account is being deleted, because the deletion would remove imported data too.

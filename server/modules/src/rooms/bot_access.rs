@@ -16,7 +16,7 @@ use althing_storage::{ArchiveQuery, GetRoomHead, StorageError};
 
 use super::erasure::is_occupant;
 use super::operator::RoomError;
-use super::room::{Member, Settings};
+use super::room::{Membership, Settings};
 use super::stored;
 
 /// The namespace of `<indirect/>`, which marks a bot's copy of a message that contains its name without addressing it.
@@ -70,7 +70,10 @@ fn refuses_omemo(node: &NodeContext, room: &BareJid) -> bool {
     config.rooms_host(room.domain().as_str()).is_some_and(|host| Modes::of(node).get(host) == Mode::Team)
 }
 
-async fn members_if_encrypted(node: &NodeContext, room: &BareJid) -> Result<Option<Vec<Member>>, RoomError> {
+async fn members_if_encrypted(
+    node: &NodeContext,
+    room: &BareJid,
+) -> Result<Option<Vec<Membership>>, RoomError> {
     let settings = stored::settings(node, room).await?.filter(Settings::is_in_use);
     // Clients do not encrypt in an open, anonymous room. There, a stranger's message must not keep bots out.
     let can_encrypt = settings.is_some_and(|it| it.options.is_members_only || it.options.is_non_anonymous);

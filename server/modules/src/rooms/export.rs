@@ -17,10 +17,6 @@ pub struct ExportedSettings {
     pub is_persistent: bool,
     /// Whether an application has created it.
     pub is_managed: bool,
-    /// Whether it has a password.
-    pub has_password: bool,
-    /// Whether only members can enter.
-    pub is_members_only: bool,
     /// The secret from which its occupant ids are derived.
     pub secret: [u8; 32],
     /// The user who has set the subject.
@@ -53,11 +49,26 @@ impl ExportedSettings {
             elements: [Form { fields, ..Form::submit() }.to_element()].into_iter().chain(subject).collect(),
             is_persistent: settings.options.is_persistent,
             is_managed: settings.is_managed,
-            has_password: settings.options.password.is_some(),
-            is_members_only: settings.options.is_members_only,
             secret: settings.secret,
             subject_author: settings.subject.map(|subject| subject.user),
         }))
+    }
+
+    /// Whether the room has a password.
+    #[must_use]
+    pub fn has_password(&self) -> bool {
+        self.is_on("muc#roomconfig_passwordprotectedroom")
+    }
+
+    /// Whether only members can enter.
+    #[must_use]
+    pub fn is_members_only(&self) -> bool {
+        self.is_on("muc#roomconfig_membersonly")
+    }
+
+    fn is_on(&self, var: &str) -> bool {
+        let Some(Ok(form)) = self.elements.first().map(Form::parse) else { return false };
+        matches!(form.value(var), Some("1" | "true"))
     }
 }
 

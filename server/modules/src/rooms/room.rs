@@ -105,7 +105,7 @@ pub(super) use queries::{Read, Wanted};
 pub(super) use remote::MAX_OUTBOX_EVENT_BYTES;
 use remote::{OutboxLoad, RemoteClients};
 pub(super) use retraction::{Retracted, retracted_id, tombstone_of};
-pub use rights::{Hat, Member};
+pub use rights::{Hat, Membership};
 pub(super) use subscribers::subscribed_user;
 use subscribers::subscription_request;
 
@@ -209,7 +209,7 @@ impl Incoming<'_> {
 pub(super) struct Rows {
     pub(super) head: Option<RoomHead>,
     pub(super) settings: Option<Settings>,
-    pub(super) members: Vec<Member>,
+    pub(super) members: Vec<Membership>,
     pub(super) occupants: Vec<Occupant>,
     pub(super) events: Vec<StoredEvents>,
     /// The messages for the history, and the last one.
@@ -283,7 +283,7 @@ pub(super) struct Room {
     listing: Option<String>,
     /// The tombstone of the destroyed room with this address.
     tombstone: Option<RoomTombstone>,
-    members: BTreeMap<BareJid, Member>,
+    members: BTreeMap<BareJid, Membership>,
     /// The members who have a subscription.
     subscribers: BTreeSet<BareJid>,
     /// The members who do not have the room among their conversations. `None` while a node runs an older release.
@@ -679,11 +679,11 @@ impl Room {
         changes.extend(followers.into_iter().map(|(user, nick)| RoomChange::Follower(user, nick)));
         for user in std::mem::take(&mut draft.changed_members) {
             let member = self.members.get(&user);
-            let value = member.map(Member::to_row).transpose()?.map(Into::into);
+            let value = member.map(Membership::to_row).transpose()?.map(Into::into);
             changes.push(RoomChange::Affiliation {
                 user,
                 value,
-                outlasts_account: member.is_some_and(Member::is_banned),
+                outlasts_account: member.is_some_and(Membership::is_banned),
             });
         }
         for nick in std::mem::take(&mut draft.changed_occupants) {

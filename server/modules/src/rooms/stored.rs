@@ -21,7 +21,7 @@ use althing_storage::{
     ReadRoomArchive, ReadRoomRows, RoomChange, RoomMessage, RoomPart, RoomTombstone, StorageError,
 };
 
-use super::room::{MAX_HISTORY_BYTES, Member, Read, Rows, Settings, Wanted, fits_history};
+use super::room::{MAX_HISTORY_BYTES, Membership, Read, Rows, Settings, Wanted, fits_history};
 use crate::archive::search::ArchiveOf;
 use crate::archive::{described, results, scheduler};
 
@@ -155,9 +155,9 @@ pub(super) async fn settings(node: &NodeContext, room: &BareJid) -> Result<Optio
 }
 
 /// The affiliations of a room, including bans.
-pub(super) async fn members(node: &NodeContext, room: &BareJid) -> Result<Vec<Member>, Interruption> {
+pub(super) async fn members(node: &NodeContext, room: &BareJid) -> Result<Vec<Membership>, Interruption> {
     let rows = node.storage.list(ReadRoomRows::new(room, RoomPart::Affiliations)).await?;
-    Ok(rows.iter().map(|row| Member::from_row(&row.value)).collect::<Result<_, _>>()?)
+    Ok(rows.iter().map(|row| Membership::from_row(&row.value)).collect::<Result<_, _>>()?)
 }
 
 /// The members who do not have the room among their conversations.

@@ -15,7 +15,7 @@ use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 use althing_storage::{ListRoomMemberships, ListRoomsOfUser};
 
-use super::room::Member;
+use super::room::Membership;
 use super::stored::Interruption;
 use crate::roster::storage_failed;
 
@@ -78,7 +78,7 @@ impl Node {
     }
 }
 
-/// The subscription of a [`Member`], under its reserved nickname. The store has it in this form, so the fields never change.
+/// The subscription of a [`Membership`], under its reserved nickname. The store has it in this form, so the fields never change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscription {
     /// The kinds of events that the member wants.
@@ -137,7 +137,7 @@ async fn read_of_user(
     }
     let query = ListRoomMemberships(ListRoomsOfUser { user: user.clone(), after: None });
     for (room, row) in node.storage.list(query).await? {
-        let member = row.map(|row| Member::from_row(&row)).transpose()?;
+        let member = row.map(|row| Membership::from_row(&row)).transpose()?;
         found.extend(member.and_then(|member| member.subscriber()).map(|subscriber| (room, subscriber)));
     }
     Ok(found)

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use althing_modules::archived_id;
 use althing_modules::rooms::export::ExportedSettings;
-use althing_modules::rooms::operator::Member;
+use althing_modules::rooms::operator::Membership;
 use althing_modules::rooms::subscriptions::Subscription;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
@@ -93,7 +93,9 @@ impl Export<'_, '_> {
             // The row has the request by which an owner has set the vCard.
             stored(&row.value)?.children().try_for_each(|vcard| self.out.element(vcard))?;
         }
-        for Member { user, affiliation, nick, reason, hats, subscription } in self.store.room_members(room)? {
+        for Membership { user, affiliation, nick, reason, hats, subscription } in
+            self.store.room_members(room)?
+        {
             let hats = hats.iter().map(|hat| {
                 Element::builder("hat", EXTENSION)
                     .set(name!("uri"), &hat.uri)

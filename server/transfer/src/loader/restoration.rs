@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use althing_modules::rooms::export::ExportedSettings;
-use althing_modules::rooms::operator::{Change, Member, Update};
+use althing_modules::rooms::operator::{Change, Membership, Update};
 use althing_moving::model::{EmbeddedFile, Origin, Record};
 use althing_proto::jid::{self, BareJid};
 use althing_proto::muc::Affiliation;
@@ -57,7 +57,7 @@ fn bare(address: &str) -> Option<BareJid> {
     jid::parse(address).ok().map(|jid| jid.into_bare())
 }
 
-fn affiliation_of(members: &[Member], user: &BareJid) -> Affiliation {
+fn affiliation_of(members: &[Membership], user: &BareJid) -> Affiliation {
     members.iter().find(|member| member.user == *user).map_or(Affiliation::None, |member| member.affiliation)
 }
 
@@ -240,9 +240,9 @@ impl<'a> Loader<'a> {
     }
 
     /// The nickname is a separate change, because someone else may have taken it.
-    fn add_member(&mut self, origin: &Origin, room: &BareJid, member: Member) {
+    fn add_member(&mut self, origin: &Origin, room: &BareJid, member: Membership) {
         let subscribe = member.subscriber().map(|subscriber| Change::Subscribe(vec![subscriber]));
-        let Member { user, affiliation, nick, reason, hats, subscription } = member;
+        let Membership { user, affiliation, nick, reason, hats, subscription } = member;
         let update =
             Update { affiliations: [(user.clone(), affiliation)].into(), reason, ..Update::default() };
         let mut send = |change: Change| self.store.server.perform(Action::ChangeRoom { room, change });
@@ -325,16 +325,16 @@ impl<'a> Loader<'a> {
 
 /// Why the subscription of `member` would give the user more than it did when the room had the `earlier` settings.
 fn subscription_obstacle(
-    member: &Member,
+    member: &Membership,
     earlier: &ExportedSettings,
     current: &ExportedSettings,
 ) -> Option<&'static str> {
     let subscription = member.subscription.as_ref()?;
-    if current.has_password {
+    if current.has_password() {
         Some("this room has a password")
     } else if subscription.is_muted {
         Some("a moderator had muted the user")
-    } else if subscription.owns_membership && current.is_members_only && !earlier.is_members_only {
+    } else if subscription.owns_membership && current.is_members_only() && !earlier.is_members_only() {
         Some("this room has become members-only")
     } else {
         None

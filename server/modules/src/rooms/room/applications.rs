@@ -13,7 +13,7 @@ use althing_proto::stanza::{MessageType, StanzaCondition};
 use althing_proto::xml::Element;
 
 use super::occupants::{Cause, Occupant, Review};
-use super::rights::{AffiliationChange, Member, UNAPPROVED};
+use super::rights::{AffiliationChange, Membership, UNAPPROVED};
 use super::{Handled, Incoming, Room, Sender, bad_request, require, text_element};
 
 /// The `FORM_TYPE` of a request for voice.
@@ -203,7 +203,8 @@ impl Room {
     }
 
     pub(super) fn end_unapproved_registration(&mut self, user: BareJid) {
-        if self.settings.options.is_members_only && self.members.get(&user).is_some_and(Member::is_unapproved)
+        if self.settings.options.is_members_only
+            && self.members.get(&user).is_some_and(Membership::is_unapproved)
         {
             self.change_affiliation(&AffiliationChange::new(user, Affiliation::None), None);
         }

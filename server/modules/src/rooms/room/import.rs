@@ -18,7 +18,7 @@ use althing_storage::{AccountId, MAX_DOCUMENT_BYTES, RoomChange, RoomData, impor
 use super::lifecycle::{Phase, Settings};
 use super::messages::{MAX_SUBJECT_BYTES, Subject};
 use super::rights::UNAPPROVED;
-use super::{Hat, Member, filtered};
+use super::{Hat, Membership, filtered};
 use crate::pubsub::import::UnusedOption;
 use crate::rooms::options::PREFIX;
 use crate::rooms::subscriptions::Subscription;
@@ -53,7 +53,7 @@ pub enum RoomImportError {
 pub struct ImportedRoom {
     jid: BareJid,
     settings: Settings,
-    members: BTreeMap<BareJid, Member>,
+    members: BTreeMap<BareJid, Membership>,
     /// The members whose accounts were deleted here. Their names may belong to others by now.
     deleted: BTreeSet<BareJid>,
     vcard: Option<Vec<u8>>,
@@ -63,7 +63,7 @@ pub struct ImportedRoom {
     old_secret: Option<[u8; 32]>,
 }
 
-fn row(member: &Member) -> anyhow::Result<RoomChange> {
+fn row(member: &Membership) -> anyhow::Result<RoomChange> {
     let (user, value) = (member.user.clone(), Some(member.to_row()?.into()));
     Ok(RoomChange::Affiliation { user, value, outlasts_account: member.is_banned() })
 }
@@ -164,7 +164,7 @@ impl ImportedRoom {
         let nick =
             address.as_ref().ok().and_then(|address| Some(address.as_ref()?.resource().as_str().to_owned()));
         if affiliation != Affiliation::None {
-            self.members.insert(user.clone(), Member { nick, ..Member::new(user, affiliation) });
+            self.members.insert(user.clone(), Membership { nick, ..Membership::new(user, affiliation) });
         }
         address.map(|_| self.members.len()).map_err(|_| RoomImportError::ReservedNick)
     }
@@ -178,7 +178,7 @@ impl ImportedRoom {
         mut subscription: Subscription,
     ) -> Result<usize, RoomImportError> {
         let domain = BareJid::from_parts(None, user.domain());
-        if self.members.get(&user).or_else(|| self.members.get(&domain)).is_some_and(Member::is_banned) {
+        if self.members.get(&user).or_else(|| self.members.get(&domain)).is_some_and(Membership::is_banned) {
             return Err(RoomImportError::BannedSubscriber);
         }
         let address = self.jid.with_resource_str(nick).map_err(|_| RoomImportError::SubscriberNick)?;
@@ -188,7 +188,7 @@ impl ImportedRoom {
         }
         subscription.owns_membership |= !self.members.contains_key(&user);
         let reason = (!self.settings.options.is_members_only).then(|| UNAPPROVED.to_owned());
-        let new = Member { reason, ..Member::new(user.clone(), Affiliation::Member) };
+        let new = Membership { reason, ..Membership::new(user.clone(), Affiliation::Member) };
         let member = self.members.entry(user).or_insert(new);
         subscription.owns_nick |= member.nick.is_none();
         member.nick = nick;
@@ -202,7 +202,7 @@ impl ImportedRoom {
         self.deleted.insert(user);
     }
 
-    fn stored_members(&self) -> impl Iterator<Item = &Member> {
+    fn stored_members(&self) -> impl Iterator<Item = &Membership> {
         self.members.values().filter(|member| member.is_banned() || !self.deleted.contains(&member.user))
     }
 
@@ -238,7 +238,7 @@ impl ImportedRoom {
 
     /// Whether somebody other than a banned user has an affiliation. Otherwise the room would be deleted as abandoned.
     pub fn has_members(&self) -> bool {
-        !self.stored_members().all(Member::is_banned)
+        !self.stored_members().all(Membership::is_banned)
     }
 
     fn settings_row(&self) -> anyhow::Result<RoomChange> {
@@ -284,11 +284,11 @@ impl ImportedRoom {
         &self,
         stored: impl Iterator<Item = &'a [u8]>,
     ) -> anyhow::Result<Vec<RoomChange>> {
-        let stored = stored.map(|row| Member::from_row(row).map(|member| (member.user.clone(), member)));
+        let stored = stored.map(|row| Membership::from_row(row).map(|member| (member.user.clone(), member)));
         let mut stored = stored.collect::<Result<BTreeMap<_, _>, _>>()?;
         let mut changes = Vec::new();
         for member in self.stored_members() {
-            let is_same = |here: Member| {
+            let is_same = |here: Membership| {
                 here.is_banned()
                     || here.affiliation == member.affiliation
                         && (member.nick.is_none() || here.nick == member.nick)
@@ -307,7 +307,7 @@ impl ImportedRoom {
     /// All data but the messages.
     pub fn rows(&self, now: Timestamp, recreates: bool) -> anyhow::Result<Vec<RoomData>> {
         // Bans come first, and one owner with the settings: the room can be entered from then on.
-        let mut members: Vec<&Member> = self.stored_members().collect();
+        let mut members: Vec<&Membership> = self.stored_members().collect();
         members.sort_by_key(|member| member.affiliation);
         let first = usize::from(!members.is_empty());
         members.rotate_right(first);

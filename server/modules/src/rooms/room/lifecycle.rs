@@ -17,7 +17,7 @@ use althing_storage::{RoomChange, RoomTombstone};
 use super::applications::form_in;
 use super::messages::Subject;
 use super::occupants::Cause;
-use super::rights::{AffiliationChange, Member, check_reason, reason_in};
+use super::rights::{AffiliationChange, Membership, check_reason, reason_in};
 use super::{Handled, Room, Sender, bad_request, not_found, require, text_element};
 use crate::rooms::operator::{Change, RoomOption, Update, with_condition};
 use crate::rooms::options::{FORM_TYPE, Options, PREFIX};
@@ -176,7 +176,7 @@ impl Room {
         self.draft
             .changes
             .push(RoomChange::Created { by: owner.clone(), limit: is_limited.then_some(limit) });
-        self.put_member(Member::new(owner.clone(), Affiliation::Owner));
+        self.put_member(Membership::new(owner.clone(), Affiliation::Owner));
         Ok(())
     }
 
@@ -330,7 +330,7 @@ impl Room {
                 Phase::Locked(_) | Phase::Destroyed(_) => true,
                 Phase::Open => {
                     !self.settings.options.is_persistent && self.subscribers.is_empty()
-                        || self.settings.needs_members() && self.members.values().all(Member::is_banned)
+                        || self.settings.needs_members() && self.members.values().all(Membership::is_banned)
                 }
             }
     }

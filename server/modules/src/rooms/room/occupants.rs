@@ -20,7 +20,7 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 
 use super::lifecycle::Phase;
-use super::rights::Member;
+use super::rights::Membership;
 use super::{MAX_ANSWER_BYTES, Room, STEP_STORED_BYTES, text_element};
 
 /// An occupant. The store has it in this form, so the fields never change.
@@ -371,11 +371,13 @@ impl Room {
             Review::Ended(client) => self.remove_client(&client, &Cause::default().with(Status::Failure)),
             Review::Replaced(client) => self.notify(&client, Notice::Check),
             Review::Registration(user) => self.end_unapproved_registration(user),
-            Review::Deleted(user) => self.announce_affiliation(&Member::new(user, Affiliation::None)),
+            Review::Deleted(user) => self.announce_affiliation(&Membership::new(user, Affiliation::None)),
             Review::Domain(domain) => self.review_domain(domain),
             Review::Affiliation(user) => {
                 let member = self.members.get(&user).cloned();
-                self.announce_affiliation(&member.unwrap_or_else(|| Member::new(user, Affiliation::None)));
+                self.announce_affiliation(
+                    &member.unwrap_or_else(|| Membership::new(user, Affiliation::None)),
+                );
             }
             Review::Role { nick, role, codes, actor, reason } => {
                 let (actor, reason) = (actor.as_deref(), reason.as_deref());

@@ -28,9 +28,9 @@ const MAX_HATS_BYTES: usize = 1_024;
 /// replace it by confirming the membership. Stored members have this text, so it never changes.
 pub(super) const UNAPPROVED: &str = "Registered without approval";
 
-/// The affiliation of a user. The store has it in this form, so the fields never change.
+/// The affiliation and subscription of a user. The store has it in this form, so the fields never change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
+pub struct Membership {
     /// The user, or a banned domain.
     pub user: BareJid,
     /// The affiliation.
@@ -55,9 +55,9 @@ pub struct Hat {
     pub title: String,
 }
 
-impl Member {
+impl Membership {
     pub(super) fn new(user: BareJid, affiliation: Affiliation) -> Self {
-        Member { user, affiliation, nick: None, reason: None, hats: Vec::new(), subscription: None }
+        Membership { user, affiliation, nick: None, reason: None, hats: Vec::new(), subscription: None }
     }
 
     /// Reads the row of an affiliation.
@@ -65,9 +65,9 @@ impl Member {
     /// # Errors
     /// The row is damaged.
     pub fn from_row(row: &[u8]) -> Result<Self, WireError> {
-        let (member, rest) = wire::decode_first::<Member>(row)?;
+        let (member, rest) = wire::decode_first::<Membership>(row)?;
         let subscription = (!rest.is_empty()).then(|| wire::decode(rest)).transpose()?;
-        Ok(Member { subscription, ..member })
+        Ok(Membership { subscription, ..member })
     }
 
     pub(super) fn to_row(&self) -> Result<Vec<u8>, WireError> {
@@ -197,7 +197,7 @@ impl Room {
             return Affiliation::Outcast;
         }
         if self.facts.blocked.contains(user, &self.facts.config)
-            && self.members.get(user).is_none_or(Member::is_unapproved)
+            && self.members.get(user).is_none_or(Membership::is_unapproved)
         {
             return Affiliation::Outcast;
         }
@@ -205,7 +205,7 @@ impl Room {
             self.members.get(&BareJid::from_parts(None, user.domain())).filter(|domain| domain.is_banned())
         };
         // Such a registration has ended with the change of the room, even if its row is still to be deleted.
-        let is_void = |member: &Member| self.settings.options.is_members_only && member.is_unapproved();
+        let is_void = |member: &Membership| self.settings.options.is_members_only && member.is_unapproved();
         self.members
             .get(user)
             .filter(|member| !is_void(member))
@@ -233,7 +233,7 @@ impl Room {
             Affiliation::None if options.is_members_only => Role::None,
             Affiliation::None if options.is_moderated => Role::Visitor,
             Affiliation::Member
-                if options.is_moderated && self.members.get(user).is_some_and(Member::is_unapproved) =>
+                if options.is_moderated && self.members.get(user).is_some_and(Membership::is_unapproved) =>
             {
                 Role::Visitor
             }
@@ -242,7 +242,7 @@ impl Room {
         }
     }
 
-    pub(super) fn take_member(&mut self, user: &BareJid) -> Option<Member> {
+    pub(super) fn take_member(&mut self, user: &BareJid) -> Option<Membership> {
         self.remember_affiliation(user);
         let member = self.members.remove(user)?;
         self.subscribers.remove(user);
@@ -251,7 +251,7 @@ impl Room {
         Some(member)
     }
 
-    pub(super) fn put_member(&mut self, member: Member) {
+    pub(super) fn put_member(&mut self, member: Membership) {
         self.remember_affiliation(&member.user);
         self.reserved.extend(member.nick.clone().map(|nick| (nick, member.user.clone())));
         self.subscribers.extend(member.subscription.is_some().then(|| member.user.clone()));
@@ -259,7 +259,7 @@ impl Room {
         self.members.insert(member.user.clone(), member);
     }
 
-    pub(super) fn users_with(&self, affiliation: Affiliation) -> impl Iterator<Item = &Member> {
+    pub(super) fn users_with(&self, affiliation: Affiliation) -> impl Iterator<Item = &Membership> {
         self.members.values().filter(move |member| member.affiliation == affiliation)
     }
 
@@ -479,8 +479,8 @@ impl Room {
     pub(super) fn change_affiliation(&mut self, change: &AffiliationChange, actor: Option<&str>) {
         let AffiliationChange { user, affiliation, nick, reason } = change;
         let old_role = self.default_role(user);
-        let old = self.take_member(user).unwrap_or_else(|| Member::new(user.clone(), Affiliation::None));
-        let mut member = Member { reason: reason.clone(), ..Member::new(user.clone(), *affiliation) };
+        let old = self.take_member(user).unwrap_or_else(|| Membership::new(user.clone(), Affiliation::None));
+        let mut member = Membership { reason: reason.clone(), ..Membership::new(user.clone(), *affiliation) };
         if *affiliation >= Affiliation::Member {
             member.nick = nick.clone().or(old.nick).filter(|nick| !nick.is_empty());
             member.hats = old.hats;
@@ -531,7 +531,7 @@ impl Room {
     }
 
     /// §10.3: tells the clients in a non-anonymous room whom they have to encrypt for.
-    pub(super) fn announce_affiliation(&mut self, member: &Member) {
+    pub(super) fn announce_affiliation(&mut self, member: &Membership) {
         if self.draft.outbox_load.is_overfull() {
             self.reviews.push_back(super::Review::Affiliation(member.user.clone()));
         } else if self.settings.options.is_non_anonymous {
@@ -580,7 +580,7 @@ impl Room {
             "only members have hats: give the user an affiliation first",
         )?;
         if let Some(member) = self.take_member(user) {
-            self.put_member(Member { hats, ..member });
+            self.put_member(Membership { hats, ..member });
         }
         self.roles_of(user).iter().for_each(|(nick, role)| self.set_role(nick, *role, &Cause::default()));
         Ok(())

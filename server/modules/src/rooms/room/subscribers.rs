@@ -11,7 +11,7 @@ use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition, StanzaError};
 use althing_proto::xml::Element;
 
 use super::occupants::{Cause, Review};
-use super::rights::{AffiliationChange, Member, UNAPPROVED};
+use super::rights::{AffiliationChange, Membership, UNAPPROVED};
 use super::{Handled, Incoming, Room, Sender, bad_request, require, text_element};
 use crate::rooms::options::Options;
 use crate::rooms::subscriptions::{MUCSUB, Node, Subscriber, Subscription};
@@ -235,10 +235,10 @@ impl Room {
         let is_muted = self.default_role(&user) > Role::Visitor
             && present.iter().any(|(_, role)| *role == Role::Visitor);
         let is_new = self.affiliation(&user) < Affiliation::Member;
-        let mut member = self.take_member(&user).filter(|_| !is_new).unwrap_or_else(|| Member {
+        let mut member = self.take_member(&user).filter(|_| !is_new).unwrap_or_else(|| Membership {
             // Only an operator gets this far in a members-only room, where an unapproved membership is void.
             reason: (!self.settings.options.is_members_only).then(|| UNAPPROVED.to_owned()),
-            ..Member::new(user.clone(), Affiliation::Member)
+            ..Membership::new(user.clone(), Affiliation::Member)
         });
         member.subscription = Some(match member.subscription.take() {
             Some(earlier) => Subscription { nodes, ..earlier },
@@ -273,7 +273,7 @@ impl Room {
             self.reviews.push_back(Review::Affiliation(user.clone()));
         } else {
             let nick = member.nick.filter(|_| !subscription.owns_nick);
-            self.put_member(Member { nick, subscription: None, ..member });
+            self.put_member(Membership { nick, subscription: None, ..member });
         }
     }
 
@@ -292,7 +292,10 @@ impl Room {
     pub(super) fn end_subscriptions_of_banned_domains(&mut self) {
         let must_end = |user: &&BareJid| {
             self.subscription_of(user).is_some_and(|it| it.owns_membership)
-                && self.members.get(&BareJid::from_parts(None, user.domain())).is_some_and(Member::is_banned)
+                && self
+                    .members
+                    .get(&BareJid::from_parts(None, user.domain()))
+                    .is_some_and(Membership::is_banned)
         };
         let ended: Vec<_> = self.subscribers.iter().filter(must_end).cloned().collect();
         ended.iter().for_each(|user| self.end_subscription(user));
@@ -322,8 +325,8 @@ impl Room {
     pub(super) fn check_role_of_absent(&self, user: &BareJid, role: Role) -> Handled {
         let text = "this subscriber is not in the room: make the user an admin instead";
         require(role != Role::Moderator, StanzaCondition::NotAllowed, text)?;
-        let needs_approval =
-            self.settings.options.is_moderated && self.members.get(user).is_some_and(Member::is_unapproved);
+        let needs_approval = self.settings.options.is_moderated
+            && self.members.get(user).is_some_and(Membership::is_unapproved);
         let text = "this subscriber is not in the room: make the user a member instead";
         require(role != Role::Participant || !needs_approval, StanzaCondition::NotAllowed, text)
     }

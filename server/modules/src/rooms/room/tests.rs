@@ -490,7 +490,7 @@ fn golden_bytes() {
         assert_eq!(wire::encode(&value).unwrap(), bytes);
         value
     }
-    let member: Member = assert_stable(b"\x03u@d\x03\x01\x01n\x01\x01r\x01\x01u\x01t");
+    let member: Membership = assert_stable(b"\x03u@d\x03\x01\x01n\x01\x01r\x01\x01u\x01t");
     assert_eq!(
         (member.affiliation.name(), member.nick.as_deref(), &*member.hats[0].title),
         ("admin", Some("n"), "t")

@@ -153,7 +153,9 @@ impl Room {
         subscription.owns_membership = read.owns_membership;
         subscription.owns_nick = read.owns_nick;
         subscription.is_muted = read.is_muted;
-        self.rows.subscribe(user.clone(), &read.nick, subscription)?;
+        self.rows
+            .subscribe(user.clone(), &read.nick, subscription)
+            .map_err(|error| Unusable::Broken(error.to_string()))?;
         self.affiliated.insert(user);
         self.subscribers += 1;
         Ok(())

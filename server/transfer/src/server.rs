@@ -7,6 +7,7 @@ use tokio::runtime::Handle;
 use althing_base::config::OwnSettings;
 use althing_cluster::feature::Feature;
 use althing_modules::rooms::operator::Change;
+use althing_modules::rooms::subscriptions::Subscriber;
 use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
 use althing_proto::roster::Subscription;
@@ -68,6 +69,11 @@ pub trait Server {
 
     /// Performs an action. Returns `false` if it is incomplete, as its variant describes.
     fn perform(&mut self, _action: Action<'_>) -> anyhow::Result<bool> {
+        bail!(ONLY_QUERIES)
+    }
+
+    /// Subscribes a user to a room (MucSub).
+    fn subscribe(&mut self, _room: &BareJid, _subscriber: Subscriber) -> anyhow::Result<()> {
         bail!(ONLY_QUERIES)
     }
 

@@ -40,7 +40,7 @@ use althing_storage::{GetAccountIds, GetRoomHead, GetSend, MAX_PAGE, RoomRequest
 
 use super::commands::CommandSource;
 use super::foreign::Delivery;
-use super::operator::{Change, with_condition};
+use super::operator::{Change, SubscriptionChange, with_condition};
 use super::other_servers::Outboxes;
 use super::publisher::Publisher;
 use super::room::{Facts, Found, Incoming, Read, Room, Sender, Step, needs_commands, retracted_id};
@@ -505,18 +505,18 @@ impl Actor<'_> {
                 if is_repeated {
                     return Ok(None);
                 }
-                let Ok(change) = wire::decode(change) else {
-                    return Ok(Some(
-                        "the room's node runs a release that does not support this change".to_owned(),
-                    ));
-                };
-                let result = match change {
-                    Change::Moderate { ids, reason } => {
+                let result = match (SubscriptionChange::decode(change), wire::decode(change)) {
+                    (Some(change), _) => room.apply_subscription_change(change),
+                    (None, Ok(Change::Moderate { ids, reason })) => {
                         let messages = purge::read_unretracted(self.node, self.jid, &ids).await?;
                         let sender = self.sender(room, self.jid, None);
                         room.moderate_all(sender, id, messages, reason.as_deref()).map_err(with_condition)
                     }
-                    change => room.apply_change(change),
+                    (None, Ok(change)) => room.apply_change(change),
+                    (None, Err(_)) => {
+                        let text = "the room's node runs a release that does not support this change";
+                        return Ok(Some(text.to_owned()));
+                    }
                 };
                 return Ok(result.err().map(|error| error.text.clone().unwrap_or(error.to_string())));
             }

@@ -85,7 +85,7 @@ use super::roster::storage_failed;
 use super::{Module, Spec};
 
 pub use host::{submit, supervise};
-pub use room::{ImportedRoom, RoomImportError, trim_nick};
+pub use room::{ImportedRoom, RoomImportError, SubscriberImportError, trim_nick};
 
 /// The module.
 pub(super) const MODULE: Rooms = Rooms;

@@ -158,11 +158,27 @@ pub enum Change {
     /// An update of one member of an existing room, which also reserves a nickname. An empty one ends the reservation. Since
     /// version 6.
     UpdateWithNick(Update, String),
-    /// Subscribes local users (MucSub), all or none. Those without a membership get one that ends with the subscription. Since
-    /// version 9.
+}
+
+/// A change of a room's subscribers (MucSub). [`Change`] is frozen, so it travels in place of one, with a number that no `Change`
+/// has. Since version 9: fields never change, and new cases are added at the end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum SubscriptionChange {
+    /// Subscribes local users, all or none. Those without a membership get one that ends with the subscription.
     Subscribe(Vec<Subscriber>),
-    /// Ends the subscription of a user, if there is one. Since version 9.
+    /// Ends the subscription of a user, if there is one.
     Unsubscribe(BareJid),
+}
+
+impl SubscriptionChange {
+    /// The first byte of the encoding. `AddedRequest` has the next number.
+    const TAG: u8 = 249;
+
+    /// `None` if the content of a [`Request::Operator`] is something else.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        wire::decode(bytes.strip_prefix(&[Self::TAG])?).ok()
+    }
 }
 
 /// Changes that a room makes completely or not at all.
@@ -195,8 +211,6 @@ impl Change {
             Change::Destroy { .. } => "destroyed",
             Change::Moderate { .. } => "messages removed",
             Change::Erase(_) => "user erased",
-            Change::Subscribe(_) => "subscribed",
-            Change::Unsubscribe(_) => "unsubscribed",
         }
     }
 
@@ -216,14 +230,7 @@ impl Change {
             }
             Change::Kick { reason, .. } | Change::Destroy { reason, .. } => check_reason(reason.as_deref()),
             Change::Moderate { reason, .. } => check_reason(reason.as_deref()),
-            Change::Erase(_) | Change::Unsubscribe(_) => Ok(()),
-            Change::Subscribe(subscribers) => {
-                if subscribers.len() > MAX_UPDATED_AFFILIATIONS {
-                    let text = format!("one request can subscribe at most {MAX_UPDATED_AFFILIATIONS} users");
-                    return Err(RoomError::Invalid(text));
-                }
-                subscribers.iter().try_for_each(|subscriber| check_text("the nickname", &subscriber.nick))
-            }
+            Change::Erase(_) => Ok(()),
             Change::UpdateWithNick(update, nick) => {
                 check_text("the nickname", nick)?;
                 Change::Update(update.clone()).check()
@@ -245,7 +252,6 @@ impl Change {
     fn without_subscriptions(&self) -> Result<Change, RoomError> {
         let mut change = self.clone();
         let options = match &mut change {
-            Change::Subscribe(_) | Change::Unsubscribe(_) => return Err(RoomError::OlderNode),
             Change::Create { options, .. } | Change::Configure(options) => options,
             Change::Update(update) | Change::UpdateWithNick(update, _) => &mut update.options,
             _ => return Ok(change),
@@ -263,9 +269,6 @@ impl Change {
                 let members = update.affiliations.iter().filter(|(_, new)| **new >= Affiliation::Member);
                 members.map(|(user, _)| user).filter(|user| node.serves(user.domain().as_str())).collect()
             }
-            Change::Subscribe(_) => {
-                self.new_members().into_iter().filter(|user| node.serves(user.domain().as_str())).collect()
-            }
             _ => Vec::new(),
         }
     }
@@ -275,7 +278,6 @@ impl Change {
         match self {
             Change::Create { owner, .. } => vec![owner],
             Change::Affiliate { user, affiliation, .. } if *affiliation >= Affiliation::Member => vec![user],
-            Change::Subscribe(subscribers) => subscribers.iter().map(|subscriber| &subscriber.user).collect(),
             Change::Update(update) | Change::UpdateWithNick(update, _) => {
                 let members = update.affiliations.iter().filter(|(_, new)| **new >= Affiliation::Member);
                 members.map(|(user, _)| user).collect()
@@ -669,10 +671,7 @@ pub async fn change(
         true => change.clone(),
         false => change.without_subscriptions()?,
     };
-    if let Some(user) = change.new_members().into_iter().find(|user| node.separates(room, user)) {
-        let text = format!("domain isolation separates {user} from {room}");
-        return Err(RoomError::Refused { condition: StanzaCondition::NotAllowed, text });
-    }
+    check_isolation(node, room, &change.new_members())?;
     let has_older_node = !node.links.supports(ProtocolFeature::RoomUpdates);
     if has_older_node && matches!(change, Change::Update(_) | Change::Moderate { .. } | Change::Erase(_)) {
         return Err(RoomError::OlderNode);
@@ -682,10 +681,7 @@ pub async fn change(
         return Err(RoomError::OlderNode);
     }
     try_join_all(change.needed_accounts(node).into_iter().map(|user| check_account(node, user))).await?;
-    let newcomers = change.new_members().into_iter().cloned().collect();
-    if let Some(bot) = excluded_bots(node, room, newcomers).await?.first() {
-        return Err(RoomError::Refused { condition: StanzaCondition::NotAllowed, text: exclusion_text(bot) });
-    }
+    check_bots(node, room, &change.new_members()).await?;
     if let Err(text) = requests::ask(node, room, Request::Operator(wire::encode(change)?.into())).await {
         return Err(match read_refusal(&text) {
             Some(refusal) => refusal,
@@ -694,9 +690,7 @@ pub async fn change(
         });
     }
     let (user, affiliation) = match change {
-        Change::Create { owner: user, .. } | Change::SetHats { user, .. } | Change::Unsubscribe(user) => {
-            (Some(user.as_str()), None)
-        }
+        Change::Create { owner: user, .. } | Change::SetHats { user, .. } => (Some(user.as_str()), None),
         Change::Affiliate { user, affiliation, .. } => (Some(user.as_str()), Some(affiliation.name())),
         Change::Kick { nick, .. } => (Some(nick.as_str()), None),
         Change::Configure(_)
@@ -704,16 +698,11 @@ pub async fn change(
         | Change::Update(_)
         | Change::UpdateWithNick(..)
         | Change::Moderate { .. }
-        | Change::Subscribe(_)
         | Change::Erase(_) => (None, None),
     };
     let log = |change: &str, user: Option<&str>, affiliation: Option<&str>| {
         tracing::info!(jid = %room, change, user, affiliation, "room changed by {role}");
     };
-    if let Change::Subscribe(subscribers) = change {
-        subscribers.iter().for_each(|subscriber| log(change.result(), Some(subscriber.user.as_str()), None));
-        return Ok(());
-    }
     let (Change::Update(update) | Change::UpdateWithNick(update, _)) = change else {
         log(change.result(), user, affiliation);
         return Ok(());
@@ -725,6 +714,86 @@ pub async fn change(
         log("affiliation set", Some(user.as_str()), Some(affiliation.name()));
     }
     Ok(())
+}
+
+/// Changes the subscribers of a room. The log names `role` as the author.
+///
+/// # Errors
+/// As for [`change`].
+#[doc(hidden)]
+pub async fn change_subscriptions(
+    node: &Arc<NodeContext>,
+    room: &BareJid,
+    change: &SubscriptionChange,
+    role: impl Display,
+) -> Result<(), RoomError> {
+    check_address(node, room)?;
+    if !node.links.supports(ProtocolFeature::RoomSubscriptions) {
+        return Err(RoomError::OlderNode);
+    }
+    let (result, users) = match change {
+        SubscriptionChange::Subscribe(subscribers) => {
+            check_subscribers(node, room, subscribers).await?;
+            ("subscribed", users_of(subscribers))
+        }
+        SubscriptionChange::Unsubscribe(user) => ("unsubscribed", vec![user]),
+    };
+    let bytes = wire::encode(&(SubscriptionChange::TAG, change))?;
+    if let Err(text) = requests::ask(node, room, Request::Operator(bytes.into())).await {
+        return Err(read_refusal(&text).unwrap_or(RoomError::Unanswered(text)));
+    }
+    for user in users {
+        tracing::info!(jid = %room, change = result, user = user.as_str(), "room changed by {role}");
+    }
+    Ok(())
+}
+
+fn users_of(subscribers: &[Subscriber]) -> Vec<&BareJid> {
+    subscribers.iter().map(|subscriber| &subscriber.user).collect()
+}
+
+/// Checks what does not depend on the state of the room.
+async fn check_subscribers(
+    node: &Arc<NodeContext>,
+    room: &BareJid,
+    subscribers: &[Subscriber],
+) -> Result<(), RoomError> {
+    if subscribers.len() > MAX_UPDATED_AFFILIATIONS {
+        let text = format!("one request can subscribe at most {MAX_UPDATED_AFFILIATIONS} users");
+        return Err(RoomError::Invalid(text));
+    }
+    subscribers.iter().try_for_each(|subscriber| check_text("the nickname", &subscriber.nick))?;
+    let users = users_of(subscribers);
+    check_isolation(node, room, &users)?;
+    let mut checks = Vec::new();
+    for user in &users {
+        if node.serves(user.domain().as_str()) {
+            checks.push(check_account(node, user));
+        }
+    }
+    try_join_all(checks).await?;
+    check_bots(node, room, &users).await
+}
+
+fn check_isolation(node: &NodeContext, room: &BareJid, newcomers: &[&BareJid]) -> Result<(), RoomError> {
+    let Some(user) = newcomers.iter().find(|user| node.separates(room, user)) else { return Ok(()) };
+    let text = format!("domain isolation separates {user} from {room}");
+    Err(RoomError::Refused { condition: StanzaCondition::NotAllowed, text })
+}
+
+/// Refuses a bot that would stop an encrypted group.
+async fn check_bots(
+    node: &Arc<NodeContext>,
+    room: &BareJid,
+    newcomers: &[&BareJid],
+) -> Result<(), RoomError> {
+    let newcomers = newcomers.iter().copied().cloned().collect();
+    match excluded_bots(node, room, newcomers).await?.first() {
+        Some(bot) => {
+            Err(RoomError::Refused { condition: StanzaCondition::NotAllowed, text: exclusion_text(bot) })
+        }
+        None => Ok(()),
+    }
 }
 
 /// Checks that `user` has an account. One whom a source of accounts knows gets it.

@@ -90,7 +90,7 @@ pub(super) use bots::{BotCopy, appointees};
 pub(super) use commands::needs_commands;
 pub use erasure::Erasure;
 pub(super) use fan_out::{FanOut, Purpose};
-pub use import::{ImportedRoom, RoomImportError};
+pub use import::{ImportedRoom, RoomImportError, SubscriberImportError};
 pub(super) use invitations::invitees;
 use journal::Journal;
 use lifecycle::Phase;

@@ -11,8 +11,11 @@ use althing_admin::operations::Operation;
 use althing_admin::operations::contacts::PutContact;
 use althing_admin::operations::domains::{GetDomainSettings, PutDomain, PutDomainSettings};
 use althing_admin::operations::groups::SetGroupVisibility;
+use althing_admin::operations::rooms::subscribers::{AddRoomSubscribers, RoomSubscriber};
 use althing_base::config::OwnSettings;
+use althing_modules::rooms::subscriptions::Subscriber;
 use althing_modules::upload::Absence;
+use althing_proto::jid::BareJid;
 use althing_storage::{self as storage, Command, DiskFile, FindPerson, Imported, Person, Query};
 use althing_transfer::{Action, ImportSettings, Observer, Server, Store};
 
@@ -154,6 +157,11 @@ impl Server for Connection {
             Answer::Done { changed } if is_replication => changed,
             _ => true,
         })
+    }
+
+    fn subscribe(&mut self, room: &BareJid, subscriber: Subscriber) -> anyhow::Result<()> {
+        let input = json!({ "room": room.as_str(), "subscribers": [RoomSubscriber::from(subscriber)] });
+        Connection::ask(self, operation::<AddRoomSubscribers>(input)).map(drop)
     }
 
     fn close(self: Box<Self>) -> anyhow::Result<()> {

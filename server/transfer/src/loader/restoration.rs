@@ -241,30 +241,37 @@ impl<'a> Loader<'a> {
 
     /// The nickname is a separate change, because someone else may have taken it.
     fn add_member(&mut self, origin: &Origin, room: &BareJid, member: Membership) {
-        let subscribe = member.subscriber().map(|subscriber| Change::Subscribe(vec![subscriber]));
+        let mut subscriber = member.subscriber();
         let Membership { user, affiliation, nick, reason, hats, subscription } = member;
         let update =
             Update { affiliations: [(user.clone(), affiliation)].into(), reason, ..Update::default() };
-        let mut send = |change: Change| self.store.server.perform(Action::ChangeRoom { room, change });
+        let server = &mut self.store.server;
+        // A subscription reserves the nickname itself.
+        let nick = nick.filter(|_| subscriber.is_none());
         // A membership that comes only from subscribing has to end with the subscription again.
-        let (first, subscribe) = match subscribe {
-            Some(subscribe) if subscription.is_some_and(|it| it.owns_membership) => (subscribe, None),
-            subscribe => (Change::Update(update.clone()), subscribe),
+        let owns_membership = subscription.is_some_and(|it| it.owns_membership);
+        let added = match subscriber.take_if(|_| owns_membership) {
+            Some(subscriber) => server.subscribe(room, subscriber),
+            None => {
+                server.perform(Action::ChangeRoom { room, change: Change::Update(update.clone()) }).map(drop)
+            }
         };
-        let nick = nick.filter(|_| subscribe.is_none() && matches!(first, Change::Update(_)));
-        if let Err(error) = send(first) {
+        if let Err(error) = added {
             self.report.skip_of(Some(room), origin, 1, &format!("a membership was not restored: {error}"));
             return;
         }
+        let mut errors = Vec::new();
+        if let Some(subscriber) = subscriber {
+            errors.extend(server.subscribe(room, subscriber).err());
+        }
         let nick = nick.map(|nick| Change::UpdateWithNick(update, nick));
         let hats = (!hats.is_empty()).then_some(Change::SetHats { user, hats });
-        for change in nick.into_iter().chain(subscribe).chain(hats) {
-            if let Err(error) = send(change) {
-                self.report.warn_of(
-                    Some(room),
-                    &format!("a nickname, subscription or hat was not restored: {error}"),
-                );
-            }
+        for change in nick.into_iter().chain(hats) {
+            errors.extend(server.perform(Action::ChangeRoom { room, change }).err());
+        }
+        for error in errors {
+            self.report
+                .warn_of(Some(room), &format!("a nickname, subscription or hat was not restored: {error}"));
         }
         self.report.count(Kind::RoomMemberships, Effect::New);
     }

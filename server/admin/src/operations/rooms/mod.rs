@@ -191,8 +191,6 @@ pub(crate) async fn change(
         }
         Change::Affiliate { user, .. } => (PutRoomMember::SPEC.name, Some(user.as_str())),
         Change::SetHats { user, .. } => ("set_room_hats", Some(user.as_str())),
-        Change::Subscribe(_) => ("subscribe_room", None),
-        Change::Unsubscribe(user) => ("unsubscribe_room", Some(user.as_str())),
         Change::Kick { nick, .. } => (KickOccupant::SPEC.name, Some(nick.as_str())),
         Change::Destroy { .. } => (DestroyRoom::SPEC.name, None),
         Change::Moderate { .. } | Change::Erase(_) => (PurgeRoomMessages::SPEC.name, None),

@@ -1,6 +1,6 @@
 //! The subscribers of rooms (MucSub), who get a room's messages without joining it.
 
-use althing_modules::rooms::operator::{self, Change};
+use althing_modules::rooms::operator::{self, SubscriptionChange};
 use althing_modules::rooms::subscriptions::{self, Node, Subscriber};
 use althing_proto::jid::BareJid;
 use althing_proto::muc::Affiliation;
@@ -78,7 +78,8 @@ impl Operation for AddRoomSubscribers {
             subscribers.push(Subscriber { user, nick, nodes: parse_nodes(&nodes)? });
         }
         let added = subscribers.iter().cloned().map(RoomSubscriber::from).collect();
-        operator::change(call.node, &room, &Change::Subscribe(subscribers), &call.caller.role).await?;
+        let change = SubscriptionChange::Subscribe(subscribers);
+        operator::change_subscriptions(call.node, &room, &change, &call.caller.role).await?;
         Ok(AddedRoomSubscribers { subscribers: added })
     }
 }
@@ -109,7 +110,8 @@ impl Operation for RemoveRoomSubscriber {
         let user = parse_member(call, &self.user, Affiliation::None)?;
         let members = operator::all_memberships(call.node, &room).await?;
         let changed = members.iter().any(|member| member.user == user && member.subscription.is_some());
-        operator::change(call.node, &room, &Change::Unsubscribe(user), &call.caller.role).await?;
+        let change = SubscriptionChange::Unsubscribe(user);
+        operator::change_subscriptions(call.node, &room, &change, &call.caller.role).await?;
         Ok(Changed { changed })
     }
 }

@@ -41,12 +41,18 @@ pub enum RoomImportError {
     /// The vCard exceeds the limit of documents.
     #[error("the vCard is larger than 1 MiB")]
     LargeVcard,
-    /// A subscriber is banned.
+}
+
+/// Why a subscriber is not imported. The texts are for the operator.
+#[derive(Debug, thiserror::Error)]
+#[doc(hidden)]
+pub enum SubscriberImportError {
+    /// The subscriber is banned.
     #[error("the subscriber is banned from the room")]
-    BannedSubscriber,
+    Banned,
     /// The nickname of a subscriber is no resourcepart, or another member has reserved it.
     #[error("the nickname of the subscriber is not valid, or belongs to another member")]
-    SubscriberNick,
+    Nick,
 }
 
 /// A persistent room.
@@ -176,15 +182,15 @@ impl ImportedRoom {
         user: BareJid,
         nick: &str,
         mut subscription: Subscription,
-    ) -> Result<usize, RoomImportError> {
+    ) -> Result<usize, SubscriberImportError> {
         let domain = BareJid::from_parts(None, user.domain());
         if self.members.get(&user).or_else(|| self.members.get(&domain)).is_some_and(Membership::is_banned) {
-            return Err(RoomImportError::BannedSubscriber);
+            return Err(SubscriberImportError::Banned);
         }
-        let address = self.jid.with_resource_str(nick).map_err(|_| RoomImportError::SubscriberNick)?;
+        let address = self.jid.with_resource_str(nick).map_err(|_| SubscriberImportError::Nick)?;
         let nick = Some(address.resource().as_str().to_owned());
         if self.members.values().any(|other| other.nick == nick && other.user != user) {
-            return Err(RoomImportError::SubscriberNick);
+            return Err(SubscriberImportError::Nick);
         }
         subscription.owns_membership |= !self.members.contains_key(&user);
         let reason = (!self.settings.options.is_members_only).then(|| UNAPPROVED.to_owned());

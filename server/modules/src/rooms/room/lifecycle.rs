@@ -19,7 +19,7 @@ use super::messages::Subject;
 use super::occupants::Cause;
 use super::rights::{AffiliationChange, Membership, check_reason, reason_in};
 use super::{Handled, Room, Sender, bad_request, not_found, require, text_element};
-use crate::rooms::operator::{Change, RoomOption, Update, with_condition};
+use crate::rooms::operator::{Change, RoomOption, SubscriptionChange, Update, with_condition};
 use crate::rooms::options::{FORM_TYPE, Options, PREFIX};
 
 /// A new room that its owner has not configured opens with the default configuration after this time (§10.1.1).
@@ -354,6 +354,22 @@ impl Room {
         self.make_change(change).map_err(with_condition)
     }
 
+    /// As [`Self::apply_change`].
+    pub(crate) fn apply_subscription_change(&mut self, change: SubscriptionChange) -> Handled {
+        if !self.settings.is_in_use() {
+            return Err(with_condition(not_found()));
+        }
+        match change {
+            SubscriptionChange::Subscribe(subscribers) => {
+                self.subscribe_for_operator(subscribers).map_err(with_condition)
+            }
+            SubscriptionChange::Unsubscribe(user) => {
+                self.end_subscription(&user);
+                Ok(())
+            }
+        }
+    }
+
     fn make_change(&mut self, change: Change) -> Handled {
         let exists = self.settings.phase != Phase::Absent;
         match change {
@@ -389,8 +405,6 @@ impl Room {
                     self.record_added_follower(&change.user);
                 }
             }
-            Change::Subscribe(subscribers) => self.subscribe_for_operator(subscribers)?,
-            Change::Unsubscribe(user) => self.end_subscription(&user),
             Change::SetHats { user, hats } => self.set_hats(&user, hats)?,
             Change::Kick { nick, reason } => {
                 self.user_named(&nick)?;

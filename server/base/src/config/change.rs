@@ -91,6 +91,7 @@ impl Config {
         config.listen = self.listen.clone();
         config.cluster = self.cluster.clone();
         config.storage = self.storage.clone();
+        config.extensions_mut().storage = self.extensions().storage.clone();
         config.extensions_mut().restore = self.extensions().restore.clone();
         config.http = self.http.clone();
         config.runtime = self.runtime.clone();

@@ -37,7 +37,7 @@ COMMANDS = [
     ("group delete staff", "delete_group ok staff"),
     ("ban add 192.0.2.1", "add_ban ok 192.0.2.1"),
     ("ban remove 192.0.2.1", "remove_ban ok 192.0.2.1"),
-    ("invite", "create_invitation ok localhost"),
+    ("invite", f"create_invitation ok localhost {ADMIN.jid}"),
     ("api-key create app --scope all", "create_key ok app"),
     ("api-key revoke app", "revoke_key ok app"),
     (f"api-key revoke {SECRET}", "revoke_key not-found"),

@@ -10,7 +10,7 @@ use super::MAX_NODES;
 /// The distance between the ports of two nodes that share an address. The web chat's demo recognizes the nodes by it.
 const PORT_STEP: usize = 100;
 
-/// What distinguishes the nodes. The first node has the same addresses in both cases.
+/// The addressing scheme of development nodes. The first node has the same addresses in both schemes.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Loopback {
     /// Node i listens on 127.0.0.(i+1).

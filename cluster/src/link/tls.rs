@@ -63,7 +63,12 @@ impl LinkTls {
         let chain = certificates("certificate", certificate)?;
         let key = PrivateKeyDer::from_pem_slice(key)
             .map_err(|error| LinkTlsError::Pem { what: "key", why: error.to_string() })?;
-        let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));
+        #[allow(
+            deprecated,
+            reason = "ring has no post-quantum key exchange; see the decisions in docs/contributors/architecture.md"
+        )]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let roots = Arc::new(roots);
         let versions = &[&rustls::version::TLS13];
 
         let mut client = ClientConfig::builder_with_provider(provider.clone())

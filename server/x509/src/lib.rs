@@ -5,6 +5,7 @@
 //!
 //! | file        | content                                                       |
 //! |-------------|---------------------------------------------------------------|
+//! | `provider`  | the cryptography of the server's TLS connections              |
 //! | `signature` | the proof that a peer has the key of its certificate          |
 //! | `verifier`  | whether a certificate is from a trusted authority, for a host |
 //! | `private`   | the same for the certificates that rustls refuses by form     |
@@ -14,11 +15,13 @@
 mod chain;
 mod explain;
 mod private;
+mod provider;
 mod signature;
 mod verifier;
 
 pub use chain::Purpose;
 pub use explain::{NO_ALTERNATIVE_NAME, SUPPORTED_KEYS, explain, explain_refusal, is_untrusted};
 pub use private::verify_private_host;
+pub use provider::crypto_provider;
 pub use signature::{algorithms, public_key, verify_tls12_signature, verify_tls13_signature};
 pub use verifier::{Authorities, PathError, TrustedPath, Verifier};

@@ -9,7 +9,7 @@ use webpki::RawPublicKeyEntity;
 /// The algorithms that are accepted for signatures of certificates and handshakes.
 #[must_use]
 pub fn algorithms() -> WebPkiSupportedAlgorithms {
-    rustls::crypto::ring::default_provider().signature_verification_algorithms
+    crate::crypto_provider().signature_verification_algorithms
 }
 
 /// The key in a certificate, which may be of version 1 or have unknown extensions.

@@ -262,7 +262,7 @@ impl Verifier {
         self: &Arc<Self>,
         versions: &[&'static SupportedProtocolVersion],
     ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::crypto_provider();
         let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
         Ok(builder.dangerous().with_custom_certificate_verifier(Arc::<Self>::clone(self)))
     }

@@ -134,7 +134,7 @@ fn client_config(authority: &Path, versions: Versions) -> Result<ClientConfig> {
     for certificate in CertificateDer::pem_file_iter(authority).with_context(place)? {
         roots.add(certificate.with_context(place)?).with_context(place)?;
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = althing_x509::crypto_provider();
     let builder = ClientConfig::builder_with_provider(provider);
     let builder = match versions {
         Versions::Any => builder.with_safe_default_protocol_versions()?,

@@ -544,13 +544,12 @@ mod tests {
             let certificate = NamedTempFile::new().unwrap();
             std::fs::write(certificate.path(), issued.cert.pem()).unwrap();
             let key = PrivateKeyDer::Pkcs8(issued.signing_key.serialize_der().into());
-            let mut config =
-                ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                    .with_safe_default_protocol_versions()
-                    .unwrap()
-                    .with_no_client_auth()
-                    .with_single_cert(vec![issued.cert.der().clone()], key)
-                    .unwrap();
+            let mut config = ServerConfig::builder_with_provider(althing_storage::x509::crypto_provider())
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_no_client_auth()
+                .with_single_cert(vec![issued.cert.der().clone()], key)
+                .unwrap();
             config.alpn_protocols = vec![protocol.to_vec()];
             let acceptor = TlsAcceptor::from(Arc::new(config));
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -21,7 +21,8 @@ impl ProxySetting {
         let value = |name: &str| environment(name).filter(|value| !value.trim().is_empty());
         let variable = |name: &str| value(name).or_else(|| value(&name.to_ascii_uppercase()));
         let url = variable(&format!("{scheme}_proxy"))?;
-        let proxy = Matcher::builder().all(url.trim()).build().intercept(&Uri::from_static("http://any"));
+        let proxy =
+            Matcher::builder().all(url.trim()).build_lossy().intercept(&Uri::from_static("http://any"));
         // After an unescaped `@`, `/` or `#`, a part of the credentials would be taken for the host.
         let is_host =
             |host: &Authority| url.rsplit_once('@').is_none_or(|(_, end)| end.starts_with(host.as_str()));
@@ -32,7 +33,7 @@ impl ProxySetting {
         let listed = variable("no_proxy").unwrap_or_default();
         let exceptions =
             listed.split([',', ' ', '\n']).map(exception).chain((scheme == "http").then_some(LOCAL_HOSTS));
-        let scope = Matcher::builder().all("any").no(Vec::from_iter(exceptions).join(",")).build();
+        let scope = Matcher::builder().all("any").no(Vec::from_iter(exceptions).join(",")).build_lossy();
         Some(ProxySetting { proxy, scope })
     }
 

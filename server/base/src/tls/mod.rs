@@ -256,7 +256,7 @@ fn server_config(
     oldest: TlsVersion,
     alpn: &[&[u8]],
 ) -> Result<ServerConfig, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = althing_storage::x509::crypto_provider();
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(versions(oldest))?
         .with_no_client_auth()
@@ -366,7 +366,7 @@ mod tests {
     ) -> Result<(ServerConnection, ClientConnection), rustls::Error> {
         let mut roots = RootCertStore::empty();
         roots.add(root.clone()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = althing_storage::x509::crypto_provider();
         let mut config = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(versions)
             .unwrap()

@@ -51,7 +51,7 @@ impl Trust {
     /// # Errors
     /// The TLS library refuses its own defaults.
     pub fn into_client(self) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = althing_storage::x509::crypto_provider();
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(self)))
     }

@@ -178,7 +178,7 @@ pub async fn connect(
     is_direct_tls: bool,
 ) -> io::Result<(client::TlsStream<TcpStream>, PeerChain)> {
     let own = Arc::clone(&context(node)?.certificates.choose(Some(pair.local().as_str())).key);
-    let mut config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let mut config = ClientConfig::builder_with_provider(althing_storage::x509::crypto_provider())
         .with_protocol_versions(versions(node.config().tls.min_version))
         .map_err(io::Error::other)?
         .dangerous()
@@ -204,7 +204,7 @@ pub async fn accept(
     named: Option<&DomainRef>,
 ) -> io::Result<(server::TlsStream<TcpStream>, PeerChain)> {
     let resolver = context(node)?.certificates.resolver(named.map(|domain| domain.as_str()));
-    let mut config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let mut config = ServerConfig::builder_with_provider(althing_storage::x509::crypto_provider())
         .with_protocol_versions(versions(node.config().tls.min_version))
         .map_err(io::Error::other)?
         .with_client_cert_verifier(Arc::new(KeyProof))

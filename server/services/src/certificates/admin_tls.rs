@@ -27,7 +27,7 @@ pub struct AdminTls(Arc<ArcSwap<ServerConfig>>);
 impl AdminTls {
     /// `ca` is the content of `cluster.ca`, and `pair` the certificate of the node.
     pub(super) fn new(ca: &[u8], pair: &PemPair) -> anyhow::Result<Self> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = althing_storage::x509::crypto_provider();
         let verifier =
             WebPkiClientVerifier::builder_with_provider(roots(ca)?, Arc::clone(&provider)).build()?;
         let mut config = ServerConfig::builder_with_provider(provider)

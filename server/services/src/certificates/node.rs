@@ -98,7 +98,7 @@ fn refusal(
     for root in CertificateDer::pem_slice_iter(ca) {
         roots.add(root.context("cluster.ca")?).context("cluster.ca")?;
     }
-    let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));
+    let (roots, provider) = (Arc::new(roots), althing_storage::x509::crypto_provider());
     let now = UnixTime::since_unix_epoch(Duration::from_millis(now.as_millis()));
     let host = ServerName::try_from(name).with_context(|| format!("node.name: \"{name}\""))?;
     let server =

@@ -38,7 +38,7 @@ impl Peer {
         let key = PrivateKeyDer::from_pem_file(certificates.join("server.key"))?;
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(authority)?)?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = althing_x509::crypto_provider();
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)

@@ -105,12 +105,21 @@ def candidates(file: Path, module: str) -> Iterator[str]:
         elif kind == "use":
             children = dict.fromkeys(re.findall(r"(\w+)::\*", rest), module)
         for name, path in children.items():
-            for child in filter(Path.exists, (folder / f"{name}.rs", folder / name / "mod.rs")):
-                yield from candidates(child, path)
+            yield from candidates_of_child(folder, name, path)
+    for declarations in re.findall(r"^modules! \{$(.*?)^\}", text, re.MULTILINE | re.DOTALL):
+        for name in re.findall(r"^ +pub (\w+)", declarations, re.MULTILINE):
+            yield f"{module}::{name}"
+            yield from candidates_of_child(folder, name, f"{module}::{name}")
     # A macro re-exports the store's concerns.
     if file.name == "concerns.rs":
         for child in folder.rglob("*.rs"):
             yield from candidates(child, module)
+
+
+def candidates_of_child(folder: Path, name: str, module: str) -> Iterator[str]:
+    """The candidates in the file of the module `name`, as paths below `module`."""
+    for file in filter(Path.exists, (folder / f"{name}.rs", folder / name / "mod.rs")):
+        yield from candidates(file, module)
 
 
 def complete(build: Path, uses: list[Use]) -> list[Use]:

@@ -4,6 +4,7 @@ import itertools
 import os
 import shutil
 import time
+import urllib.parse
 
 from harness.api import API, Api
 from harness.backups import UPLOADS, continuous, fetch, repository, upload
@@ -62,7 +63,8 @@ def test_a_lost_cluster_loses_at_most_the_last_ninety_seconds(tmp_path, tmp_path
             disaster = time.monotonic()
         shutil.rmtree(tmp_path / "old")
 
-        new = Node(tmp_path / "new", CONFIG, address=first.address)
+        # The file's address is that of whichever node has issued the slot.
+        new = Node(tmp_path / "new", CONFIG, address=urllib.parse.urlsplit(url).hostname)
         new.config_file.unlink()
         options = ["--data-dir", new.directory / "data", "--certificate", new.certificate, "--key", new.key]
         print(new.run("backup", "list", PREFIX), new.execute("init", "--restore", PREFIX, *options).stderr)

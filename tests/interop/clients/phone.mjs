@@ -122,7 +122,8 @@ async function tunnel() {
   stall();
   const before = links.length;
   await say(page, "from the tunnel");
-  await banner.waitFor();
+  // If the stall interrupts a refresh of the chat list, the page allows 50 s for a large response.
+  await banner.waitFor({ timeout: 90_000 });
   await until("an attempt that hangs", () => links.length > before);
   network = "up";
   await banner.waitFor({ state: "hidden" });

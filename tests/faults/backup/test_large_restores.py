@@ -61,8 +61,7 @@ def restore_across_outage(cluster, backup, is_due):
             for other in others:
                 other.end()
             restore.send_signal(signal.SIGCONT)
-            # The node itself tries for a minute to copy a file that it has begun.
-            until(lambda: restore.poll() is not None or "retrying" in output.read_text(), "a retry", 60 + TIMEOUT_S)
+            until(lambda: restore.poll() is not None or "retrying" in output.read_text(), "a retry")
             assert restore.poll() is None, output.read_text()
             for other in others:
                 other.spawn()

@@ -133,6 +133,10 @@ pub async fn copy_restored(node: &NodeContext, file: DiskFile) -> anyhow::Result
             copied => return copied.map(|()| true).map_err(explain),
         }
     }
+    // Without a quorum nobody declares the other replicas down, so one call can wait for their replies for the whole step.
+    if !copies::is_majority_connected(node) {
+        unfinished = Err(Refusal::Unavailable);
+    }
     unfinished.map_err(explain)
 }
 

@@ -181,6 +181,14 @@ fn is_majority(replicas: &[NodeId], nodes: &[NodeId]) -> bool {
     replicas.iter().filter(|replica| nodes.contains(replica)).count() * 2 > replicas.len()
 }
 
+/// Whether this node and those that it is connected to are a majority of the replicas.
+pub(super) fn is_majority_connected(node: &NodeContext) -> bool {
+    let mut connected = remote::others_up(node);
+    connected.retain(|other| node.links.is_connected(*other));
+    connected.push(node.node_id);
+    replicas(node).is_none_or(|replicas| is_majority(&replicas, &connected))
+}
+
 /// Makes all replicas that are up copy a file of this node. Returns when a majority has flushed it; the others go on.
 ///
 /// # Errors

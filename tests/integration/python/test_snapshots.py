@@ -155,15 +155,18 @@ def test_the_last_release_refuses_a_streamed_store_and_leaves_it_intact(prepare)
 
 @pytest.mark.slow
 def test_a_stale_replica_without_room_for_two_copies_rejoins_as_a_new_member(prepare):
+    # The store has 86 MiB. A replica counts its memory table of up to 60 MiB as half, and flushes it at a random size. So an estimate
+    # can be 30 MiB too low: the spare space is more than that, but less than any estimate.
+    spare_mib = 42
     cluster = prepare(f"storage = {{ reserve_mib = {RESERVE_MIB}, cache_mib = 8 }}")
     first, second, stale = cluster.nodes
     for node in cluster.nodes:
         node.environment["ALTHING_TEST_SHORT_LOG"] = "20"
     ids = lambda: {member["id"] for member in first.members() if member["name"] == "node-2"}
-    with small_disk(stale.directory / "data", "mode=700", "size=400m") as disk:
+    with small_disk(stale.directory / "data", "mode=700", "size=800m") as disk:
         until_redundant(cluster)
         old_ids = ids()
-        mailboxes = [Mailbox(first, 50, 45_000) for _ in range(14)]
+        mailboxes = [Mailbox(first, 50, 45_000) for _ in range(30)]
         stale.end(signal.SIGTERM)
         missed = Mailbox(first, 100)
 
@@ -173,7 +176,7 @@ def test_a_stale_replica_without_room_for_two_copies_rejoins_as_a_new_member(pre
         until(lambda: stale.get("/metrics"), "the node has started")
         stale.until_metric("althing_storage_free_bytes")
         free = int(stale.metric("althing_storage_free_bytes"))
-        resize(disk, shutil.disk_usage(disk).total - free + ((RESERVE_MIB + 6) << 20))
+        resize(disk, shutil.disk_usage(disk).total - free + ((RESERVE_MIB + spare_mib) << 20))
         first.spawn()
         second.spawn()
         until(lambda: "its disk has room for" in first.log + second.log, "the refusal")

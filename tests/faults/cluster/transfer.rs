@@ -28,6 +28,8 @@ const MARKER: &str = "missed-by-the-receiver";
 
 const APPLIED: &str = "althing_raft_applied_index{group=\"store\"}";
 const STREAMING: &str = "streaming a snapshot to a member";
+const CAUGHT_UP: &str = "a member has caught up after its snapshot";
+const RECEIVING: &str = "receiving a streamed snapshot";
 const STAGED: &str = "snapshot staged";
 const INSTALLED: &str = "snapshot installed";
 
@@ -41,7 +43,7 @@ enum Stage {
 }
 
 const STAGES: [Stage; 5] = [
-    Stage::Logged("receiving a streamed snapshot"),
+    Stage::Logged(RECEIVING),
     Stage::Copying,
     Stage::Logged("snapshot received"),
     Stage::Logged(STAGED),
@@ -114,6 +116,15 @@ impl Scene {
     /// Makes the receiver miss messages, and returns when its transfer has reached `stage`.
     async fn transfer_until(&mut self, stage: Stage) -> Result<()> {
         eprintln!("{stage:?}");
+        while !self.try_transfer_until(stage).await? {
+            self.until_repaired().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns `false` if the receiver needed no snapshot. That happens if it stops before the leader has noticed that it caught up after
+    /// the previous one: the leader then still holds the log for it.
+    async fn try_transfer_until(&mut self, stage: Stage) -> Result<bool> {
         ensure!(self.cluster.node_mut(RECEIVER).terminate().await?, "the receiver has failed");
         self.cluster.until_settled().await?;
         self.write_messages().await?;
@@ -123,13 +134,18 @@ impl Scene {
         let has_rows = |keyspace: &PathBuf| {
             entries(&keyspace.join("tables")).any(|table| table.metadata().is_ok_and(|file| file.len() > 0))
         };
-        self.until("the stage", || match stage {
+        let is_reached = || match stage {
             Stage::Logged(text) => self.has_logged(RECEIVER, text),
             Stage::Copying => {
                 self.keyspaces().iter().filter(|keyspace| !old.contains(keyspace)).any(has_rows)
             }
-        })
-        .await
+        };
+        let has_used_log = || {
+            (0..RECEIVER).any(|node| self.has_logged(node, CAUGHT_UP))
+                && !self.has_logged(RECEIVER, RECEIVING)
+        };
+        self.until("the stage", || is_reached() || has_used_log()).await?;
+        Ok(!has_used_log())
     }
 
     async fn sender(&self) -> Result<usize> {

@@ -26,8 +26,8 @@ MAX_SYNC_BYTES = 3 * MIB
 MAX_CHAT_S = 0.25
 LARGE_TEXT = base64.b64encode(random.Random(1).randbytes(45_000)).decode()
 FILLERS = 4
-# Eight flushes start a compaction.
-MAX_FILL_BYTES = 800 * MIB
+# Eight flushes start a compaction, which ends after about 650 MiB. By then, the fastest filler has written a third of that.
+MAX_FILL_BYTES = 1_400 * MIB
 MEMORY, MAX_FILE_BYTES = "/dev/shm", 6_000 * MIB
 # A follower is frozen for less time than the others need to declare it down.
 FROZEN_CHATS = 40

@@ -385,13 +385,19 @@ class Trial:
         self.release.kubectl("delete", "pvc", *(f"data-{pod}" for pod in lost), "--wait=false")
         self.release.kubectl("delete", "pod", *lost, "--force")
 
-        def are_both_empty() -> bool:
+        def survey() -> str:
             report = failure_of(self.release.althing, last, "cluster", "recover")
-            require(all(f"{pod}: is empty" in report for pod in lost) and "may be lost" in report, report)
-            return True
+            are_both_new = all(f"{pod}: is empty" in report or f"{pod}: has no copy" in report for pod in lost)
+            require(are_both_new and "may be lost" in report, report)
+            return report
 
-        wait_until("the command finds two empty pods", are_both_empty)
+        wait_until("the command finds two pods without data", survey)
+        report = survey()
         self.release.althing(last, "cluster", "recover", "--yes")
+        # A new pod can join just before the other old one stops.
+        if spares := [pod for pod in lost if f"{pod}: has no copy" in report]:
+            print(f"        restarting {', '.join(spares)}")
+            self.release.kubectl("delete", "pod", *spares)
         self.release.settle(3)
         self.check_archives(texts)
         self.check_file()

@@ -26,7 +26,7 @@ MAX_SYNC_BYTES = 3 * MIB
 MAX_CHAT_S = 0.25
 LARGE_TEXT = base64.b64encode(random.Random(1).randbytes(45_000)).decode()
 FILLERS = 4
-# Eight flushes start a compaction, which ends after about 650 MiB. By then, the fastest filler has written a third of that.
+# Eight flushes start a compaction, which ends after about 650 MiB. The fastest filler writes a third of that.
 MAX_FILL_BYTES = 1_400 * MIB
 MEMORY, MAX_FILE_BYTES = "/dev/shm", 6_000 * MIB
 # A follower is frozen for less time than the others need to declare it down.

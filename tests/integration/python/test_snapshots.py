@@ -155,8 +155,8 @@ def test_the_last_release_refuses_a_streamed_store_and_leaves_it_intact(prepare)
 
 @pytest.mark.slow
 def test_a_stale_replica_without_room_for_two_copies_rejoins_as_a_new_member(prepare):
-    # The store has 86 MiB. A replica counts its memory table of up to 60 MiB as half, and flushes it at a random size. So an estimate
-    # can be 30 MiB too low: the spare space is more than that, but less than any estimate.
+    # The store has 86 MiB. A replica counts its memory table of up to 60 MiB as half, and flushes it at a random size.
+    # So an estimate can be 30 MiB too low: the spare space is more than that, but less than any estimate.
     spare_mib = 42
     cluster = prepare(f"storage = {{ reserve_mib = {RESERVE_MIB}, cache_mib = 8 }}")
     first, second, stale = cluster.nodes

@@ -365,6 +365,8 @@ def test_a_bot_finds_a_nickname_and_stays_out_after_a_kick(server):
     ann, ben = User(server.node), User(server.node)
     room = ann.create(passwordprotectedroom=1, roomsecret="sesame")
     ben.join(room, "Helper", "sesame")
+    # A bot that is invited while it starts can ask for its nickname twice, and then skips a number.
+    assert ben.answer(server.bot, "ready") == "re ready"
     ann.invite(room, server.bot, "Helper (2)")
     ann.say(room, "Helper (2): hello")
     assert ann.text(f"{room}/Helper (2)") == "re hello"

@@ -365,8 +365,6 @@ def test_a_bot_finds_a_nickname_and_stays_out_after_a_kick(server):
     ann, ben = User(server.node), User(server.node)
     room = ann.create(passwordprotectedroom=1, roomsecret="sesame")
     ben.join(room, "Helper", "sesame")
-    # A bot that is invited while it starts can ask for its nickname twice, and then skips a number.
-    assert ben.answer(server.bot, "ready") == "re ready"
     ann.invite(room, server.bot, "Helper (2)")
     ann.say(room, "Helper (2): hello")
     assert ann.text(f"{room}/Helper (2)") == "re hello"
@@ -386,6 +384,23 @@ def test_a_bot_finds_a_nickname_and_stays_out_after_a_kick(server):
     ann.invite(ann.create(), server.bot)
     assert server.occupants(room) == {"owner", "Helper"}
     ann.invite(room, server.bot, "Helper (2)")
+
+
+@pytest.mark.parametrize("name", ["Helper", "\N{BRAILLE PATTERN BLANK}"], ids=["taken", "invisible"])
+def test_a_bot_that_is_invited_to_many_rooms_at_once_skips_no_nickname(server, name):
+    assert server.put({"user": server.bot, "name": name}).status == 200
+    nick = "Helper (2)" if name == "Helper" else server.bot.split("@")[0]
+    ann, ben = User(server.node), User(server.node)
+    rooms = [ann.create() for _ in range(15)]
+    for room in rooms:
+        ben.join(room, "Helper")
+    # Each invitation makes the bot repeat the requests that are still unanswered.
+    for room in rooms:
+        ann.invite(room, server.bot, None)
+    for room in rooms:
+        until(lambda room=room: len(server.occupants(room)) == 3, "the bot has entered")
+    assert [server.occupants(room) for room in rooms] == [{"owner", "Helper", nick}] * len(rooms)
+    assert not [line for line in server.api.get("/v1/plugins/test/log")["lines"] if "stays out" in line["text"]]
 
 
 def test_a_bot_stays_out_of_an_encrypted_group_and_leaves_with_its_plugin(server):
@@ -413,6 +428,18 @@ def test_a_bot_stays_out_of_an_encrypted_group_and_leaves_with_its_plugin(server
     ann.expect("presence", f"{room}/Helper")
     server.api.delete("/v1/plugins/test")
     assert members() == {ann.bare}
+
+
+def test_a_room_that_ends_with_a_removed_bot_causes_no_warning(server):
+    server.install()
+    ann = User(server.node)
+    room = ann.create(membersonly=1)
+    ann.invite(room, server.bot)
+    ann.send(f"<presence to='{room}/owner' type='unavailable'/>")
+    ann.expect("presence", f"{room}/owner", "unavailable")
+    server.api.delete("/v1/plugins/test")
+    until(lambda: server.api.request("GET", f"/v1/rooms/{room}").status == 404, "the temporary room has ended")
+    assert f"stays a member of a room jid={server.bot}" not in server.node.log
 
 
 def test_invitations_of_strangers_are_limited(server):

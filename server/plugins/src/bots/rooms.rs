@@ -185,8 +185,12 @@ pub(super) async fn leave_all(node: &Arc<NodeContext>, bot: &BareJid) -> Result<
     let change = Change::Affiliate { user: bot.clone(), affiliation: Affiliation::None, reason: None };
     for room in node.storage.list(ListRoomsOfUser { user: bot.clone(), after: None }).await? {
         match Box::pin(operator::change(node, &room, &change, "the removal of a plug-in")).await {
+            Ok(()) => {}
             // A temporary room ends when the bot leaves it last.
-            Ok(()) | Err(RoomError::NoRoom(_)) => {}
+            Err(RoomError::Refused {
+                condition: StanzaCondition::ItemNotFound | StanzaCondition::Gone,
+                ..
+            }) => {}
             Err(error @ (RoomError::Storage(_) | RoomError::Unanswered(_))) => return Err(error),
             // For example, the bot is the only owner. A retry would fail again, and the plug-in could never be removed.
             Err(error) => warn!(jid = %bot, to = %room, %error, "a removed bot stays a member of a room"),
@@ -274,6 +278,14 @@ impl<'a> Occupancy<'a> {
     pub(super) async fn update(&mut self, presence: &Stanza) -> Option<Element> {
         let room = presence.from()?.to_bare();
         let seat = self.seats.get_mut(&room)?;
+        // Each invitation repeats the unanswered requests, so a nickname can be refused again after the bot has given it up.
+        let refuses_nick = matches!(
+            presence.error_condition(),
+            Some(StanzaCondition::Conflict | StanzaCondition::JidMalformed)
+        );
+        if refuses_nick && presence.from() != Jid::new(&seat.address(self.bot, &room)).ok().as_ref() {
+            return None;
+        }
         seat.is_taken = presence.kind() == Kind::Presence(PresenceType::Available);
         let is_destroyed = || {
             presence
@@ -327,20 +339,24 @@ fn is_temporary(condition: StanzaCondition) -> bool {
 }
 
 impl Seat {
-    /// XEP-0045 §7.2.1. The bot wants no history, and must not create a room that has disappeared.
-    fn join(&self, bot: &Profile, room: &BareJid) -> Element {
+    /// The occupant address that the bot currently asks for.
+    fn address(&self, bot: &Profile, room: &BareJid) -> String {
         let name =
             bot.name.as_deref().filter(|name| !self.is_name_refused && room.with_resource_str(name).is_ok());
         let name = name.unwrap_or_else(|| local_part(&bot.user));
-        let to = match self.conflicts {
+        match self.conflicts {
             0 => format!("{room}/{name}"),
             conflicts => format!("{room}/{name} ({})", conflicts + 1),
-        };
+        }
+    }
+
+    /// XEP-0045 §7.2.1. The bot wants no history, and must not create a room that has disappeared.
+    fn join(&self, bot: &Profile, room: &BareJid) -> Element {
         let history = Element::builder("history", ns::MUC).set(name!("maxstanzas"), "0");
         let password =
             self.password.as_deref().map(|password| Element::builder("password", ns::MUC).append(password));
         Element::builder("presence", ns::CLIENT)
-            .set(name!("to"), to)
+            .set(name!("to"), self.address(bot, room))
             .append(Element::builder("x", ns::MUC).append(history).append_all(password))
             .append(Element::bare("join-only", JOIN_ONLY))
             .build()

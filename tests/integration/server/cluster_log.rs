@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "the whole file is a test")]
 
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use althing_tests::cluster::TestCluster;
@@ -19,6 +20,10 @@ async fn until_logged(node: &TestNode, from: usize, text: &str) -> String {
 /// Number of lines in `log` that contain `text`.
 fn count(log: &str, text: &str) -> usize {
     log.lines().filter(|line| line.contains(text)).count()
+}
+
+fn without_time(line: &str) -> &str {
+    line.split_once(' ').map_or(line, |(_time, rest)| rest)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -58,7 +63,10 @@ async fn each_event_is_one_line() {
     writer.client.send("<message to='nobody@localhost' type='chat'><body>x</body></message>").await.unwrap();
     let log = until_logged(cluster.node(looks), mark, "cut off for too long").await;
     assert_eq!(count(&log, "lost contact with the cluster"), 1, "{log}");
-    assert!(log.lines().count() <= 5, "{log}");
+    // Some consequences may or may not be logged yet, such as a lost login time, or the attempt to join again.
+    let events: Vec<_> = log.lines().map(without_time).collect();
+    assert!(events.len() <= 10, "{log}");
+    assert_eq!(HashSet::<_>::from_iter(&events).len(), events.len(), "a line is repeated: {log}");
     for other in &others {
         cluster.node_mut(*other).restart().await.unwrap();
     }

@@ -343,6 +343,9 @@ def test_all_conversations_outlast_150_seconds_beside_a_flood(database, tmp_path
     cluster = Cluster(tmp_path, store(database, "clustered") + "limits.resume_s = 30\n" + federation)
     (first, second, third), far = cluster.nodes, Node(tmp_path / FAR, federation, FAR)
     far.settings["components"]["external"] = []
+    # A message that is committed just as the remote server gives up its stream arrives twice.
+    # With the default timeout, the fourth stream would end at the same moment as the outage.
+    far.settings["federation"]["request_timeout_s"] = 50
     hosts = [f"{DOMAIN}={third.address}:5269", f"{FAR}={far.address}:5269"]
     for node in (*cluster.nodes, far):
         node.configure(f"federation.hosts = {json.dumps(hosts)}")

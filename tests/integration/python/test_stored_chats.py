@@ -69,13 +69,19 @@ def origin(id):
 
 def write(client, to, *messages, source=""):
     """Sends pairs of id and content, and returns the ids that are refused."""
-    source = source and f"from='{source}'"
+    sender, source = source or client.jid, source and f"from='{source}'"
     client.send(*(f"<message {source} to='{to}' type='chat' id='{id}'>{xml}</message>" for id, xml in messages))
-    # A request to the same account waits until the messages are committed.
-    client.send(f"<iq {source} to='{to.split('/')[0]}/absent' type='get' id='done'>{PING}</iq>")
+    barriers = [
+        # A request to the same account waits until the messages are committed.
+        f"<iq {source} to='{to.split('/')[0]}/absent' type='get' id='done'>{PING}</iq>",
+        # Its response can overtake an error that the sender's session has queued, but a message cannot.
+        f"<message {source} to='{sender}' type='headline' id='done'/>",
+    ]
     refused = []
-    while (stanza := client.receive()).get("id") != "done":
-        refused += [stanza.get("id")] * (stanza.get("type") == "error")
+    for barrier in barriers:
+        client.send(barrier)
+        while (stanza := client.receive()).get("id") != "done":
+            refused += [stanza.get("id")] * (stanza.get("type") == "error")
     return refused
 
 

@@ -75,6 +75,14 @@ pub enum RoomError {
     Storage(#[from] StorageError),
 }
 
+impl RoomError {
+    /// Whether the change was refused because the room has ended.
+    #[must_use]
+    pub fn is_room_gone(&self) -> bool {
+        matches!(self, RoomError::Refused { condition: StanzaCondition::ItemNotFound | StanzaCondition::Gone, .. })
+    }
+}
+
 impl From<Interruption> for RoomError {
     fn from(interruption: Interruption) -> Self {
         match interruption {
@@ -449,9 +457,7 @@ pub async fn destroy_with_domain(node: &Arc<NodeContext>, room: &BareJid) -> Res
     let change = wire::encode(&Change::Destroy { alternative: None, reason: None })?;
     let Err(text) = requests::ask(node, room, Request::Operator(change.into())).await else { return Ok(()) };
     match read_refusal(&text) {
-        Some(RoomError::Refused {
-            condition: StanzaCondition::ItemNotFound | StanzaCondition::Gone, ..
-        }) => Ok(()),
+        Some(refusal) if refusal.is_room_gone() => Ok(()),
         Some(refusal) => Err(refusal),
         None => Err(RoomError::Unanswered(text)),
     }

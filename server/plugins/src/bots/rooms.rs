@@ -187,10 +187,7 @@ pub(super) async fn leave_all(node: &Arc<NodeContext>, bot: &BareJid) -> Result<
         match Box::pin(operator::change(node, &room, &change, "the removal of a plug-in")).await {
             Ok(()) => {}
             // A temporary room ends when the bot leaves it last.
-            Err(RoomError::Refused {
-                condition: StanzaCondition::ItemNotFound | StanzaCondition::Gone,
-                ..
-            }) => {}
+            Err(error) if error.is_room_gone() => {}
             Err(error @ (RoomError::Storage(_) | RoomError::Unanswered(_))) => return Err(error),
             // For example, the bot is the only owner. A retry would fail again, and the plug-in could never be removed.
             Err(error) => warn!(jid = %bot, to = %room, %error, "a removed bot stays a member of a room"),

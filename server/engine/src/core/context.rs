@@ -179,6 +179,14 @@ impl NodeContext {
         self.config().serves(domain)
     }
 
+    /// Whether `jid` is a pubsub service of this server, which includes its accounts (XEP-0163). Only the server itself sends
+    /// notifications from such an address.
+    #[must_use]
+    pub fn is_pubsub_service(&self, jid: &Jid) -> bool {
+        let domain = jid.domain().as_str();
+        jid.resource().is_none() && (self.serves(domain) || self.config().pubsub_host(domain).is_some())
+    }
+
     /// Whether an isolated domain separates the two addresses.
     #[must_use]
     pub fn separates(&self, one: &Jid, other: &Jid) -> bool {

@@ -15,6 +15,7 @@ use althing_base::rules::delivery_rules::{self, Rule};
 use althing_cluster::routes::BindIndex;
 use althing_cluster::task::AnswerIq;
 use althing_proto::jid::{BareJid, FullJid, Jid};
+use althing_proto::pubsub::notified_node;
 use althing_proto::stanza::{IqType, Kind, Stanza};
 
 use super::admission::{self, Admitted, Delay};
@@ -267,12 +268,23 @@ impl<'a> RoutingAttempt<'a> {
         }
     }
 
-    fn absent(&self, routable: Admitted, full: &FullJid) -> Next {
+    fn absent(&self, mut routable: Admitted, full: &FullJid) -> Next {
         if message_entry::copied(&routable.stanza).is_some() {
             self.node.metrics.dropped(Dropped::Rule);
             return Next::NOTHING;
         }
+        // The subscribed resource has ended since pubsub chose it. An error would reach nobody, and the event would be lost.
+        if self.is_kept_notification(&routable) {
+            routable.stanza = routable.stanza.with_to(full.to_bare());
+        }
         self.apply_rule(routable, full.to_bare())
+    }
+
+    /// Whether the stanza is a notification of this server's pubsub that waits for a subscriber who is offline.
+    fn is_kept_notification(&self, Admitted { stanza, permit, .. }: &Admitted) -> bool {
+        permit.as_ref().is_some_and(|permit| permit.policy.is_pending)
+            && stanza.from().is_some_and(|from| self.node.is_pubsub_service(from))
+            && notified_node(stanza).is_some()
     }
 
     /// Looks up the rule for the stanza and applies it.

@@ -69,16 +69,10 @@ pub(super) fn addressed(node: &NodeContext, message: &Stanza, order: Option<Orde
     with_order(message, order.filter(|_| node.serves(to.domain().as_str()))).with_to(to)
 }
 
-/// Whether only the server itself sends messages from this address: that of an account or of a pubsub service.
-fn is_owner_of_nodes(node: &NodeContext, from: &Jid) -> bool {
-    let domain = from.domain().as_str();
-    from.resource().is_none() && (node.serves(domain) || node.config().pubsub_host(domain).is_some())
-}
-
 /// In the receiver's session: delivers a notification without its position, unless it is outdated. Other messages pass.
 pub(super) fn deliver(stanza: &Stanza, view: &View<'_>) -> Outcome {
     let Some(order) = Order::find(stanza.element()) else { return Outcome::Pass };
-    let from = stanza.from().filter(|from| is_owner_of_nodes(view.node, from));
+    let from = stanza.from().filter(|from| view.node.is_pubsub_service(from));
     let (Some(from), Some(name)) = (from, notified_node(stanza)) else { return Outcome::Pass };
     let session = view.session.and_then(|session| view.node.sessions.get(session.index()));
     let keys = &view.node.seen_keys;

@@ -465,3 +465,40 @@ async fn r18_what_comes_for_a_session_that_is_away_before_its_presence_waits() {
     let places: Vec<_> = (0..MESSAGES).map(|number| text.find(&format!(" id='{number}'"))).collect();
     assert!(places.is_sorted() && places[0].is_some(), "{:?}", places.iter().position(Option::is_none));
 }
+
+/// A subscribed resource can end after pubsub has found it connected, and before the notification is routed.
+#[actix_rt::test]
+async fn a_notification_for_a_resource_that_has_just_ended_waits_for_its_account() {
+    let node = Arc::new(crate::testing::context());
+    let user = BareJid::new("b@localhost").unwrap();
+    node.has_account(&user).await;
+    let event = "<event xmlns='http://jabber.org/protocol/pubsub#event'><items node='jobs'/></event>";
+    let presence_based = format!("{event}<no-store xmlns='urn:xmpp:hints'/>");
+    for (id, from, kind, content) in [
+        ("headline", "a@localhost", "headline", event),
+        ("presence-based", "a@localhost", "normal", &presence_based),
+        ("of-a-client", "a@localhost/x", "normal", event),
+        ("of-another-server", "pubsub.example.org", "normal", event),
+        ("no-event", "a@localhost", "normal", "<body>x</body>"),
+        ("of-an-account", "a@localhost", "normal", event),
+        ("of-the-service", "pubsub.localhost", "normal", event),
+    ] {
+        let xml = format!(
+            "<message xmlns='jabber:client' from='{from}' to='b@localhost/ended' type='{kind}' id='{id}'>\
+             {content}</message>"
+        );
+        let stanza = Stanza::parse(xml.parse().unwrap()).unwrap();
+        althing_engine::routing::drive(&node, vec![Effect::Route(stanza)]).await;
+    }
+    let sender = bind_as(&node, "a@localhost/x", &outbox()).await;
+    let last =
+        "<message xmlns='jabber:client' to='b@localhost' type='chat' id='last'><body>x</body></message>";
+    done(&sender, work(last)).await;
+
+    let own = outbox();
+    let session = bind(&node, "new", &own).await;
+    done(&session, work("<presence xmlns='jabber:client'/>")).await;
+    let text = until_text(&own, " id='last'").await;
+    assert!(text.contains(" id='of-an-account'") && text.contains(" id='of-the-service'"), "{text}");
+    assert_eq!(text.matches("<message ").count(), 3, "{text}");
+}

@@ -92,13 +92,20 @@ fn field<'a>(head: &'a str, name: &str) -> &'a str {
     head.lines().find_map(|line| line.strip_prefix(name)).unwrap()
 }
 
+/// Answers one request. Without `Connection: close`, the client's pool would open spare connections that never carry one.
 fn serve(mut socket: &TcpStream, content: &Mutex<Content>) {
     let (mut head, mut reader) = (String::new(), BufReader::new(socket));
     while !head.ends_with("\r\n\r\n") && reader.read_line(&mut head).unwrap() > 0 {}
+    if head.is_empty() {
+        return;
+    }
     let mut body = vec![0; field(&head, "content-length: ").parse().unwrap()];
     reader.read_exact(&mut body).unwrap();
     let (status, body) = content.lock().unwrap().answer(&head, body);
-    let head = format!("HTTP/1.1 {status} X\r\nETag: \"e\"\r\nContent-Length: {}\r\n\r\n", body.len());
+    let length = body.len();
+    let head = format!(
+        "HTTP/1.1 {status} X\r\nConnection: close\r\nETag: \"e\"\r\nContent-Length: {length}\r\n\r\n"
+    );
     socket.write_all(&[head.as_bytes(), &body].concat()).unwrap();
 }
 

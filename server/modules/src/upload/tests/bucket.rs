@@ -71,13 +71,16 @@ impl BucketSite {
             while let Ok((mut socket, _)) = listener.accept() {
                 let (mut head, mut reader) = (String::new(), BufReader::new(&socket));
                 while !head.ends_with("\r\n\r\n") && reader.read_line(&mut head).unwrap() > 0 {}
+                if head.is_empty() {
+                    continue;
+                }
                 let (method, rest) = head.split_once(" /").unwrap();
                 let rest = rest.trim_start_matches("files/");
                 let (status, code) = served.lock().answer(method, rest.split_once('?').unwrap().0);
                 let body = format!("<Error><Code>{code}</Code></Error>");
                 let (status, body) = served.lock().listing(rest).map_or((status, body), |page| (200, page));
-                write!(socket, "HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}", body.len())
-                    .unwrap();
+                let headers = format!("Connection: close\r\nContent-Length: {}", body.len());
+                write!(socket, "HTTP/1.1 {status} X\r\n{headers}\r\n\r\n{body}").unwrap();
             }
         });
         let site =

@@ -79,7 +79,10 @@ impl RoomError {
     /// Whether the change was refused because the room has ended.
     #[must_use]
     pub fn is_room_gone(&self) -> bool {
-        matches!(self, RoomError::Refused { condition: StanzaCondition::ItemNotFound | StanzaCondition::Gone, .. })
+        matches!(
+            self,
+            RoomError::Refused { condition: StanzaCondition::ItemNotFound | StanzaCondition::Gone, .. }
+        )
     }
 }
 

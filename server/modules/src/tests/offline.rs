@@ -473,32 +473,34 @@ async fn a_notification_for_a_resource_that_has_just_ended_waits_for_its_account
     let user = BareJid::new("b@localhost").unwrap();
     node.has_account(&user).await;
     let event = "<event xmlns='http://jabber.org/protocol/pubsub#event'><items node='jobs'/></event>";
-    let presence_based = format!("{event}<no-store xmlns='urn:xmpp:hints'/>");
-    for (id, from, kind, content) in [
-        ("headline", "a@localhost", "headline", event),
-        ("presence-based", "a@localhost", "normal", &presence_based),
-        ("of-a-client", "a@localhost/x", "normal", event),
-        ("of-another-server", "pubsub.example.org", "normal", event),
-        ("no-event", "a@localhost", "normal", "<body>x</body>"),
-        ("of-an-account", "a@localhost", "normal", event),
-        ("of-the-service", "pubsub.localhost", "normal", event),
-    ] {
+    let route = async |id: &str, from: &str, kind: &str, content: &str| {
         let xml = format!(
             "<message xmlns='jabber:client' from='{from}' to='b@localhost/ended' type='{kind}' id='{id}'>\
              {content}</message>"
         );
         let stanza = Stanza::parse(xml.parse().unwrap()).unwrap();
         althing_engine::routing::drive(&node, vec![Effect::Route(stanza)]).await;
-    }
-    let sender = bind_as(&node, "a@localhost/x", &outbox()).await;
-    let last =
-        "<message xmlns='jabber:client' to='b@localhost' type='chat' id='last'><body>x</body></message>";
-    done(&sender, work(last)).await;
+    };
+    let body = "<body>x</body>";
+    route("of-a-client", "a@localhost/x", "normal", event).await;
+    route("of-another-server", "pubsub.example.org", "normal", event).await;
+    route("no-event", "a@localhost", "normal", body).await;
+    route("of-an-account", "a@localhost", "normal", event).await;
+    route("of-the-service", "pubsub.localhost", "normal", event).await;
+    route("stored", "a@localhost/x", "chat", body).await;
 
     let own = outbox();
     let session = bind(&node, "new", &own).await;
     done(&session, work("<presence xmlns='jabber:client'/>")).await;
-    let text = until_text(&own, " id='last'").await;
+    let text = until_text(&own, " id='stored'").await;
     assert!(text.contains(" id='of-an-account'") && text.contains(" id='of-the-service'"), "{text}");
     assert_eq!(text.matches("<message ").count(), 3, "{text}");
+
+    // Notifications that are not kept do not go to another resource either.
+    let presence_based = format!("{event}<no-store xmlns='urn:xmpp:hints'/>");
+    route("headline", "a@localhost", "headline", event).await;
+    route("presence-based", "a@localhost", "normal", &presence_based).await;
+    route("live", "a@localhost/x", "chat", body).await;
+    let text = until_text(&own, " id='live'").await;
+    assert_eq!(text.matches("<message ").count(), 1, "{text}");
 }

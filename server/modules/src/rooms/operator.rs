@@ -569,7 +569,7 @@ pub async fn overview(node: &NodeContext, room: &BareJid) -> Result<Overview, Ro
 /// Tells a room from earlier and later rooms with the same address.
 pub(crate) struct Incarnation {
     pub(crate) id: StanzaId,
-    /// See [`RoomHead::created`].
+    /// For a room of an earlier release, see [`RoomHead::created`].
     pub(crate) created: Timestamp,
     /// The room's name, which can be empty.
     pub(crate) name: String,
@@ -579,7 +579,8 @@ pub(crate) struct Incarnation {
 pub(crate) async fn incarnation(node: &NodeContext, room: &BareJid) -> Result<Incarnation, RoomError> {
     let (head, settings) = read_existing(node, room).await?;
     let id = StanzaId::derived(&settings.secret, &[b"incarnation"]);
-    Ok(Incarnation { id, created: head.created(), name: settings.options.name })
+    let created = settings.created.unwrap_or_else(|| head.created());
+    Ok(Incarnation { id, created, name: settings.options.name })
 }
 
 async fn read_existing(node: &NodeContext, room: &BareJid) -> Result<(RoomHead, Settings), RoomError> {

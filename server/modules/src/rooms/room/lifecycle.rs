@@ -42,6 +42,9 @@ pub(crate) struct Settings {
     pub(crate) is_managed: bool,
     /// The ids of messages and occupants are derived from it.
     pub(crate) secret: [u8; 32],
+    /// When the room was created, unless an earlier release did that. Its head can stem from an earlier room with this address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) created: Option<Timestamp>,
 }
 
 impl Settings {
@@ -198,7 +201,8 @@ impl Room {
     fn begin(&mut self, creator: Option<BareJid>) -> Handled {
         let secret = self.facts.random.ok_or(StanzaCondition::InternalServerError)?;
         let (phase, options) = (Phase::Locked(self.facts.now), Options::initial(&self.facts.config));
-        self.settings = Settings { phase, creator, secret, options, ..Settings::default() };
+        let created = Some(self.facts.now);
+        self.settings = Settings { phase, creator, secret, options, created, ..Settings::default() };
         self.settings.options.allows_subscriptions &= self.facts.stores_subscriptions;
         self.tombstone = None;
         self.draft.has_new_settings = true;

@@ -292,6 +292,22 @@ async fn another_node_completes_the_destruction_of_a_large_room_and_no_row_is_le
 }
 
 #[tokio::test]
+async fn a_room_that_replaces_another_at_once_has_its_own_creation_time() {
+    let mut fixture = Fixture::open(|_| ()).await;
+    fixture.wait(DAY).await;
+    fixture
+        .step(|room| room.apply_change(Change::Destroy { alternative: None, reason: None }).unwrap())
+        .await;
+    fixture.wait(Duration::from_secs(1)).await;
+    assert!(fixture.head().await.is_some(), "the first room's head should still be stored");
+
+    let create = Change::Create { owner: client("other").to_bare(), options: Vec::new() };
+    fixture.step(|room| room.apply_change(create).unwrap()).await;
+    let room = crate::rooms::operator::incarnation(&fixture.node, &address()).await.unwrap();
+    assert_eq!(room.created, fixture.now);
+}
+
+#[tokio::test]
 async fn occupants_are_told_when_the_service_is_turned_off() {
     let mut fixture = Fixture::open(|_| ()).await;
     fixture.node.configure(|config| config.rooms.service = false);

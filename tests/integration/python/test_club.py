@@ -211,6 +211,25 @@ def test_accepting_again_takes_no_place_and_lifts_no_ban(node, api):
 
 
 @pytest.mark.slow
+def test_accepting_keeps_the_title_of_a_bookmark(node, api):
+    room, gil = create_room(node, "garden", "roomname=Garden"), node.add_user("gil")
+    api.put(f"/v1/users/{gil.jid}/bookmarks/{room}", {"name": "My plot", "autojoin": False})
+    assert fields(accept(log_in(node, gil), invite(node, "--room", room)["url"])) == {"rooms": [room]}
+    [bookmark] = api.items(f"/v1/users/{gil.jid}/bookmarks")
+    assert (bookmark["name"], bookmark["autojoin"]) == ("My plot", True)
+
+
+@pytest.mark.slow
+def test_a_refused_team_link_removes_only_the_group_that_it_has_created(node, api):
+    node.run("group", "create", "Elders")
+    organizer = log_in(node, ADMIN)
+    for group in ("Elders", "Juniors"):
+        assert outcome(run(organizer, TEAM, {"max_uses": 0, "group": group})) != "result"
+    listed = node.run("group", "list")
+    assert "Elders" in listed and "Juniors" not in listed
+
+
+@pytest.mark.slow
 def test_an_unsuitable_link_is_refused_and_stays_open(node):
     client = log_in(node, node.add_user("fay"))
     for words in (["--user", "reserved"], ["--no-contact"], ["--contact", BOSS.jid]):

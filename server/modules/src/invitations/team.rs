@@ -181,9 +181,10 @@ impl InvitedRoom {
             operator::change(node, &self.address, &change, "an invitation").await?;
         }
 
-        // XEP-0402 §3: clients list the room, and join it when they log in.
-        let bookmark = BookmarkFields { name: Some(name), nick: None, autojoin: true };
-        AccountBookmarks::of(node, user).put(&self.address, &bookmark).await?;
+        // XEP-0402 §3: clients list the room, and join it when they log in. An existing bookmark keeps the user's title.
+        let bookmarks = AccountBookmarks::of(node, user);
+        let name = if bookmarks.has(&self.address).await? { None } else { Some(name) };
+        bookmarks.put(&self.address, &BookmarkFields { name, nick: None, autojoin: true }).await?;
         Ok(())
     }
 }

@@ -80,6 +80,11 @@ impl AccountBookmarks {
         Ok(bookmarks)
     }
 
+    /// Whether `room` has a bookmark.
+    pub(crate) async fn has(&self, room: &BareJid) -> Result<bool, PublishError> {
+        Ok(self.find(room).await?.is_some())
+    }
+
     /// Adds or changes the bookmark of `room`.
     pub async fn put(&self, room: &BareJid, fields: &BookmarkFields) -> Result<bool, PublishError> {
         let request = &self.0;

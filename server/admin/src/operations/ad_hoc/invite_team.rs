@@ -14,7 +14,7 @@ use althing_storage::GroupName;
 use super::invitations::SharedLink;
 use super::{caller, run};
 use crate::operations::Error;
-use crate::operations::groups::CreateGroup;
+use crate::operations::groups::{CreateGroup, DeleteGroup};
 use crate::operations::invitations::create::CreateInvitation;
 
 /// Maximum number of rooms that the form offers.
@@ -92,9 +92,9 @@ async fn invite(call: &Call, answers: &Answers) -> Result<Step, StanzaError> {
 
     let name = answers.text("group").trim().to_owned();
     let mut groups = Vec::new();
-    let mut is_new_group = false;
+    let mut new_group = None;
     if !name.is_empty() {
-        is_new_group = provide_group(call, &name).await?;
+        new_group = provide_group(call, &name).await?;
         groups.push(name.clone());
     }
 
@@ -106,27 +106,44 @@ async fn invite(call: &Call, answers: &Answers) -> Result<Step, StanzaError> {
         max_uses: Some(max_uses),
         ..CreateInvitation::default()
     };
-    let new = run(call, input).await?;
+    let new = match run(call, input).await {
+        Ok(new) => new,
+        Err(refusal) => {
+            if let Some(group) = new_group {
+                remove_unused(call, group).await;
+            }
+            return Err(refusal.into());
+        }
+    };
 
     let link = SharedLink { page: new.url, uri: Some(new.uri), expires: new.invitation.expires };
     let mut step = link.into_step("Invitation");
-    if is_new_group {
+    if new_group.is_some() {
         step = step.note(NoteKind::Info, format!("the shared group {name} was created"));
     }
     Ok(step)
 }
 
-/// Creates the shared group unless the invitation would find it. Returns whether it is new.
-async fn provide_group(call: &Call, name: &str) -> Result<bool, Error> {
+/// Creates the shared group unless the invitation would find it. For a new group, returns the operation that undoes this.
+async fn provide_group(call: &Call, name: &str) -> Result<Option<DeleteGroup>, Error> {
     let domain = call.domain.as_str();
     let own = GroupName { domain: Some(domain), name }.key();
     if has_group(&call.node, &own).await? {
-        return Ok(false);
+        return Ok(None);
     }
 
     // As with `althing group create`, the group is server-wide, if the administrator may use such groups.
     let caller = caller(call);
     let has_all_domains = call.node.config().xmpp.domains.iter().all(|domain| caller.has_domain(domain));
     let domain = if has_all_domains { None } else { Some(domain.to_owned()) };
-    Ok(run(call, CreateGroup { group: name.to_owned(), domain }).await?.changed)
+    let created = run(call, CreateGroup { group: name.to_owned(), domain: domain.clone() }).await?;
+    Ok(created.changed.then(|| DeleteGroup { group: name.to_owned(), domain }))
+}
+
+/// Deletes the group of a refused invitation. A failure is only logged, because the administrator needs the reason for the refusal.
+async fn remove_unused(call: &Call, deletion: DeleteGroup) {
+    let roster_group = deletion.group.clone();
+    if let Err(error) = run(call, deletion).await {
+        tracing::warn!(roster_group, %error, "cannot delete the empty group of a refused invitation: run `althing group delete`");
+    }
 }

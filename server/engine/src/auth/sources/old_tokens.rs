@@ -26,6 +26,9 @@ pub(super) const CURE: &str =
 /// A deletion that is dated further ahead was recorded by a wrong clock, and would lock its name until then.
 const MAX_CLOCK_LEAD_MS: u64 = 3_600_000;
 
+/// An issuer with a wrong time zone is less far ahead. A later `iat`, such as one in milliseconds, would lock its name until then.
+const MAX_ISSUER_LEAD_MS: u64 = 24 * 3_600_000;
+
 /// The times in a token, in milliseconds since 1970.
 #[derive(Debug, Clone, Copy)]
 struct Times {
@@ -123,8 +126,10 @@ fn is_old(history: TokenHistory, times: Times, person: Option<StanzaId>, now_ms:
         return false;
     }
 
+    let is_lead_plausible = history.future_issue_ms <= deleted.saturating_add(MAX_ISSUER_LEAD_MS);
     match times.issued {
-        Some(issued) => issued <= deleted.max(history.future_issue_ms),
+        Some(issued) if issued <= deleted => true,
+        Some(issued) => issued <= history.future_issue_ms && (is_lead_plausible || issued > now_ms),
         None => times.expires.saturating_sub(history.lifetime_ms) <= deleted,
     }
 }
@@ -166,6 +171,20 @@ mod tests {
         let times = Times { issued: Some(DELETED - 1), expires: DELETED + HOUR };
         assert!(is_old(history(person("1")), times, person("1"), DELETED));
         assert!(!is_old(history(person("1")), times, person("2"), DELETED));
+    }
+
+    #[test]
+    fn a_time_of_issue_in_the_far_future_locks_no_name() {
+        let now = DELETED + 3 * HOUR;
+        for (future_issue_ms, issued, expected) in [
+            (DELETED + 2 * HOUR, DELETED + 2 * HOUR, true),
+            (DELETED * 1_000, DELETED * 1_000, true),
+            (DELETED * 1_000, now, false),
+        ] {
+            let history = TokenHistory { future_issue_ms, ..history(None) };
+            let times = Times { issued: Some(issued), expires: now + HOUR };
+            assert_eq!(is_old(history, times, None, now), expected, "{times:?}");
+        }
     }
 
     #[test]

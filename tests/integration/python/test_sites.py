@@ -12,6 +12,7 @@ from harness.endpoint import DOMAIN
 from harness.node import Node
 from harness.wait import TIMEOUT_S
 
+SANDBOX = "sandbox allow-downloads allow-popups allow-popups-to-escape-sandbox"
 APP = "app.example.org"
 PROVIDER_FILE = ".well-known/xmpp-provider-v2.json"
 LARGE = random.Random(1).randbytes(1_000_003)
@@ -113,14 +114,14 @@ def test_a_new_release_with_the_same_size_and_date_replaces_the_cached_file(node
     install("one")
     cached = {"If-None-Match": fetch(node, "/release.js").getheader("ETag")}
     unchanged = fetch(node, "/release.js", **cached)
-    assert (unchanged.status, unchanged.getheader("Content-Security-Policy")) == (304, "sandbox")
+    assert (unchanged.status, unchanged.getheader("Content-Security-Policy")) == (304, SANDBOX)
     install("two")
     assert fetch(node, "/release.js", **cached).data == b"two"
 
 
 @pytest.mark.parametrize("host", [DOMAIN, "LocalHost:8443", f"{DOMAIN}.", f"{DOMAIN}.:443"])
 def test_files_on_the_host_of_the_chat_run_nothing(node, host):
-    assert fetch(node, "/", host, **{"X-Forwarded-Host": APP}).getheader("Content-Security-Policy") == "sandbox"
+    assert fetch(node, "/", host, **{"X-Forwarded-Host": APP}).getheader("Content-Security-Policy") == SANDBOX
     assert fetch(node, "/app.js", host, **{"Service-Worker": "script"}).status == 403
     assert fetch(node, "/chat/", host).status == 200
     assert fetch(node, "/console/login", host, port=PORT).status == 200
@@ -206,7 +207,7 @@ def test_scripts_stop_when_their_host_becomes_a_domain(node, www, reconfigure):
     assert fetch(node, "/chat/", host).status == 404
 
     node.run("domain", "add", host)
-    assert fetch(node, "/", host).getheader("Content-Security-Policy") == "sandbox"
+    assert fetch(node, "/", host).getheader("Content-Security-Policy") == SANDBOX
     assert fetch(node, "/chat/", host).status == 200
 
 

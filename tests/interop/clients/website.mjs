@@ -40,6 +40,12 @@ const READER = `<!doctype html><title>no script</title><a href="${HOME}/chat/">C
   window.readWindow = () => attempt(() => storageOf(window.opened));
 </script>`;
 
+const LINKS = `<!doctype html><title>Links</title>
+  <a href="statutes.zip">Statutes</a>
+  <a target="_blank" rel="opener" href="javascript:void (document.title = 'read ' + localStorage.length)">Script</a>
+  <a target="_blank" href="reader.html">Reader</a>
+  <a target="_blank" href="/chat/">Chat</a>`;
+
 /** The manual's example that contains `text`, with the domain and directory of this test. */
 function example(text) {
   const block = MANUAL.match(/(^ {4}.*\n)+/gm).find((found) => found.includes(text));
@@ -99,6 +105,32 @@ async function checkToken(page) {
   assert.equal(await page.evaluate("readWindow()"), "SecurityError");
   await opened.close();
   assert.equal(await page.evaluate(register), "registered");
+}
+
+/** On the chat's host, downloads and new tabs work, and a new tab runs no script of the directory either. */
+async function checkLinks(page) {
+  save("www/links.html", LINKS);
+  save("www/statutes.zip", "laws");
+  await page.goto(`${HOME}/links.html`);
+  const click = (name) => page.getByRole("link", { name }).click();
+  const [download] = await Promise.all([page.waitForEvent("download"), click("Statutes")]);
+  assert.equal(readFileSync(await download.path(), "utf8"), "laws");
+
+  const context = page.context();
+  async function openTab(name, path) {
+    await click(name);
+    const find = () => context.pages().find((tab) => tab.url() === `${HOME}${path}`);
+    await until(`a tab with ${path}`, find);
+    await find().waitForLoadState();
+    return find();
+  }
+  await click("Script");
+  assert.equal(await (await openTab("Reader", "/reader.html")).title(), "no script");
+  await (await openTab("Chat", "/chat/")).getByRole("navigation").waitFor();
+  for (const tab of context.pages()) {
+    assert.doesNotMatch(await tab.title(), /^read /);
+    if (tab !== page) await tab.close();
+  }
 }
 
 /** Profanity 0.13 adds itself to an existing device list, but gives up on the error `item-not-found`. */
@@ -162,6 +194,7 @@ page.setDefaultTimeout(STEP_MS);
 try {
   await checkProviderFile(page);
   await checkToken(page);
+  await checkLinks(page);
   await checkOmemo(page, profanity);
   console.log("website: the token is out of reach, and Converse and Profanity exchange OMEMO messages");
 } finally {

@@ -41,6 +41,9 @@ const PIECE_BYTES: u32 = 64 * 1024;
 /// Maximum size of such pieces that wait to be sent on all connections of a node.
 const SEND_BYTES: usize = 32 << 20;
 
+/// Blocks scripts and forms. A page in a new tab gets the policy of its own response, so the web chat works there.
+const SANDBOX: &str = "sandbox allow-downloads allow-popups allow-popups-to-escape-sandbox";
+
 /// Anyone can request a file that causes a warning.
 const WARNING_RATE: Rate = Rate::per_hour(60, 10);
 
@@ -140,7 +143,7 @@ impl RequestedSite {
         set(&mut response, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
         set(&mut response, header::CACHE_CONTROL, "no-cache");
         if !self.runs_scripts {
-            set(&mut response, header::CONTENT_SECURITY_POLICY, "sandbox");
+            set(&mut response, header::CONTENT_SECURITY_POLICY, SANDBOX);
             // A page in a sandbox has no origin, so it needs this for its own fonts.
             set(&mut response, header::ACCESS_CONTROL_ALLOW_ORIGIN, "*");
         }

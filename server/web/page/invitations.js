@@ -72,7 +72,7 @@ async function invitePerson(app, leave) {
   const createsAccount = valueOf(result, "uri").includes(";ibr=y");
   showLink(app, t("Invite a person"), result, createsAccount
     ? t("Send this link to one person. They can create an account with it, or use their own.")
-    : t("Send this link to one person who has an account. Only administrators can invite new users."));
+    : t("Send this link to one person who has an account. It cannot create one."));
 }
 
 /** @param {App} app @param {() => void} leave */

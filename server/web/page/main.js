@@ -123,8 +123,9 @@ async function revoke(login) {
 
 async function finishSignOn() {
   history.replaceState(null, "", location.pathname);
-  const { user, ticket, isRemembered, conversation } = await takeTicket();
+  const { user, ticket, isRemembered, conversation, invitation } = await takeTicket();
   if (conversation) parameters.set("with", conversation);
+  if (invitation) parameters.set("invite", invitation);
   await logIn(user, ticket, isRemembered, connectWithRetries);
 }
 
@@ -143,7 +144,9 @@ function showLogin(address = "", notice = "") {
   const submit = () => logIn(toAddress(user.value, domain), password.value, remember.checked).catch((error) => {
     throw codeOf(error) === "not-authorized" ? new Error(t("Wrong user name or password.")) : error;
   });
-  const readChoices = () => ({ isRemembered: remember.checked, conversation: parameters.get("with") });
+  const readChoices = () => ({
+    isRemembered: remember.checked, conversation: parameters.get("with"), invitation: parameters.get("invite"),
+  });
   const signOn = renderSignOnLink(settings, user, readChoices);
   document.title = title();
   fill(document.body, h("main", { class: "login" },

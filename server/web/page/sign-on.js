@@ -10,7 +10,7 @@ import { LoginStorage, device, tab } from "./storage.js";
 const CHOICES_KEY = "althing-chat-sign-on";
 const COOKIE_PREFIX = `${INVITATION_COOKIE}=`;
 
-/** @typedef {{ isRemembered?: boolean, conversation?: string | null }} Choices */
+/** @typedef {{ isRemembered?: boolean, conversation?: string | null, invitation?: string | null }} Choices */
 
 /**
  * The link is visible if the domain in `user` has a provider. The page's `form-action` rules out a form.

@@ -85,7 +85,8 @@ async function createDevicePassword() {
 }
 
 async function chat() {
-  const page = await logIn(`${origins.web}/chat/`, (page) => page.locator(".panes nav"));
+  // The page still checks the invitation after the visit to the provider.
+  const page = await logIn(`${origins.web}/chat/#invite=unknown`, (page) => page.getByText("This link is not valid"));
   page.on("request", (request) => assert.ok(!request.url().includes("/sso/login"), "a reload needs the provider"));
   await page.reload();
   await team.send(BEN, site.email, "Lunch?");

@@ -95,6 +95,7 @@ class Trial:
         self.prometheus: Prometheus | None = None
         # The texts that must be in the backup, by the owner of the archive.
         self.saved: dict[str, list[str]] = {}
+        self.backup_file: str | None = None
 
     def server(self) -> Server:
         service = self.release.get("service", NAME)
@@ -343,12 +344,15 @@ class Trial:
         self.release.kubectl("create", "job", "backup-now", f"--from=cronjob/{NAME}-backup")
         self.release.finish_job("backup-now")
 
-    def backup_name(self) -> str:
-        if not self.saved:
-            raise Skipped("the step backup has not run")
+        # The job's log is lost if a later step evicts its pod.
         names = re.findall(r"althing-\w+\.backup", self.release.kubectl("logs", "job/backup-now"))
         require(names, "the log of the job does not name its backup")
-        return names[0]
+        self.backup_file = names[0]
+
+    def backup_name(self) -> str:
+        if self.backup_file is None:
+            raise Skipped("the step backup has not run")
+        return self.backup_file
 
     def undelete(self) -> None:
         """Follows "One user or room" in k8s/README.md."""

@@ -172,5 +172,7 @@ def test_a_user_who_leaves_very_many_rooms_can_still_refuse_the_latest(site):
     for room in (first, *(f"passing{number}@{SERVICE}" for number in range(999)), latest):
         ben.subscribe(room, "Ben")
         assert ben.unsubscribe(room) == "result"
+        # A client that stays silent for minutes is disconnected.
+        ann.sync()
     assert add(ann, latest, ben) == "not-acceptable"
     assert add(ann, first, ben) == "result"

@@ -27,7 +27,11 @@ from harness.sources import attempt
 from harness.wait import TIMEOUT_S, until
 from providers import GROUP, HERE, JID, USER, Canaille, Glewlwyd, OidcProvider, RealProvider
 
-COMMON = f'web.chat = true\nconsole.roles = [{{ role = "help_desk", groups = ["{GROUP}"] }}]\n'
+COMMON = f"""
+    web.chat = true
+    invitations.enabled = true
+    console.roles = [{{ role = "help_desk", groups = ["{GROUP}"] }}]
+"""
 DIRECT = {"web": f"https://{DOMAIN}:{Node.web_tls}", "console": f"http://{DOMAIN}:{API_PORT}"}
 PROXIED = {"web": f"https://{DOMAIN}", "console": f"https://admin.{DOMAIN}"}
 NGINX_PORT = 8443

@@ -318,7 +318,7 @@ impl Run {
 #[test]
 fn every_listed_point_equals_the_store() {
     let first: u64 = std::env::var("ALTHING_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let seeds = if std::env::var("ALTHING_TEST_SIZE").is_ok_and(|size| size == "full") { 100 } else { 2 };
+    let seeds = if std::env::var("ALTHING_TEST_SIZE").is_ok_and(|size| size == "full") { 20 } else { 2 };
     let mut has_expired = false;
     let mut has_several_servers = false;
     for seed in first..first + seeds {

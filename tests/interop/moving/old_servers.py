@@ -116,10 +116,15 @@ class OldLab(Lab):
     def ejabberd_exports(self) -> tuple[pathlib.Path, pathlib.Path]:
         """Returns the file of `ejabberdctl dump` and the folder of `ejabberdctl export_piefxis`."""
         dump, folder = self._folder("dump", "ejabberd") / "ejabberd.dump", self._folder("piefxis", "ejabberd")
-        for words in (["dump", str(dump)], ["export_piefxis", str(folder)], ["stop"]):
-            self.ejabberdctl(*words)
-        self.processes["ejabberd.test"].wait(COMMAND_S)
+        self.ejabberdctl("dump", str(dump))
+        self.ejabberdctl("export_piefxis", str(folder))
+        self.stop_ejabberd()
         return dump, folder
+
+    def stop_ejabberd(self) -> None:
+        """Waits for the end of its process, because the next ejabberd does not start while the name is in use."""
+        self.ejabberdctl("stop")
+        self.processes["ejabberd.test"].wait(COMMAND_S)
 
     def ejabberdctl(self, *words: str) -> None:
         self._run(*self._ejabberdctl(*words), user="ejabberd")

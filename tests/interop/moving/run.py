@@ -25,7 +25,7 @@ from harness.postgres import PORT, SUPERUSER, Postgres
 from later_life import CONTENT, change, download, upload, verify_changes
 from new_server import KEEP_ALL, disabled_users, effects, import_twice, report_of
 from old_life import EJABBERD_XEP0227, EVERYTHING, PROSODY_XEP0227, populate, verify
-from old_servers import COMMAND_S, OldLab
+from old_servers import OldLab
 
 FIXTURES = pathlib.Path(__file__).with_name("data")
 SCHEMAS = pathlib.Path("/usr/share/ejabberd/sql")
@@ -107,7 +107,7 @@ def move_from_sql(schema: str, keeps_fixtures: bool) -> None:
         servers.ejabberdctl("srg_create", "staff", domain, "Staff", "", "staff")
         for name in ("bob", "zoë.o-k"):
             servers.ejabberdctl("srg_user_add", name, domain, "staff", domain)
-        servers.ejabberdctl("stop")
+        servers.stop_ejabberd()
         if keeps_fixtures:
             if schema == "lite":
                 ejabberd_tables.keep(source, FIXTURES / "ejabberd-sql-later.json")
@@ -139,8 +139,7 @@ def move_from_mariadb(old: str) -> None:
         if old == "prosody-mysql":
             folder, table, column = servers.stop_prosody(), "prosodyarchive", "value"
         else:
-            servers.ejabberdctl("stop")
-            servers.processes[server.domain].wait(COMMAND_S)
+            servers.stop_ejabberd()
             folder, table, column, options = servers.directory, "archive", "xml", ["--uploads", servers.uploads]
 
         for file, words in DUMPS.items():

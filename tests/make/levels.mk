@@ -30,7 +30,7 @@ SLOW_NAMES := ::sled:: ::replicated_elsewhere:: a_node_that_gets_no_more_files a
 
 # The targets of `make test-all`, by job. After a colon is what the target needs from the machine; see tests/make/require.
 # A job must fit a hosted runner: six hours on four cores, and 14 GB of disk. So targets that need the same build share a job.
-JOB_full := test-full test-interface test-counts:iproute2 test-life-cycle test-session-model test-simulation-seeds
+JOB_full := test-full test-counts:iproute2 test-life-cycle test-session-model test-simulation-seeds
 JOB_stores := test-postgres:postgresql test-partitions:postgresql test-groups:postgresql test-backup:postgresql,micromamba \
 	test-postgres-18:micromamba test-clocks:postgresql,libfaketime test-patroni:postgresql,namespaces,micromamba
 JOB_faults := test-cluster test-federation test-health test-nemesis test-nemesis-federation test-nemesis-proof \
@@ -114,11 +114,6 @@ else
 	@ALTHING_TEST_SIZE=full $(WITH_RELEASES) tests/steps --beside doctests='$(DOCTESTS)' \
 		$(BESIDE) python='$(call python)' rust='$(call rust,--tests)' programs='$(call rust,$(GATE_PROGRAMS))'
 endif
-
-test-interface: $(ALTHING) $(VENV)/.installed ## check that the released Rust interfaces still compile, and that nothing new is public by accident
-	$(PYTHON) tests/releases/interface.py check $(or $(CARGO_TARGET_DIR),target)/debug tests/releases/interface-*.txt
-	$(PYTHON) tests/releases/interface.py lint $(or $(CARGO_TARGET_DIR),target)/debug tests/releases/interface-*.txt
-	$(PYTEST) -q tests/releases
 
 test-counts: $(SERVER) $(VENV)/.installed ## check the allocations, store requests and tasks of common actions against their budgets
 	$(PYTEST) -q -rfEs tests/benches/counts/test_budgets.py

@@ -7,7 +7,7 @@ use crate::node_id::{Incarnation, NodeId};
 /// The oldest protocol version of a node that this release works with. Logs and snapshots of all versions are read.
 pub const VERSION_MIN: u16 = 3;
 /// The newest protocol version that this release knows.
-pub const VERSION_MAX: u16 = 10;
+pub const VERSION_MAX: u16 = 11;
 
 /// Maximum size of a hello or refusal in bytes.
 pub(crate) const MAX_HELLO: usize = 4096;

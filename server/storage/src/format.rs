@@ -18,6 +18,7 @@ pub const LADDER: Ladder = Ladder::new(&[
     Step::new(8, 6, 4),
     Step::new(9, 7, 5),
     Step::new(10, 8, 6),
+    Step::new(11, 9, 7),
 ]);
 
 const _: () =

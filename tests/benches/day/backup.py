@@ -16,7 +16,7 @@ from day.plan import Population
 
 # With the layout that has no uploaded files.
 MAGIC = b"althing backup\n\0\0\0\1"
-ROW_FORMATS = (2, 4, 5, 6, 7, 8)
+ROW_FORMATS = (2, 4, 5, 6, 7, 8, 9)
 FRAME_BYTES = 1 << 19
 # The marks of imported data, and the totals of the empty archives.
 DROPPED_KINDS = (b"+", b"u")

@@ -20,8 +20,6 @@ BATCHES = 20
 TEXT = "x" * 100
 BLOCKED_DOMAIN = "blocked.test"
 CONFIG = """
-limits.account_stanzas_per_second = 0
-limits.account_bytes_per_second = 0
 offline.strangers_per_hour = 0
 """
 numbers = itertools.count()

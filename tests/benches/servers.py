@@ -29,6 +29,9 @@ EJABBERD_SCHEMA = pathlib.Path("/usr/share/ejabberd/sql/pg.sql")
 ERLANG_COOKIE = ("-setcookie", "lab")
 _addresses = (f"127.0.1.{number}" for number in itertools.count(1))
 
+# The other servers run without theirs too.
+NO_RATE_LIMITS = "limits.account_stanzas_per_second = 0\nlimits.account_bytes_per_second = 0"
+
 
 def enter_lab(packages: dict[str, str]) -> None:
     """Installs these packages, enters the namespaces of the lab, and allows as many sockets as the system does."""
@@ -173,6 +176,7 @@ class BenchLab(Lab):
                 {keys_of(address)}
                 # The clients write to each other without being contacts.
                 {"offline.strangers_per_hour = 0" if "| `strangers_per_hour`" in keys else ""}
+                {NO_RATE_LIMITS if "| `account_stanzas_per_second`" in keys else ""}
                 [listen]
                 c2s = ["{address}:5222"]
                 c2s_tls = ["{address}:5223"]

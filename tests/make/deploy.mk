@@ -1,6 +1,6 @@
 # Tests of packages and deployment files
 
-test-ops: $(VENV)/.ops ## check the manifests, alerts, dashboard and compose file in deploy/ and k8s/
+test-ops: $(SERVER) $(VENV)/.ops ## check the manifests, alerts, dashboard and compose file in deploy/ and k8s/
 	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(PYTEST) tests/deploy/ops -q -n 2 --dist loadfile
 
 test-package: $(SERVER) $(VENV)/.installed ## follow docs/operators/install.md with the package on an empty Debian system (root)

@@ -19,8 +19,6 @@ GATE_NAMES += catch_up:: crowd:: hostile:: shares:: a_large_file_takes downloads
 GATE_NAMES += remote_rooms:: silence:: sleep:: tasks::tests::lease:: a_node_stops_quickly web::a_connection_serves web::http2_ \
 	senders_learn_why a_lost_server remote_occupants_are_limited any_answer_to_a_ping a_silent_target wrong_handshakes_are \
 	stalled_and_broken_requests only_an_unknown_node answers_to_one_who_does_not_read
-# Needs a network namespace:
-GATE_NAMES += metrics_that_are_open
 
 # Rust tests that only `make test-all` runs, by a part of their names. Those named `slow_` have targets of their own.
 SLOW_NAMES := ::sled:: ::replicated_elsewhere:: a_node_that_gets_no_more_files a_chat_for_a_session_that_never_starts \

@@ -87,10 +87,8 @@ proxy65:
 {{- end }}
 log:
   format: json
-limits:
-  account_stanzas_per_second: 100
-  account_bytes_per_second: 131072
 {{- if not .Values.resources }}
+limits:
   # Half of the default memory.
   connections: {{ ternary 10000 20000 .Values.singleNode }}
 {{- if not .Values.singleNode }}

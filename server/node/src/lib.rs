@@ -142,7 +142,7 @@ impl Node {
         let http_listener = TcpListener::bind(config.listen.http)
             .with_context(|| format!("listen.http: cannot listen on {}", config.listen.http))?;
         let metrics_registry = registry.clone();
-        let http = admin::serve(http_listener, &config.http, registry, Arc::clone(&health))?;
+        let http = admin::serve(http_listener, &config, registry, Arc::clone(&health))?;
 
         warn_about_settings(&config);
         althing_services::sites::check(&config, source.as_ref().map(|source| source.file.as_path()))?;

@@ -3,6 +3,7 @@
 //! The server has its own thread, so it answers probes even if the sessions are busy.
 
 use std::convert::Infallible;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{debug, error, warn};
 
-use althing_base::config::Http;
+use althing_base::config::Config;
 use althing_cluster::descriptors;
 use althing_services::health::{Check, Health};
 
@@ -34,6 +35,9 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Prometheus' text exposition format.
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+const METRICS_ARE_LOCAL: &str =
+    "metrics are served only on 127.0.0.1: to scrape them from another machine, set listen.http\n";
 
 /// The running server. Dropping this ends it too.
 #[derive(Debug)]
@@ -51,10 +55,21 @@ impl ProbeServer {
     }
 }
 
+/// What a connection may read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Access {
+    /// Metrics, and the reasons for a failed probe.
+    Everything,
+    /// Only whether a probe passes, which load balancers need.
+    BareProbes,
+}
+
 /// The state that all connections share.
 struct Service {
     registry: Registry,
     health: Arc<Health>,
+    /// For connections to any other address than 127.0.0.1.
+    network_access: Access,
     request_timeout: Duration,
     keep_alive: Duration,
 }
@@ -66,13 +81,17 @@ struct Service {
 /// The listener cannot be used, or the thread cannot be started.
 pub fn serve(
     listener: std::net::TcpListener,
-    bounds: &Http,
+    config: &Config,
     registry: Registry,
     health: Arc<Health>,
 ) -> std::io::Result<ProbeServer> {
+    let bounds = &config.http;
+    let network_access =
+        if config.has_chosen_metrics_address() { Access::Everything } else { Access::BareProbes };
     let service = Arc::new(Service {
         registry,
         health,
+        network_access,
         request_timeout: Duration::from_secs(bounds.request_timeout_s),
         keep_alive: Duration::from_secs(bounds.keep_alive_s),
     });
@@ -124,10 +143,13 @@ async fn accept(listener: TcpListener, service: Arc<Service>, max_connections: u
 impl Service {
     /// Answers requests until the client closes the connection, or the next request is late.
     async fn serve(self: Arc<Self>, tcp: TcpStream) {
+        let is_local = tcp.local_addr().is_ok_and(|address| address.ip() == Ipv4Addr::LOCALHOST);
+        let access = if is_local { Access::Everything } else { self.network_access };
+
         let deadline = Mutex::new(Instant::now() + self.request_timeout);
         let answer = service_fn(|request| {
             *deadline.lock() = Instant::now() + self.keep_alive;
-            std::future::ready(Ok::<_, Infallible>(self.answer(&request)))
+            std::future::ready(Ok::<_, Infallible>(self.answer(&request, access)))
         });
         let mut connection = std::pin::pin!(
             http1::Builder::new()
@@ -150,13 +172,16 @@ impl Service {
         }
     }
 
-    fn answer<B>(&self, request: &Request<B>) -> Response<Full<Bytes>> {
+    fn answer<B>(&self, request: &Request<B>, access: Access) -> Response<Full<Bytes>> {
         let (uri, is_read) = (request.uri(), [Method::GET, Method::HEAD].contains(request.method()));
         match uri.path() {
+            "/metrics" if access == Access::BareProbes => {
+                response(StatusCode::FORBIDDEN, "text/plain", METRICS_ARE_LOCAL.to_owned())
+            }
             "/metrics" if is_read => self.metrics(),
-            "/startupz" if is_read => report(uri, &self.health.startup()),
-            "/livez" if is_read => report(uri, &self.health.liveness()),
-            "/readyz" if is_read => report(uri, &self.health.readiness()),
+            "/startupz" if is_read => report(uri, access, &self.health.startup()),
+            "/livez" if is_read => report(uri, access, &self.health.liveness()),
+            "/readyz" if is_read => report(uri, access, &self.health.readiness()),
             // RFC 9110 §15.5.6
             "/metrics" | "/startupz" | "/livez" | "/readyz" => {
                 let mut refusal = response(StatusCode::METHOD_NOT_ALLOWED, "text/plain", String::new());
@@ -179,9 +204,13 @@ impl Service {
 }
 
 /// Returns 200 if all checks have passed, otherwise 503. With `?verbose`, the answer has all checks, otherwise only failed ones.
-fn report(uri: &Uri, checks: &[Check]) -> Response<Full<Bytes>> {
+fn report(uri: &Uri, access: Access, checks: &[Check]) -> Response<Full<Bytes>> {
     let ok = checks.iter().all(|check| check.ok);
     let status = if ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    if access == Access::BareProbes {
+        return response(status, "text/plain", if ok { "ok\n" } else { "failed\n" }.to_owned());
+    }
+
     let mut parameters = uri.query().unwrap_or_default().split('&');
     if parameters.any(|part| part == "verbose" || part.starts_with("verbose=")) {
         return response(status, "application/json", json!({ "ok": ok, "checks": checks }).to_string());
@@ -204,6 +233,7 @@ fn response(status: StatusCode, content_type: &'static str, body: String) -> Res
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+    use althing_base::config::Http;
     use althing_base::metrics::NodeMetrics;
     use althing_proto::time::Timestamp;
 
@@ -219,7 +249,7 @@ mod tests {
             prepare(&health);
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             let address = listener.local_addr().unwrap();
-            let server = serve(listener, &Http::default(), registry, health).unwrap();
+            let server = serve(listener, &Config::default(), registry, health).unwrap();
             let mut answers = Vec::new();
             for path in paths {
                 answers.push(get(address, path, Duration::from_secs(10)).await.unwrap());
@@ -232,11 +262,12 @@ mod tests {
 
     #[tokio::test]
     async fn silent_connections_keep_a_probe_waiting_only_until_their_timeout() {
-        let bounds = Http { connections: 2, request_timeout_s: 1, keep_alive_s: 2 };
+        let http = Http { connections: 2, request_timeout_s: 1, keep_alive_s: 2 };
+        let config = Config { http, ..Config::default() };
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let health = Health::new(|| Timestamp::from_millis(1));
-        let _server = serve(listener, &bounds, Registry::new(), health).unwrap();
+        let _server = serve(listener, &config, Registry::new(), health).unwrap();
         let began = Instant::now();
         let mut idle = TcpStream::connect(address).await.unwrap();
         idle.write_all(&b"GET /livez HTTP/1.1\r\nHost: a\r\n\r\n".repeat(2)).await.unwrap();
@@ -248,6 +279,21 @@ mod tests {
         idle.read_to_string(&mut answers).await.unwrap();
         assert!(began.elapsed() >= Duration::from_secs(2));
         assert_eq!(answers.matches("200 OK").count(), 2);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn by_default_other_addresses_learn_only_whether_a_probe_passes() {
+        let listener = std::net::TcpListener::bind("127.0.0.2:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let health = Health::new(|| Timestamp::from_millis(1));
+        let _server = serve(listener, &Config::default(), Registry::new(), health).unwrap();
+        let get = async |path| get(address, path, Duration::from_secs(10)).await.unwrap();
+
+        assert_eq!(get("/livez").await, (200, "ok\n".to_owned()));
+        assert_eq!(get("/readyz").await, (503, "failed\n".to_owned()));
+        assert_eq!(get("/readyz?verbose").await, (503, "failed\n".to_owned()));
+        assert_eq!(get("/metrics").await, (403, METRICS_ARE_LOCAL.to_owned()));
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub(super) struct Safeguards {
     /// Only report what would be removed
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Do not ask for confirmation; by default, the command asks on a terminal if commands.confirm is set
+    /// Do not ask for confirmation; by default, the command asks on a terminal, unless commands.confirm is false
     #[arg(long, short)]
     pub(super) yes: bool,
 }
@@ -249,8 +249,7 @@ fn describe_preview(losses: &Losses, max_names: usize) -> String {
 
 /// A mistake elsewhere in the file must not turn the question off. With `--socket`, there may be no file.
 pub(super) fn needs_confirmation(file: &Path) -> bool {
-    Config::load_for_command(file)
-        .map_or_else(|_| Config::is_set(file, "commands", "confirm"), |it| it.extensions().commands.confirm)
+    Config::load_for_command(file).map_or(true, |config| config.extensions().commands.confirm)
 }
 
 /// Shows the losses on the terminal, and fails unless the operator agrees to `action`.

@@ -61,7 +61,7 @@ pub(super) struct RestoreArgs {
     /// Replace the data of a stopped single server; the old data is kept under a new name in the data directory
     #[arg(long, conflicts_with_all = ["check", "user", "room"])]
     rollback: bool,
-    /// Do not ask for confirmation; by default, the command asks on a terminal with --rollback, or if commands.confirm is set
+    /// Do not ask for confirmation; by default, the command asks on a terminal. With commands.confirm = false, only --rollback asks
     #[arg(long, short)]
     yes: bool,
     /// For continuous backups, the last point up to this time instead of the newest: 2030-01-31T15:05+01:00, a time without a zone

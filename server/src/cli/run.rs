@@ -1,7 +1,6 @@
 //! `althing run`: runs one node until a signal ends it. SIGHUP makes it read its configuration again.
 
 use std::os::unix::process::CommandExt;
-use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +54,7 @@ pub(super) fn run(args: &RunArgs, modules: &[&'static dyn Module]) -> anyhow::Re
     if let Err(error) = descriptors::raise_limit() {
         warn!(%error, "cannot raise the open file limit: the node may accept fewer connections");
     }
-    warn_of_settings(&config, &args.config.path);
+    warn_of_settings(&config);
     // An absolute path, in case the working directory changes. Links are not resolved, because files can be replaced by changing
     // a link.
     let file = std::path::absolute(&args.config.path)?;
@@ -78,7 +77,7 @@ pub(super) fn run(args: &RunArgs, modules: &[&'static dyn Module]) -> anyhow::Re
 }
 
 /// Warns about settings that work, but perhaps not as the operator expects.
-fn warn_of_settings(config: &Config, file: &Path) {
+fn warn_of_settings(config: &Config) {
     let (wanted, possible) = (config.limits.connections, descriptors::most_clients());
     if possible < wanted {
         warn!(
@@ -86,14 +85,6 @@ fn warn_of_settings(config: &Config, file: &Path) {
             possible,
             "limits.connections exceeds the open file limit: raise the hard limit (ulimit -Hn, LimitNOFILE \
              in systemd, --ulimit nofile in Docker), or lower limits.connections"
-        );
-    }
-    // The port is open by default, because some operators rely on it. If its address was set, there is no warning.
-    if !Config::is_set(file, "listen", "http") {
-        warn!(
-            address = %config.listen.http,
-            "metrics and health probes are open to anyone who can reach this address: set listen.http, for \
-             example to 127.0.0.1:5280"
         );
     }
 }

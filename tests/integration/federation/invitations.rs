@@ -7,7 +7,7 @@ use althing_tests::friends::is_presence;
 
 #[tokio::test]
 async fn an_invitee_on_another_server_becomes_a_contact() {
-    let (north, south) = two_servers(1, 1, "[invitations]\nenabled = true\n").await.unwrap();
+    let (north, south) = two_servers(1, 1, "[invitations]\nenabled = true\nby_users = true\n").await.unwrap();
     let mut alice = north.online(0, "alice").await.unwrap();
     let mut bob = south.online(0, "bob").await.unwrap();
     let command = format!("<command xmlns='{}' node='urn:xmpp:invite#invite'/>", ns::COMMANDS);

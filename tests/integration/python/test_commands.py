@@ -22,7 +22,7 @@ WITHOUT_DOMAIN = {"domain list", "ban list", "webhook list", "backup list"}
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    with Node(tmp_path_factory.mktemp("commands"), "commands.confirm = true\ninvitations.enabled = true") as started:
+    with Node(tmp_path_factory.mktemp("commands"), "invitations.enabled = true") as started:
         yield started
 
 
@@ -232,8 +232,8 @@ def test_a_change_asks_only_if_it_destroys_data(node):
     assert node.rows("room", "show", room)[0]["summary"]["messages"] == 3
 
 
-def test_only_a_configuration_from_init_asks(tmp_path):
-    stopped = Node(tmp_path)
+def test_a_stopped_server_asks_too_unless_the_question_is_turned_off(tmp_path):
+    stopped = Node(tmp_path, "commands.confirm = false")
     assert on_terminal(stopped.command("user", "delete", stopped.add_user().jid))[0] == 0
 
     file = tmp_path / "new" / "althing.toml"

@@ -28,7 +28,7 @@ TOKENS = []
 CONFIG = f"""
 xmpp.admins = ["{ADMIN}"]
 registration.enabled = false
-invitations = {{ enabled = true, per_user = 3 }}
+invitations = {{ enabled = true, by_users = true, per_user = 3 }}
 log.filter = "debug"
 """
 

@@ -170,6 +170,24 @@ def test_backups_and_restores_work_in_both_directions_with_the_last_release(back
         assert node.rows("restore", "--check", backup)[0]["domains"] == [DOMAIN]
 
 
+@needs_release
+def test_a_recovery_from_the_last_release_keeps_its_defaults_and_names_them(tmp_path):
+    if ReleasedNode.version() != (0, 9):
+        pytest.skip("the defaults of 0.9.0 are listed here")
+    with ReleasedNode(tmp_path / "released", "commands.confirm = true") as old:
+        old.run("backup", tmp_path / "backup")
+
+    node, printed = recover(tmp_path / "new", tmp_path / "backup")
+    config = tomllib.loads(node.config_file.read_text())
+    assert config["invitations"]["by_users"] is True and config["commands"]["confirm"] is True
+    assert config["limits"] == {"account_stanzas_per_second": 0, "account_bytes_per_second": 0}
+    named = printed.partition("These keep the defaults")[2]
+    assert "invitations.by_users = true" in named and "commands.confirm" not in named
+
+    warnings = Node(tmp_path / "other").execute("restore", tmp_path / "backup").stderr
+    assert "invitations.by_users: was true, is now false" in warnings
+
+
 class Repository:
     """The encrypted continuous backups of a running node. After the point `before`, Ann and her room were deleted."""
 

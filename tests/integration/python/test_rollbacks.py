@@ -114,14 +114,16 @@ def test_times_are_local_and_a_wall_clock_time_needs_its_zone(node, folder, monk
 def test_a_restore_asks_only_on_a_terminal(tmp_path, node, folder):
     ann = node.add_user()
     point = write_point(node)
-    new = Node(tmp_path / "new", CONFIG + "commands.confirm = true")
+    new = Node(tmp_path / "new", CONFIG)
     code, screen = on_terminal(new.command("restore", folder), b"\n")
     assert code == 1 and "point in time" in screen and "cancelled: nothing was changed" in screen
     assert not users(new)
     assert on_terminal(new.command("restore", folder), b"y\n")[0] == 0 and users(new) == {ann.jid}
 
     # Scripts with a terminal keep working unless the configuration asks for the question.
-    assert on_terminal(Node(tmp_path / "scripted", CONFIG).command("restore", folder))[0] == 0
+    assert (
+        on_terminal(Node(tmp_path / "scripted", CONFIG + "commands.confirm = false").command("restore", folder))[0] == 0
+    )
 
     node.end()
     rollback = node.command("restore", "--rollback", "--at", point)

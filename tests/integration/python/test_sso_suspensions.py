@@ -13,12 +13,11 @@ from test_sso_access import DAY, SUSPENDED, Site, assert_suspended, online
 EXPIRED = 70043
 DISABLED = 50057
 REVOKED = 50173
-REVOCATION = f'sources.revocation_codes = ["AADSTS{REVOKED}"]'
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    with Site(tmp_path_factory.mktemp("sso-suspensions"), config=REVOCATION, mail_domains=["example.de"]) as started:
+    with Site(tmp_path_factory.mktemp("sso-suspensions"), mail_domains=["example.de"]) as started:
         yield started
         assert not started.provider.reused
 
@@ -93,7 +92,7 @@ def test_expired_tokens_get_three_days_and_do_not_use_up_the_safeguard(tmp_path)
 
 @pytest.mark.slow
 def test_after_an_outage_only_confirmed_people_return(tmp_path):
-    with Site(tmp_path, has_clock=True, config=REVOCATION, required_claims={"team": "chat"}) as site:
+    with Site(tmp_path, has_clock=True, required_claims={"team": "chat"}) as site:
         provider = site.provider
         ann, phone = site.join(team="chat")
         leavers = dict(site.join(team="chat") for _ in range(7))

@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "the whole file is a test")]
 
 use std::net::SocketAddr;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use althing_proto::ns;
@@ -13,8 +12,6 @@ use althing_tests::deadline::{step, within};
 use althing_tests::login::{Account, Binding, authenticate, connect, newcomer, register_at};
 use althing_tests::node::{POLL, TestNode};
 use althing_tests::offline::{Writer, take};
-use althing_tests::setup::binary;
-use althing_tests::skip::skip;
 use althing_tests::tls::Versions;
 use anyhow::Result;
 use base64::Engine as _;
@@ -137,35 +134,6 @@ async fn the_log_says_who_logs_in_and_who_fails_to() {
     assert!(lines(&log, "no such account").len() == 1 && log.lines().all(|line| line.len() < 1_000), "{log}");
     // If there is no account with this name, the name may be a password that was entered in the wrong field.
     assert!(!log.contains("mistyped-secret") && !log.contains("nobody-here"), "{log}");
-}
-
-/// The log of a node that starts and then stops. It runs in a network namespace of its own, so nobody can connect to it.
-fn log_of_a_start(listen: &str) -> String {
-    let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("althing.toml");
-    std::fs::write(
-        &file,
-        format!("[node]\ndata_dir = \"data\"\n[listen]\nc2s = []\nc2s_tls = []\n{listen}\n"),
-    )
-    .unwrap();
-    let mut command = Command::new("unshare");
-    command.args(["--map-root-user", "--net"]).arg(binary().unwrap());
-    let output =
-        command.args(["run", "--exit-with-parent", "--config"]).arg(file).stdin(Stdio::null()).output();
-    String::from_utf8(output.unwrap().stderr).unwrap()
-}
-
-#[test]
-fn metrics_that_are_open_by_default_are_named_once() {
-    let by_default = log_of_a_start("");
-    if by_default.contains("unshare") {
-        skip(&format!("needs a network namespace: {by_default}"));
-        return;
-    }
-    let warning = "metrics and health probes are open";
-    assert_eq!(lines(&by_default, warning).len(), 1, "{by_default}");
-    let chosen = log_of_a_start("http = \"0.0.0.0:5290\"");
-    assert!(chosen.contains("node has stopped") && !chosen.contains(warning), "{chosen}");
 }
 
 #[tokio::test]

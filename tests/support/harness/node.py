@@ -114,6 +114,8 @@ class Node(Endpoint):
             # The minimum. Debug builds, slixmpp and xmpp.js are slow at PBKDF2.
             auth.scram_iterations = 4096
             registration = {{ enabled = true, unlimited_on_loopback = true }}
+            # Many tests flood from one account.
+            limits = {{ account_stanzas_per_second = 0, account_bytes_per_second = 0 }}
             [listen]
             c2s = ["{self.address}:{self.c2s}"]
             c2s_tls = ["{self.address}:{self.c2s_tls}"]

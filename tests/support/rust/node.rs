@@ -124,8 +124,14 @@ impl TestNode {
     pub fn spawn(&mut self) -> Result<()> {
         ensure!(self.process.is_none(), "{} still runs", self.setup.name);
         let log = std::fs::File::options().create(true).append(true).open(self.log_path())?;
-        let child = self
-            .command()?
+        let mut command = self.command()?;
+        // Many tests flood from one account. Earlier releases have no limit by default, and the first ones lack these keys.
+        if self.binary.is_none() {
+            command.env("ALTHING__LIMITS__ACCOUNT_STANZAS_PER_SECOND", "0");
+            command.env("ALTHING__LIMITS__ACCOUNT_BYTES_PER_SECOND", "0");
+        }
+
+        let child = command
             .env(TIMER_FACTOR, self.setup.timer_factor().to_string())
             .args(["run", "--exit-with-parent", "--config"])
             .arg(self.setup.file())

@@ -53,10 +53,11 @@ section! {
         /// Issuers in `sources.jwt` whose `sub` differs between the tokens of one person. Their accounts are not bound to a person,
         /// so anyone who gets a user's name at the issuer gets the account.
         unbound_issuers: Vec<String> = Vec::new() => Kept, Reload;
-        /// Error codes with which an OpenID provider reports that a person's sessions were revoked, such as Entra ID's `AADSTS50173`
-        /// or a value of the OAuth parameter `error`. If such a refusal suspends an account, its device passwords and tokens are
-        /// revoked permanently. After other suspensions, they work again with the next login.
-        revocation_codes: Vec<String> = Vec::new() => Kept, Reload;
+        /// Error codes with which an OpenID provider reports that a person's sessions were revoked, or values of the OAuth parameter
+        /// `error` that do. The defaults are Entra ID's codes for revoked sessions and for a compromised password. If such a refusal
+        /// suspends an account, its device passwords and tokens are revoked permanently. After other suspensions, they work again
+        /// with the next login.
+        revocation_codes: Vec<String> = vec!["AADSTS50173".to_owned(), "AADSTS50135".to_owned()] => Kept, Reload;
         /// Domains whose table in `sources.jwt` may omit `issuer` and `audience`, for tokens like those of ejabberd's `jwt_key`. The
         /// table needs a `keys_file` that is used only for these tokens, and `user_claim` must hold a JID with the domain.
         tokens_without_issuer: Vec<String> = Vec::new() => Kept, Reload;

@@ -7,6 +7,6 @@ section! {
     Commands = "commands" {
         /// Whether commands that destroy data, such as `user delete` and `room purge`, ask for confirmation if standard input is
         /// a terminal. `--yes` skips the question.
-        confirm: bool = false => Kept, Reload;
+        confirm: bool = true => Kept, Reload;
     }
 }

@@ -3,6 +3,7 @@
 //! Other programs build `Config` and its sections as literals, so these cannot gain fields. [`Extensions`] holds the newer values, in
 //! the only field of `Config` that has private content. Files, variables and the reference show nothing of this.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -60,7 +61,11 @@ macro_rules! sections {
             fn split(self) -> Config {
                 $(let $frozen = super::$frozen_type::split(self.$frozen);)+
                 let extensions = Extensions { $($frozen: $frozen.1,)+ $($added: self.$added,)+ };
-                Config { $($frozen: $frozen.0,)+ added: AddedDomains::empty(extensions) }
+                Config {
+                    $($frozen: $frozen.0,)+
+                    added: AddedDomains::empty(extensions),
+                    explicit_keys: BTreeSet::new(),
+                }
             }
         }
 

@@ -13,7 +13,7 @@ section! {
         enabled: bool = false => Kept, Reload;
         /// Whether any user's invitation can create an account. If false, only invitations from `althing invite` and
         /// `xmpp.admins` can, and other users can only invite existing accounts as contacts.
-        by_users: bool = true => Kept, Reload;
+        by_users: bool = false => Kept, Reload;
         /// Lifetime of an invitation, in days.
         valid_days: u32 = 7, in 1..=365 => Kept, Reload;
         /// Invitations that a user can create within `valid_days`. Some clients create one each time they show the user's QR

@@ -58,10 +58,10 @@ section! {
         sessions_per_account: usize = 100, in 1..=100000 => Kept, Reload;
         /// Rate limit in stanzas per second, across an account's sessions on one node. Excess traffic is throttled, not
         /// rejected. 0: no limit.
-        account_stanzas_per_second: u64 = 0, in 0..=1000000 => Kept, Reload;
+        account_stanzas_per_second: u64 = 100, in 0..=1000000 => Kept, Reload;
         /// Rate limit in bytes per second, across an account's sessions on one node. Excess traffic is throttled, not
         /// rejected. 0: no limit.
-        account_bytes_per_second: u64 = 0, in 0..=1073741824 => Kept, Reload;
+        account_bytes_per_second: u64 = 131_072, in 0..=1073741824 => Kept, Reload;
         /// Burst size for `account_stanzas_per_second` and `account_bytes_per_second`, in seconds' worth of traffic.
         account_burst_s: u64 = 60, in 1..=3600 => Kept, Reload;
         /// Maximum number of concurrent resource bindings. Additional clients wait, so that a login storm does not delay

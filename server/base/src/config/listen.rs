@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::Config;
 use super::section::{Described, Kind, section, words};
 
 /// IPv4 and IPv6.
@@ -34,8 +35,9 @@ section! {
         /// `web`, `web_tls` and the ports of `[federation]`, `[acme]` and `[proxy65]` must begin with a PROXY header, which carries the client's address. Anyone
         /// in these networks can claim any address.
         proxy_protocol: Vec<String> = Vec::new() => Machine, Restart;
-        /// Metrics and health checks over HTTP, without TLS or authentication. Anyone who can reach the address can read
-        /// them, so use a loopback address, or an address inside your network if Prometheus runs on another machine.
+        /// Metrics and health checks over HTTP, without TLS or authentication. Unless this key is set, other machines
+        /// learn only whether a probe passes, and metrics and details are served on 127.0.0.1. If it is set, anyone who can reach the
+        /// address can read everything. Set it to an address inside your network if Prometheus runs on another machine.
         http: SocketAddr = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 5280)), example "\"127.0.0.1:5280\"" => Machine, Restart;
         /// Remote administration, for commands with `--server`; usually port 5276. It needs a cluster: both sides use
         /// TLS with certificates issued by `cluster.ca`. Keep it inside your network. May be empty.
@@ -48,6 +50,14 @@ impl Listen {
     #[must_use]
     pub fn expects_proxy_header(&self, peer: IpAddr) -> bool {
         super::network::contains(&self.proxy_protocol, peer)
+    }
+}
+
+impl Config {
+    /// Whether the operator has chosen `listen.http`, and with it who may read the metrics.
+    #[must_use]
+    pub fn has_chosen_metrics_address(&self) -> bool {
+        self.explicit_keys.contains("listen.http") || self.listen.http != Listen::default().http
     }
 }
 

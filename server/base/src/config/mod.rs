@@ -56,6 +56,7 @@ mod warnings;
 mod web;
 mod why;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use althing_proto::jid;
@@ -195,6 +196,8 @@ pub struct Config {
     /// The domains that come from the store. See [`Config::with_added`]. This value also holds the keys that have no public field, so
     /// replacing it resets them to their defaults.
     pub added: AddedDomains,
+    /// The keys that the file or the environment sets, as `section.key`, even if only to their defaults.
+    pub explicit_keys: BTreeSet<String>,
 }
 
 /// What is known of a section: name, text, keys.
@@ -305,16 +308,6 @@ impl Config {
         let table = sources::read_table(file)?;
         let dir = table.get("node").and_then(|node| node.get("data_dir")).and_then(toml::Value::as_str);
         Ok(base.join(dir.map_or_else(|| Node::default().data_dir, PathBuf::from)))
-    }
-
-    /// Whether `section.key` is set, in `file` or in the environment, and not left to its default.
-    #[must_use]
-    pub fn is_set(file: &Path, section: &str, key: &str) -> bool {
-        let variable = format!("{ENV_PREFIX}{section}__{key}").to_uppercase();
-        let table = || sources::read_file(file).ok()?.parse::<toml::Table>().ok();
-        let in_file =
-            || table().is_some_and(|table| table.get(section).is_some_and(|own| own.get(key).is_some()));
-        std::env::var_os(variable).is_some() || in_file()
     }
 
     /// As [`Config::load`], with the environment handed in.
@@ -475,12 +468,17 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_set_to_its_default_is_set() {
+    fn a_key_that_is_set_to_its_default_is_explicit() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("althing.toml");
         std::fs::write(&file, "[listen]\nhttp = \"0.0.0.0:5280\"\n").unwrap();
-        assert!(Config::is_set(&file, "listen", "http"));
-        assert!(!Config::is_set(&file, "listen", "c2s") && !Config::is_set(&file, "node", "name"));
+
+        let variable = ("ALTHING__SEARCH__ENABLED".to_owned(), "false".to_owned());
+        let (config, _) = sources::read(&file, [variable]).unwrap();
+
+        assert_eq!(Vec::from_iter(&config.explicit_keys), ["listen.http", "search.enabled"]);
+        assert!(config.has_chosen_metrics_address());
+        assert!(!Config::default().has_chosen_metrics_address());
     }
 
     #[test]

@@ -159,11 +159,12 @@ mod tests {
         let mut config = Config::load_with(&file, []).unwrap();
         assert_eq!(config.tls.certificate.take().unwrap(), Path::new("/etc/althing/tls/tls.crt"));
         assert_eq!(config.tls.key.take().unwrap(), Path::new("/etc/althing/tls/tls.key"));
-        // The default is public, which nobody should begin with.
+        // The default address would open the metrics to the network once it is written down.
         assert!(config.listen.http.ip().is_loopback());
         config.listen.http = Config::default().listen.http;
         // Off by default, so that an upgrade opens no port.
         assert!(std::mem::take(&mut config.federation.enabled));
+        config.explicit_keys.clear();
         assert_eq!(config, Config::default());
     }
 

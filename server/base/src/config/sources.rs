@@ -1,5 +1,6 @@
 //! Reads the layers: the TOML file and the environment.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -28,12 +29,27 @@ pub(super) fn read(
         return Err(ConfigError::new(problems));
     }
 
+    let explicit_keys = explicit_keys(&table, &variables);
     let defaults = Serialized::defaults(Config::default());
     let figment = Figment::from(defaults).merge(ParsedFile { path: file, table }).merge(variables);
     // `Figment::extract` would compile each struct several times, for special types that the configuration does not use.
     let failed = |error| ConfigError::new(vec![problem(&figment, &error)]);
     let config = figment.find_value("").map_err(failed)?.deserialize().map_err(failed)?;
-    Ok((config, figment))
+    Ok((Config { explicit_keys, ..config }, figment))
+}
+
+/// The keys that either layer sets, as `section.key`.
+fn explicit_keys(file: &toml::Table, variables: &Variables) -> BTreeSet<String> {
+    let mut keys = BTreeSet::new();
+    for (section, value) in file {
+        for (key, _) in value.as_table().into_iter().flatten() {
+            keys.insert(format!("{section}.{key}"));
+        }
+    }
+    for Variable { section, key, .. } in &variables.0 {
+        keys.insert(format!("{section}.{key}"));
+    }
+    keys
 }
 
 /// A configuration file as a layer. figment's own provider would read the file again, with a second TOML parser.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use althing_base::config::{Config, DomainService, Host, KeyClass, key_class};
 
@@ -25,13 +25,38 @@ pub const WITHHELD: &str = "/ (the rest of this URL is not in the backup)";
 static DEFAULTS: LazyLock<BTreeMap<String, Value>> =
     LazyLock::new(|| values_of(&Config::default()).unwrap_or_default());
 
+/// A default that a later release has changed. A backup omits the keys that were not set, so it must be read with the defaults of its time.
+struct FormerDefault {
+    key: &'static str,
+    value: Value,
+    /// The first edition of the defaults that has another value.
+    changed_in: u32,
+}
+
+/// The edition of this release's defaults. Raise it with each release that adds to [`FORMER_DEFAULTS`]; 0.9.0 and earlier have edition 0.
+const DEFAULTS_EDITION: u32 = 1;
+
+/// Each change of a kept key's default, oldest first.
+static FORMER_DEFAULTS: LazyLock<Vec<FormerDefault>> = LazyLock::new(|| {
+    let until_0_10 = [
+        ("commands.confirm", json!(false)),
+        ("invitations.by_users", json!(true)),
+        ("limits.account_bytes_per_second", json!(0)),
+        ("limits.account_stanzas_per_second", json!(0)),
+        ("sources.revocation_codes", json!([])),
+    ];
+    until_0_10.into_iter().map(|(key, value)| FormerDefault { key, value, changed_in: 1 }).collect()
+});
+
 /// The part of a configuration that a backup records. Keys are written as `section.key`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Settings {
-    /// The kept keys that differ from their defaults.
+    /// The kept keys that were set.
     pub values: BTreeMap<String, Value>,
+    /// The edition of the defaults that the other kept keys had.
+    pub defaults_edition: u32,
     /// The names of the other keys that differ from their defaults.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub omitted: BTreeSet<String>,
@@ -56,18 +81,20 @@ impl Settings {
     #[must_use]
     pub fn of(config: &Config) -> Option<Self> {
         let config = config.without_added();
-        let mut settings = Settings::default();
+        let mut settings = Settings { defaults_edition: DEFAULTS_EDITION, ..Settings::default() };
+
         for (key, mut value) in values_of(&config)? {
-            if DEFAULTS.get(&key) == Some(&value) {
-                continue;
-            }
-            if is_kept(&key) {
+            let is_default = DEFAULTS.get(&key) == Some(&value);
+            if !is_kept(&key) {
+                if !is_default {
+                    settings.omitted.insert(key);
+                }
+            } else if !is_default || config.explicit_keys.contains(&key) {
                 withhold_urls(&mut value);
                 settings.values.insert(key, value);
-            } else {
-                settings.omitted.insert(key);
             }
         }
+
         for (service, flag) in SERVICES {
             let mut addresses =
                 config.xmpp.domains.iter().map(|domain| config.service_address(service, domain));
@@ -78,19 +105,35 @@ impl Settings {
         Some(settings)
     }
 
-    /// The recorded value of a kept key, or else its default.
+    /// The recorded value of a kept key, or else the default that it had then.
     #[must_use]
     pub fn value(&self, key: &str) -> Option<&Value> {
-        self.values.get(key).or_else(|| DEFAULTS.get(key))
+        self.values.get(key).or_else(|| self.former_defaults().remove(key)).or_else(|| DEFAULTS.get(key))
+    }
+
+    /// The keys that were left to defaults which have changed since, with their values at the time.
+    #[must_use]
+    pub fn former_defaults(&self) -> BTreeMap<&'static str, &'static Value> {
+        let mut values = BTreeMap::new();
+        for FormerDefault { key, value, changed_in } in FORMER_DEFAULTS.iter() {
+            if self.defaults_edition < *changed_in && !self.values.contains_key(*key) {
+                values.entry(*key).or_insert(value);
+            }
+        }
+        values
     }
 
     /// The keys that have another value in `current`, sorted.
     #[must_use]
     pub fn differences<'a>(&'a self, current: &'a Settings) -> Vec<Difference<'a>> {
-        let keys: BTreeSet<&String> = self.values.keys().chain(current.values.keys()).collect();
-        let compare = |key: &'a String| {
-            Some(Difference { key, recorded: self.value(key)?, current: current.value(key) })
-        };
+        let mut keys = BTreeSet::new();
+        for settings in [self, current] {
+            keys.extend(settings.values.keys().map(String::as_str));
+            keys.extend(settings.former_defaults().into_keys().map(|key| -> &'a str { key }));
+        }
+
+        let compare =
+            |key: &'a str| Some(Difference { key, recorded: self.value(key)?, current: current.value(key) });
         keys.into_iter().filter_map(compare).filter(|it| it.current != Some(it.recorded)).collect()
     }
 }
@@ -180,8 +223,6 @@ pub fn missing_hosts(recorded: &[Host], config: &Config) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use althing_base::config::{External, SECTIONS};
 
     use super::*;
@@ -238,6 +279,29 @@ mod tests {
         let loosened = |key: &'static str| Difference { key, recorded: &off, current: Some(&on) };
         assert_eq!(old.differences(&new), [loosened("registration.removal"), loosened("search.enabled")]);
         assert!(old.differences(&old).is_empty());
+    }
+
+    #[test]
+    fn a_key_that_is_set_to_its_default_is_recorded() {
+        let mut config = Config::default();
+        config.explicit_keys.insert("search.enabled".to_owned());
+
+        let settings = Settings::of(&config).unwrap();
+
+        assert_eq!(json!(settings.values), json!({"search.enabled": false}));
+        assert!(settings.former_defaults().is_empty());
+    }
+
+    #[test]
+    fn an_older_backup_has_the_defaults_of_its_release() {
+        let older: Settings = serde_json::from_value(json!({"values": {"commands.confirm": true}})).unwrap();
+        let current = Settings::of(&Config::default()).unwrap();
+
+        assert_eq!(older.value("invitations.by_users"), Some(&json!(true)));
+        let changed: Vec<&str> =
+            older.differences(&current).iter().map(|difference| difference.key).collect();
+        assert!(changed.contains(&"invitations.by_users") && !changed.contains(&"commands.confirm"));
+        assert_eq!(changed, Vec::from_iter(older.former_defaults().into_keys()));
     }
 
     #[test]

@@ -57,7 +57,7 @@ pub(super) struct InitArgs {
     /// File with the private key from age-keygen, for an encrypted backup
     #[arg(long, value_name = "FILE", requires = "restore")]
     identity: Option<PathBuf>,
-    /// Do not ask before the restore; by default, the command asks on a terminal if the old server had commands.confirm set
+    /// Do not ask before the restore; by default, the command asks on a terminal, unless the old server had commands.confirm off
     #[arg(long, short, requires = "restore")]
     yes: bool,
     /// User name of the administrator [default: admin; with --from, those of the old server]

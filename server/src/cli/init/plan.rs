@@ -125,25 +125,12 @@ http = "127.0.0.1:5280"    # metrics and health checks, which have no login
 api = ["127.0.0.1:5285"]   # the web console and the HTTP API, for this machine only
 
 {certificates}
-# An account that keeps sending more is slowed down. `althing stats --top` shows it.
-[limits]
-account_stanzas_per_second = 100
-account_bytes_per_second = 131072
-
 # Changes are backed up every minute, and `althing restore --at TIME` returns to any minute of the last `keep` days.
 # To survive the loss of this disk, use another one or "s3://BUCKET/PREFIX".
 [backup]
 destination = {backups}
 continuous = true
 keep = 3
-
-# On a terminal, commands such as `althing user delete` ask first, unless --yes is given.
-[commands]
-confirm = true
-
-# With single sign-on, these errors of Entra ID also revoke a person's device passwords: revoked sessions, compromised password.
-[sources]
-revocation_codes = ["AADSTS50173", "AADSTS50135"]
 
 # Pictures and files. By default they are kept for 30 days (`expiry_days`), and messages for a year (`archive.retention_days`).
 [upload]
@@ -178,8 +165,7 @@ enabled = true
 # New users join by a link of `althing invite`. Nobody else can register.
 [invitations]
 enabled = true
-# With true, all users can invite new users from their client. With false, only administrators can.
-by_users = false
+# To let all users invite new users from their client, and not only administrators, add: by_users = true
 "#
         )
     }

@@ -55,6 +55,8 @@ pub(super) struct Recovery {
     recorded: bool,
     /// The values from the backup.
     carried_over: BTreeMap<String, Value>,
+    /// The defaults of the lost server's release that have changed since.
+    former_defaults: BTreeMap<String, Value>,
     /// The values that were chosen in place of unknown or unusable ones.
     chosen: BTreeMap<String, Value>,
     /// The keys that the lost server had set, and that the new configuration lacks.
@@ -87,6 +89,9 @@ impl Recovery {
                 recovery.required.extend(missing_parts(key, &value, directory));
                 recovery.carried_over.insert(key.clone(), value);
             }
+        }
+        for (key, value) in settings.former_defaults() {
+            recovery.former_defaults.insert(key.to_owned(), Value::try_from(value)?);
         }
         for flag in settings.replaced.iter().filter(|flag| is_kept(flag)) {
             recovery.carried_over.remove(flag);
@@ -140,7 +145,7 @@ impl Recovery {
     fn keys(&self, template: &str) -> anyhow::Result<BTreeMap<String, Value>> {
         let mut keys = keys_of(&template.parse()?);
         if self.recorded {
-            // The backup omits defaults, and the template may permit more than they do.
+            // The backup omits the keys that were not set, and the template may permit more than their defaults.
             for (key, default) in keys_of(&Table::try_from(Config::default())?) {
                 if is_kept(&key) && !PLANNED.contains(&key.as_str()) {
                     keys.entry(key).and_modify(|value| *value = default);
@@ -151,6 +156,7 @@ impl Recovery {
             keys.remove("backup.destination");
             keys.remove("backup.continuous");
         }
+        keys.extend(self.former_defaults.clone());
         keys.extend(self.carried_over.clone());
         keys.extend(self.chosen.clone());
         Ok(keys)
@@ -177,6 +183,10 @@ impl Recovery {
         } else if !self.chosen.is_empty() {
             text += "\nThese are off, because the old server had no such listener, or a component in place of the service:\n";
             text += &assignments(&self.chosen);
+        }
+        if !self.former_defaults.is_empty() {
+            text += "\nThese keep the defaults of the old server's release. The new defaults are safer; delete a line to get one:\n";
+            text += &assignments(&self.former_defaults);
         }
         if self.needs_recipients {
             text += "\nNo backups are scheduled, because they would not be encrypted. Set backup.recipients and backup.destination.\n";

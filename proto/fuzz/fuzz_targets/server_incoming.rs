@@ -45,7 +45,7 @@ impl Policy for Facts {
     fn is_certified(&self, remote: &DomainRef) -> bool {
         self.0 & 1 != 0 && remote.as_str() == "b.example"
     }
-    fn accepts_dialback(&self) -> bool {
+    fn accepts_dialback(&self, _: Option<&DomainRef>) -> bool {
         self.0 & 2 != 0
     }
     fn dialback_secret(&self) -> Option<[u8; 32]> {

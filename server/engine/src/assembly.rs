@@ -44,6 +44,7 @@ use crate::routing::filters::plugins::ActiveHooks;
 use crate::routing::filters::{ActiveRules, Rules};
 use crate::routing::new_accounts::NewAccounts;
 use crate::routing::servers::incoming::IncomingStreams;
+use crate::routing::servers::refused_certificates::RefusedCertificates;
 use crate::routing::servers::senders::Senders;
 use crate::routing::servers::sending::PairQueues;
 use crate::routing::servers::strangers::Strangers;
@@ -159,6 +160,7 @@ fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     state.add(PairQueues::default());
     state.add(Senders::default());
     state.add(IncomingStreams::default());
+    state.add(RefusedCertificates::default());
     state.add(Strangers::default());
     for module in *modules {
         module.start(config, &mut state)?;

@@ -73,6 +73,7 @@ topics! {
         SLOWNESS = "slowness",
         CAPACITY = "capacity",
         STORE_SIZE = "store_size",
+        FEDERATION = "federation",
     }
 }
 

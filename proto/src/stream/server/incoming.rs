@@ -44,8 +44,8 @@ pub trait Policy {
     fn permits(&self, remote: &DomainRef) -> bool;
     /// Whether the peer has presented a valid certificate for this domain.
     fn is_certified(&self, remote: &DomainRef) -> bool;
-    /// Whether a peer may prove its domain by dialback.
-    fn accepts_dialback(&self) -> bool;
+    /// Whether the peer may prove this domain by dialback. `None` if its header names no domain.
+    fn accepts_dialback(&self, remote: Option<&DomainRef>) -> bool;
     /// The secret of this server's own dialback keys, if it is known.
     fn dialback_secret(&self) -> Option<[u8; 32]>;
 }
@@ -66,7 +66,8 @@ pub enum IncomingInput<'a> {
     Bytes(&'a [u8]),
     /// The TLS handshake is complete: after [`IncomingAction::StartTls`], or before the first byte (XEP-0368).
     Encrypted,
-    /// The answer to [`IncomingAction::Verify`]: whether the key is valid, or why that is unknown.
+    /// The answer to [`IncomingAction::Verify`]: whether the key is valid, or why that is unknown. `not-authorized` means that
+    /// the certificate of the authoritative server was refused.
     Verified(Pair, Result<bool, StanzaCondition>),
     /// This many of the stream's stanzas are handled. Each [`IncomingAction::Received`] counts as one.
     Handled(Count),
@@ -389,7 +390,7 @@ impl IncomingMachine {
             let external = Element::builder("mechanism", ns::SASL).append("EXTERNAL").build();
             features.append_child(with_child("mechanisms", ns::SASL, external));
         }
-        if !self.is_authenticated() && policy.accepts_dialback() {
+        if !self.is_authenticated() && policy.accepts_dialback(self.remote.as_deref()) {
             let errors = Element::bare("errors", NS_DIALBACK_FEATURE);
             features.append_child(with_child("dialback", NS_DIALBACK_FEATURE, errors));
         }
@@ -509,7 +510,7 @@ impl IncomingMachine {
             self.add_pair(pair, Authentication::Certificate, out);
             self.send(claim.answer("result", None, Ok(true)), out);
             return Ok(());
-        } else if !policy.accepts_dialback() {
+        } else if !policy.accepts_dialback(Some(pair.remote())) {
             (StanzaCondition::NotAuthorized, "a valid certificate is required")
         } else if key.is_empty() || key.len() > MAX_KEY_BYTES {
             (StanzaCondition::BadRequest, "the dialback key is missing or too long")
@@ -541,6 +542,9 @@ impl IncomingMachine {
             }
             Ok(true) => (Some(StanzaCondition::NotAllowed), "this server no longer accepts that domain"),
             Ok(false) => (None, "the authoritative server did not issue the dialback key"),
+            Err(condition @ StanzaCondition::NotAuthorized) => {
+                (Some(condition), "the authoritative server has no valid certificate for the domain")
+            }
             Err(condition) => (Some(condition), "the authoritative server could not be reached"),
         };
         let verdict = condition.map_or(Ok(false), |condition| Err(StanzaError::new(condition, reason)));
@@ -745,7 +749,7 @@ impl Claim {
 fn is_allowed(pair: &Pair, how: Authentication, policy: &dyn Policy) -> bool {
     policy.serves(pair.local())
         && policy.permits(pair.remote())
-        && (how == Authentication::Certificate || policy.accepts_dialback())
+        && (how == Authentication::Certificate || policy.accepts_dialback(Some(pair.remote())))
 }
 
 fn parse_domain(text: &str) -> Option<DomainPart> {
@@ -809,7 +813,7 @@ mod tests {
         fn is_certified(&self, remote: &DomainRef) -> bool {
             self.is_certified && remote.as_str() == "b.example"
         }
-        fn accepts_dialback(&self) -> bool {
+        fn accepts_dialback(&self, _: Option<&DomainRef>) -> bool {
             true
         }
         fn dialback_secret(&self) -> Option<[u8; 32]> {

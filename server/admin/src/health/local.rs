@@ -8,7 +8,7 @@ use althing_engine::core::jobs;
 use althing_services::conditions::{self, Condition, Severity, Topic};
 
 use super::report::NodeHealth;
-use super::{api_rooms, chart, exchange, incidents, log, machines, redundancy, uploads, zones};
+use super::{api_rooms, chart, exchange, federation, incidents, log, machines, redundancy, uploads, zones};
 use crate::control::status::{ClusterStatus, Role, Standing};
 use crate::operations::Operations;
 use crate::telemetry;
@@ -46,6 +46,7 @@ pub(super) fn evaluate(operations: &Operations) -> NodeHealth {
         found.push(Condition::new(Topic::Store, Severity::Critical, summary, fix).on(name));
     }
     found.extend(api_rooms::condition(node));
+    found.extend(federation::conditions(node));
     found.extend(telemetry::output::status().and_then(|status| log::condition(&status, name)));
     found.extend(uploads::condition(node, name));
     if take_unreadable_xml() {

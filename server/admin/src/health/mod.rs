@@ -9,6 +9,7 @@
 //! | `redundancy` | those for missing members and copies              |
 //! | `older_keys` | those for keys that are older than a scope        |
 //! | `api_rooms` | the one for rooms that ignore the site's defaults  |
+//! | `federation` | those for remote servers' certificates            |
 //! | `slowness` | those for slow chats and a slow disk                |
 //! | `capacity` | those for the connection limit and a saturated store |
 //! | `zones`    | the one for a zone that holds a quorum              |
@@ -29,6 +30,7 @@ mod debounce;
 mod delivery;
 mod endpoint;
 mod exchange;
+mod federation;
 mod format;
 mod incidents;
 mod ledger;

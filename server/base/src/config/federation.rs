@@ -22,8 +22,12 @@ section! {
         allow: Vec<String> = Vec::new() => Kept, Reload;
         /// These domains and their subdomains are refused, in both directions. `althing spam block` adds more on all nodes.
         block: Vec<String> = Vec::new() => Kept, Reload;
-        /// Whether a server without a valid certificate may prove its domain by dialback (XEP-0220), which relies on DNS.
-        dialback: bool = true => Kept, Reload;
+        /// These domains and their subdomains need no valid certificate. Whoever controls DNS or the network can impersonate them.
+        insecure_domains: Vec<String> = Vec::new() => Kept, Reload;
+        /// If this is not set, a server that connects without a valid client certificate can prove its domain by dialback
+        /// (XEP-0220), for which Althing connects to that domain and verifies its certificate. `false` also requires the client
+        /// certificate, except from `insecure_domains`. `true` accepts any certificate from every domain, and health warns of it.
+        dialback: Option<bool> = None, like "false" => Kept, Reload;
         /// Addresses that override the DNS records of a domain and its subdomains, as `example.net=192.0.2.1:5269`. A domain
         /// can have several entries. These addresses may be private. Use `example.net=tls://192.0.2.1:5270` for direct TLS.
         hosts: Vec<String> = Vec::new() => Kept, Reload;
@@ -107,6 +111,29 @@ impl Federation {
         entries
     }
 
+    /// Whether the server of `domain` must present a valid certificate when this one connects to it.
+    #[must_use]
+    pub fn requires_certificate(&self, domain: &str) -> bool {
+        self.dialback != Some(true) && !self.insecure_domains.iter().any(|listed| is_within(domain, listed))
+    }
+
+    /// Whether a caller may prove `domain` by dialback. `None` stands for a caller that has not named its domain yet.
+    #[must_use]
+    pub fn accepts_dialback(&self, domain: Option<&str>) -> bool {
+        self.dialback != Some(false) || domain.is_some_and(|domain| !self.requires_certificate(domain))
+    }
+
+    /// Tells an operator how to admit `domain` without a valid certificate. It ends with TOML, so it has no full stop.
+    #[must_use]
+    pub fn exception_advice(&self, domain: &str) -> String {
+        if self.insecure_domains.is_empty() {
+            format!("To accept it anyway, add to [federation]: insecure_domains = [\"{domain}\"]")
+        } else {
+            // A second line would be invalid, and users see this text too, so it does not repeat the list.
+            format!("To accept it anyway, add to federation.insecure_domains: \"{domain}\"")
+        }
+    }
+
     /// Whether `private_targets` contains `address`.
     #[must_use]
     pub fn permits_private_target(&self, address: IpAddr) -> bool {
@@ -115,7 +142,7 @@ impl Federation {
 
     /// Gives the domains the form in which they are compared. Other texts are left for [`Federation::check`].
     pub(super) fn prepare_domains(&mut self) {
-        for text in self.allow.iter_mut().chain(&mut self.block) {
+        for text in self.allow.iter_mut().chain(&mut self.block).chain(&mut self.insecure_domains) {
             if let Some(domain) = prepared(text) {
                 *text = domain;
             }
@@ -130,7 +157,12 @@ impl Federation {
 
     pub(super) fn check(&self, found: &mut Vec<Finding>) {
         let is_prepared = |text: &str| prepared(text).is_some_and(|domain| domain == text);
-        for (key, list) in [("federation.allow", &self.allow), ("federation.block", &self.block)] {
+        let lists = [
+            ("federation.allow", &self.allow),
+            ("federation.block", &self.block),
+            ("federation.insecure_domains", &self.insecure_domains),
+        ];
+        for (key, list) in lists {
             for text in list.iter().filter(|text| !is_prepared(text)) {
                 let allowed = "domains such as example.net, which also matches its subdomains";
                 found.push(finding(key, format!("\"{text}\" is not a valid domain"), allowed));
@@ -205,6 +237,23 @@ mod tests {
 
     fn texts(texts: &[&str]) -> Vec<String> {
         texts.iter().map(|text| (*text).to_owned()).collect()
+    }
+
+    #[test]
+    fn only_listed_domains_and_their_subdomains_need_no_certificate() {
+        let mut federation =
+            Federation { insecure_domains: texts(&["Old.example."]), ..Federation::default() };
+        federation.prepare_domains();
+        for dialback in [None, Some(false)] {
+            federation.dialback = dialback;
+            assert!(!federation.requires_certificate("rooms.old.example"));
+            assert!(federation.accepts_dialback(Some("old.example")));
+            assert!(federation.requires_certificate("bold.example"));
+            assert_eq!(federation.accepts_dialback(Some("bold.example")), dialback.is_none());
+        }
+
+        federation.dialback = Some(true);
+        assert!(!federation.requires_certificate("bold.example"));
     }
 
     #[test]

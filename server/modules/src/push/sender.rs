@@ -308,7 +308,7 @@ impl Target {
         };
         match delivery {
             Delivery::Accepted(_) => node.incidents().resolve(Incident::PushService, &service),
-            Delivery::Failed { detail, failure: Failure::Suspect { .. } } => {
+            Delivery::Failed { detail, failure: Failure::Suspect { .. } | Failure::Untrusted } => {
                 let from = self.registered.device.is_none().then(|| self.registered.service.jid.domain());
                 let from = from.map(|domain| format!(" from {domain}")).unwrap_or_default();
                 let error = format_args!("{detail}{from} for {}", self.account);

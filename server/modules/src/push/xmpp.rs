@@ -9,6 +9,7 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::core::own_requests::NoAnswer;
 use althing_engine::routing::drive;
+use althing_engine::routing::servers::failures::is_certificate_refusal;
 use althing_proto::form::{Field, Form};
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
@@ -38,9 +39,18 @@ pub(super) async fn deliver(
     };
     let mut node_losses = node.state::<Pushes>().node_losses.subscribe();
     drive(node, vec![Effect::Route(request)]).await;
-    tokio::select! {
-        answer = answer.wait() => interpret_answer(answer),
-        _ = node_losses.changed() => passing("a node has failed"),
+    let answer = tokio::select! {
+        answer = answer.wait() => answer,
+        _ = node_losses.changed() => return passing("a node has failed"),
+    };
+
+    // An unreachable server causes an error. Silence can mean that the stream with the response was refused, on any node.
+    let may_be_refused = matches!(answer, Err(NoAnswer::TimedOut)) && node.is_remote(&registered.service.jid);
+    match interpret_answer(answer) {
+        Delivery::Failed { detail, .. } if may_be_refused => {
+            Delivery::Failed { detail, failure: Failure::Untrusted }
+        }
+        delivery => delivery,
     }
 }
 
@@ -57,6 +67,9 @@ pub(super) fn interpret_answer(answer: Result<Stanza, NoAnswer>) -> Delivery {
     let detail = error.error_condition().map_or("error", |condition| condition.name()).to_owned();
     match error.error_condition() {
         _ if is_unknown_node(&error) => Delivery::Gone(detail),
+        _ if is_certificate_refusal(&error) => {
+            Delivery::Failed { detail: "invalid certificate".to_owned(), failure: Failure::Untrusted }
+        }
         // The service is out of reach, or refuses this server.
         Some(
             Forbidden | NotAllowed | NotAuthorized | RemoteServerNotFound | RemoteServerTimeout

@@ -7,6 +7,11 @@ pub(super) const OPEN_LOGIN: &str = "Althing does not apply this, so the users w
 pub(super) const STRANGERS: &str = "filters.rules now refuses them. Users of gateways, and private messages from remote rooms, also count as strangers: see docs/developers/filters.md.";
 pub(super) const CLOSED_DIALBACK: &str =
     "Dialback is off, so all remote servers need valid certificates. See federation.dialback.";
+pub(super) const VERIFIED_SERVERS: &str = "The old server accepted remote servers without a valid certificate. Althing refuses them unless this key lists them; `althing servers` names each one.";
+pub(super) const INSECURE_DOMAINS: &str =
+    "The list applies to all your domains, and also covers the subdomains of its entries.";
+pub(super) const LOST_EXCEPTIONS: &str =
+    "These servers now need valid certificates. See federation.insecure_domains.";
 pub(super) const CLOSED_PROXY: &str =
     "Althing cannot restrict the proxy to some users, so it is off. See proxy65.enabled.";
 pub(super) const ERLANG_TERMS: &str = "convert this format first, with `ejabberdctl convert_to_yaml`";

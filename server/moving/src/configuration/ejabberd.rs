@@ -663,7 +663,7 @@ impl<'a> Host<'a> {
     fn dialback(&self, is_listening: bool, out: &mut Translation) {
         let Some(module) = self.module("mod_s2s_dialback") else {
             if is_listening {
-                out.note_on("federation.dialback", "It is off, since mod_s2s_dialback is not listed. Turn it on if ejabberd is older than 17.03.");
+                out.note_on("federation.dialback", "It is off, since mod_s2s_dialback is not listed. Remove the key if ejabberd is older than 17.03.");
             }
             return out.set("federation.dialback", false);
         };

@@ -515,6 +515,17 @@ impl Host<'_> {
             true => out.set_dialback(secure_domains),
             false => out.set("federation.dialback", false),
         }
+        // An exception needs dialback, and must not cover a subdomain for which a certificate was required.
+        if let Some(option) = scope.get("s2s_insecure_domains") {
+            let exceptions: Vec<String> =
+                option.items().iter().filter_map(|item| item.convert(domain)).collect();
+            if self.has("dialback") && secure_domains.is_none() && !exceptions.is_empty() {
+                out.set("federation.insecure_domains", exceptions);
+                out.note_on("federation.insecure_domains", advice::INSECURE_DOMAINS);
+            } else if !exceptions.is_empty() {
+                out.note(option, advice::LOST_EXCEPTIONS);
+            }
+        }
         out.restrict_federation(allowed.unwrap_or_default(), denied.unwrap_or_default());
     }
 }

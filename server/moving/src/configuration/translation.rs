@@ -320,11 +320,17 @@ impl Translation {
         self.set("registration.per_ip_per_hour", per_hour);
     }
 
-    /// Turns dialback on, unless `restriction` refused it for some servers.
+    /// Translates a server that accepted dialback. It is turned off if `restriction` refused it for some servers.
     pub(super) fn set_dialback(&mut self, restriction: Option<&Node>) {
-        self.set("federation.dialback", restriction.is_none());
-        if let Some(option) = restriction {
-            self.note(option, advice::CLOSED_DIALBACK);
+        match restriction {
+            Some(option) => {
+                self.set("federation.dialback", false);
+                self.note(option, advice::CLOSED_DIALBACK);
+            }
+            None if self.settings.get("federation.enabled") == Some(&Value::Boolean(true)) => {
+                self.note_on("federation.insecure_domains", advice::VERIFIED_SERVERS);
+            }
+            None => {}
         }
     }
 

@@ -3,6 +3,7 @@
 //! The socket is not read while too many of its stanzas are unhandled, or while its domain is above its rate. TCP then slows the
 //! peer down.
 
+use std::collections::HashSet;
 use std::future::{pending, poll_fn};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -26,7 +27,7 @@ use althing_engine::core::why::{Event, Reason};
 use althing_engine::routing::components::attach::cut_off;
 use althing_engine::routing::servers::incoming::{IncomingPair, IncomingStreams, Registration, flush, pace};
 use althing_engine::routing::servers::intake::Intake;
-use althing_engine::routing::servers::link::FailureKind;
+use althing_engine::routing::servers::link::{ConnectFailure, FailureKind};
 use althing_engine::routing::servers::{is_active, sending};
 use althing_engine::routing::{failover, spawn_effects};
 use althing_proto::jid::{DomainRef, Jid};
@@ -39,7 +40,7 @@ use althing_proto::stream::server::incoming::{
 use althing_proto::stream::server::{Authentication, Pair};
 use althing_proto::xml::limits::Limits;
 
-use super::outgoing;
+use super::outgoing::{self, KeyVerdict};
 use super::traffic::Traffic;
 use super::trust::{self, PeerChain};
 use crate::socket::{Socket, linger, prepare, read_with, skip_whitespace};
@@ -113,6 +114,9 @@ struct Facts {
     node: Arc<NodeContext>,
     chain: PeerChain,
     peer: IpAddr,
+    /// The domains whose dialback keys a server without a valid certificate has confirmed. They lose the stream when the
+    /// configuration no longer excuses them.
+    uncertified: HashSet<String>,
 }
 
 impl Facts {
@@ -120,6 +124,31 @@ impl Facts {
     fn record(&self, reason: Reason, remote: &DomainRef, detail: &str) {
         let remote = Jid::from_parts(None, remote, None);
         self.node.record(Event::of(reason, &remote).address(self.peer).detail(detail));
+    }
+
+    /// Notes the result of a verification, and returns it as an input for the machine.
+    fn conclude(&mut self, Verification { pair, result }: Verification) -> IncomingInput<'static> {
+        let verdict = match result {
+            Some(Ok(KeyVerdict { is_valid, is_certified })) => {
+                if is_valid && !is_certified {
+                    self.uncertified.insert(pair.remote().as_str().to_owned());
+                }
+                Ok(is_valid)
+            }
+            None => Err(StanzaCondition::ResourceConstraint),
+            Some(Err(failure)) => {
+                info!(from = pair.remote().as_str(), error = %failure, "cannot verify a dialback key");
+                Err(match failure.kind {
+                    FailureKind::Certificate => {
+                        self.record(Reason::ServerCertificateRejected, pair.remote(), &failure.text);
+                        StanzaCondition::NotAuthorized
+                    }
+                    FailureKind::Timeout => StanzaCondition::RemoteServerTimeout,
+                    _ => StanzaCondition::RemoteServerNotFound,
+                })
+            }
+        };
+        IncomingInput::Verified(pair, verdict)
     }
 }
 
@@ -145,8 +174,13 @@ impl Policy for Facts {
         verified.is_ok()
     }
 
-    fn accepts_dialback(&self) -> bool {
-        self.node.config().federation.dialback
+    fn accepts_dialback(&self, remote: Option<&DomainRef>) -> bool {
+        let config = self.node.config();
+        let remote = remote.map(|remote| remote.as_str());
+        let has_lost_exception = remote.is_some_and(|remote| {
+            self.uncertified.contains(remote) && config.federation.requires_certificate(remote)
+        });
+        config.federation.accepts_dialback(remote) && !has_lost_exception
     }
 
     fn dialback_secret(&self) -> Option<[u8; 32]> {
@@ -162,7 +196,7 @@ struct Connection {
     machine: IncomingMachine,
     intake: Intake,
     registration: Registration,
-    verifications: FuturesUnordered<LocalBoxFuture<'static, IncomingInput<'static>>>,
+    verifications: FuturesUnordered<LocalBoxFuture<'static, Verification>>,
     /// The name under which the bytes are counted: the address of the peer, and then its first domain.
     payer: String,
     /// The socket is not read before this time.
@@ -184,7 +218,12 @@ impl Connection {
         let seed = node.random::<32>().ok_or_else(|| io::Error::other("no randomness"))?;
         let intake = Intake::of_server(&node);
         Ok(Connection {
-            facts: Facts { node: Arc::clone(&node), chain: PeerChain::default(), peer: peer.ip() },
+            facts: Facts {
+                node: Arc::clone(&node),
+                chain: PeerChain::default(),
+                peer: peer.ip(),
+                uncertified: HashSet::new(),
+            },
             socket: Socket::Plain(tcp),
             peer,
             machine: IncomingMachine::new(limits(&config), seed),
@@ -245,7 +284,7 @@ impl Connection {
                     Some(IncomingInput::Shutdown)
                 }
                 Ok(()) = reloads.changed() => Some(IncomingInput::Reconfigured),
-                Some(verified) = self.verifications.next() => Some(verified),
+                Some(verification) = self.verifications.next() => Some(self.facts.conclude(verification)),
                 handled = self.intake.received().handled_after(self.handled), if self.machine.awaits_handled() => {
                     self.handled = handled;
                     Some(IncomingInput::Handled(handled))
@@ -465,24 +504,20 @@ async fn read(socket: &mut Socket, bytes: &mut Vec<u8>, registration: &Registrat
     .await
 }
 
-/// Asks the authoritative server about a dialback key.
-async fn verify(
-    node: Arc<NodeContext>,
+/// A finished attempt to verify a dialback key.
+struct Verification {
     pair: Pair,
-    stream_id: String,
-    key: String,
-) -> IncomingInput<'static> {
+    /// `None` if the node is already verifying too many keys.
+    result: Option<Result<KeyVerdict, ConnectFailure>>,
+}
+
+/// Asks the authoritative server about a dialback key.
+async fn verify(node: Arc<NodeContext>, pair: Pair, stream_id: String, key: String) -> Verification {
     let Ok(_permit) = Arc::clone(&node.state::<IncomingStreams>().verifications).try_acquire_owned() else {
-        return IncomingInput::Verified(pair, Err(StanzaCondition::ResourceConstraint));
+        return Verification { pair, result: None };
     };
-    let result = Box::pin(outgoing::verify_key(&node, &pair, &stream_id, &key)).await.map_err(|failure| {
-        info!(from = pair.remote().as_str(), error = %failure, "cannot verify a dialback key");
-        match failure.kind {
-            FailureKind::Timeout => StanzaCondition::RemoteServerTimeout,
-            _ => StanzaCondition::RemoteServerNotFound,
-        }
-    });
-    IncomingInput::Verified(pair, result)
+    let result = Box::pin(outgoing::verify_key(&node, &pair, &stream_id, &key)).await;
+    Verification { pair, result: Some(result) }
 }
 
 /// Waits until `time`, or forever without one.

@@ -20,6 +20,7 @@ use tokio_rustls::client::TlsStream;
 
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::link::{ConnectFailure, Connecting, FailureKind};
+use althing_engine::routing::servers::refused_certificates::{Occasion, RefusedCertificates};
 use althing_proto::stream::server::confirmations::Method;
 use althing_proto::stream::server::outgoing::{
     Agreement, Ending, OutgoingAction, OutgoingInput, OutgoingMachine, Purpose,
@@ -27,7 +28,8 @@ use althing_proto::stream::server::outgoing::{
 use althing_proto::stream::server::{Authentication, Pair};
 
 use super::dial::{Dialed, Targets};
-use super::{trust, writer};
+use super::trust::{self, PeerChain};
+use super::writer;
 use crate::socket;
 
 /// Size of the read buffer in bytes. The other server sends only small elements on this stream.
@@ -47,21 +49,33 @@ pub fn connect(node: Arc<NodeContext>, pair: Pair) -> Connecting {
     })
 }
 
+/// The authoritative server's response about a dialback key.
+pub(super) struct KeyVerdict {
+    /// Whether it has made the key.
+    pub(super) is_valid: bool,
+    /// Whether it has presented a valid certificate. Otherwise the configuration has excused it.
+    pub(super) is_certified: bool,
+}
+
 /// Asks the authoritative server of `pair.remote()`, on a connection of its own, whether it has made `key` for the stream
 /// `stream_id` (XEP-0220 §2.1.2).
 ///
 /// # Errors
-/// That server gave no answer within `federation.connect_timeout_s`.
-pub async fn verify_key(
+/// That server gave no answer within `federation.connect_timeout_s`, or its certificate is refused.
+pub(super) async fn verify_key(
     node: &Arc<NodeContext>,
     pair: &Pair,
     stream_id: &str,
     key: &str,
-) -> Result<bool, ConnectFailure> {
+) -> Result<KeyVerdict, ConnectFailure> {
     let purpose = Purpose::Verify { stream_id: stream_id.to_owned(), key: key.to_owned() };
     let (opened, outcome) = Box::pin(Opening::new(node, pair).run(&purpose)).await?;
+    let verdict = KeyVerdict {
+        is_valid: matches!(outcome, Outcome::Verified(true)),
+        is_certified: opened.is_certified,
+    };
     opened.close().await;
-    Ok(matches!(outcome, Outcome::Verified(true)))
+    Ok(verdict)
 }
 
 /// The secret for dialback keys, which is the same on all nodes. `None` until the node has read it from the store.
@@ -103,6 +117,8 @@ pub async fn probe(node: &Arc<NodeContext>, pair: &Pair) -> Vec<ProbeStep> {
 pub(super) struct Opened {
     pub(super) socket: Box<TlsStream<TcpStream>>,
     pub(super) address: SocketAddr,
+    /// Whether the other server's certificate is valid.
+    pub(super) is_certified: bool,
     pub(super) machine: OutgoingMachine,
     /// Actions of the machine that are not performed yet.
     pub(super) actions: VecDeque<OutgoingAction>,
@@ -140,11 +156,19 @@ struct Opening<'a> {
     steps: Mutex<Vec<ProbeStep>>,
     /// The pending step of the attempt that has last made progress.
     awaited: Mutex<String>,
+    /// The address and the defect of the last certificate that was refused.
+    refused_certificate: Mutex<Option<String>>,
 }
 
 impl<'a> Opening<'a> {
     fn new(node: &'a Arc<NodeContext>, pair: &'a Pair) -> Self {
-        Opening { node, pair, steps: Mutex::default(), awaited: Mutex::new("the DNS response".to_owned()) }
+        Opening {
+            node,
+            pair,
+            steps: Mutex::default(),
+            awaited: Mutex::new("the DNS response".to_owned()),
+            refused_certificate: Mutex::default(),
+        }
     }
 
     fn note(&self, name: &'static str, result: Result<String, String>) {
@@ -184,22 +208,36 @@ impl<'a> Opening<'a> {
         }
         let seconds = self.node.config().federation.connect_timeout_s;
         let limit = Duration::from_secs(seconds);
+        let refusals = self.node.state::<RefusedCertificates>();
         let mut failures = Vec::new();
         match timeout(limit, self.try_targets(purpose, limit / TARGET_SHARE, &mut failures)).await {
-            Ok(Some(success)) => return Ok(success),
+            Ok(Some(success)) => {
+                refusals.resolve(self.pair.remote());
+                return Ok(success);
+            }
             Ok(None) => {}
             Err(_) => {
                 let text = format!("timeout after {seconds} s while waiting for {}", self.awaited.lock());
                 failures.push(ConnectFailure { kind: FailureKind::Timeout, text });
             }
         }
-        // The target that got furthest explains the most.
+
+        if let Some(reason) = self.refused_certificate.lock().take() {
+            let occasion = match purpose {
+                Purpose::Send { .. } => Occasion::Sending,
+                Purpose::Verify { .. } => Occasion::Dialback,
+            };
+            refusals.record(self.pair, occasion, reason);
+        }
+
+        // Only a refused certificate is this server's own decision. Otherwise the target that got furthest explains the most.
         let rank = |failure: &ConnectFailure| match failure.kind {
-            FailureKind::Refused => 0,
-            FailureKind::Tls => 1,
-            FailureKind::Timeout => 2,
-            FailureKind::Unreachable => 3,
-            FailureKind::NoService | FailureKind::Forbidden => 4,
+            FailureKind::Certificate => 0,
+            FailureKind::Refused => 1,
+            FailureKind::Tls => 2,
+            FailureKind::Timeout => 3,
+            FailureKind::Unreachable => 4,
+            FailureKind::NoService | FailureKind::Forbidden => 5,
         };
         Err(failures.into_iter().min_by_key(rank).unwrap_or_else(|| ConnectFailure {
             kind: FailureKind::NoService,
@@ -275,7 +313,8 @@ impl<'a> Opening<'a> {
             }
             (result, _) => result?,
         };
-        Ok((Opened { socket, address, machine: attempt.machine, actions: attempt.actions }, outcome))
+        let Attempt { is_certified, machine, actions, .. } = attempt;
+        Ok((Opened { socket, address, is_certified, machine, actions }, outcome))
     }
 }
 
@@ -286,6 +325,7 @@ struct Attempt<'a> {
     machine: OutgoingMachine,
     actions: VecDeque<OutgoingAction>,
     is_verification: bool,
+    is_certified: bool,
     /// The reason for which the other server has refused SASL EXTERNAL.
     sasl_refusal: Option<String>,
     /// Whether the other server has ended the stream after this refusal, without an answer to dialback.
@@ -298,6 +338,7 @@ impl<'a> Attempt<'a> {
             opening,
             address,
             is_verification: matches!(purpose, Purpose::Verify { .. }),
+            is_certified: false,
             machine: OutgoingMachine::new(opening.pair.clone(), purpose),
             actions: VecDeque::new(),
             sasl_refusal: None,
@@ -311,7 +352,7 @@ impl<'a> Attempt<'a> {
         is_direct_tls: bool,
     ) -> Result<(Box<TlsStream<TcpStream>>, Outcome), ConnectFailure> {
         let (opening, address) = (self.opening, self.address);
-        let (node, remote) = (opening.node, opening.pair.remote());
+        let node = opening.node;
         let keepalive = Duration::from_secs(node.config().limits.tcp_keepalive_s);
         socket::prepare(&tcp, keepalive).map_err(|error| self.explain_io(&error))?;
         if !is_direct_tls {
@@ -327,23 +368,38 @@ impl<'a> Attempt<'a> {
         let mut socket = Box::new(socket);
         let version = socket.get_ref().1.protocol_version().and_then(|version| version.as_str());
         opening.note("TLS", Ok(version.unwrap_or("established").replace('_', ".")));
-        match chain.verify(node, remote) {
-            Ok(()) => opening.note("certificate", Ok(format!("valid for {remote}"))),
-            Err(reason) if node.config().federation.dialback => {
-                let text = format!("not valid ({reason}), but accepted because federation.dialback is on");
-                opening.note("certificate", Ok(text));
-            }
-            Err(reason) => {
-                let text = format!(
-                    "{address}: the certificate is not valid for {remote} ({reason}). Its operator must replace it, or \
-                     you can enable federation.dialback"
-                );
-                return Err(opening.fail("certificate", FailureKind::Tls, text));
-            }
-        }
+        self.check_certificate(&chain)?;
+
         self.handle(OutgoingInput::TlsEstablished);
         let outcome = self.exchange(&mut socket).await?;
         Ok((socket, outcome))
+    }
+
+    /// Refuses an invalid certificate, unless the configuration excuses the domain (RFC 6120 §13.7.2).
+    fn check_certificate(&mut self, chain: &PeerChain) -> Result<(), ConnectFailure> {
+        let opening = self.opening;
+        let remote = opening.pair.remote();
+        let Err(defect) = chain.verify(opening.node, remote) else {
+            self.is_certified = true;
+            opening.note("certificate", Ok(format!("valid for {remote}")));
+            return Ok(());
+        };
+
+        let config = opening.node.config();
+        let federation = &config.federation;
+        if !federation.requires_certificate(remote.as_str()) {
+            let key = if federation.dialback == Some(true) { "dialback" } else { "insecure_domains" };
+            opening.note(
+                "certificate",
+                Ok(format!("not valid ({defect}), but accepted because of federation.{key}")),
+            );
+            return Ok(());
+        }
+
+        let reason = format!("{}: {defect}", self.address);
+        let text = format!("{reason}. {}", federation.exception_advice(remote.as_str()));
+        *opening.refused_certificate.lock() = Some(reason);
+        Err(opening.fail("certificate", FailureKind::Certificate, text))
     }
 
     fn handle(&mut self, input: OutgoingInput<'_>) {

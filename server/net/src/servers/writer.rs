@@ -56,7 +56,7 @@ pub(super) fn start(
     opened: Opened,
     agreement: Agreement,
 ) -> OutgoingStream {
-    let Opened { socket, address, machine, actions } = opened;
+    let Opened { socket, address, is_certified, machine, actions } = opened;
     let (stanzas, receiver) = mpsc::channel(MAX_WAITING_STANZAS);
     let (report, confirmed) = watch::channel(0);
     let now = Instant::now();
@@ -93,6 +93,7 @@ pub(super) fn start(
         max_stanza_bytes: agreement.max_stanza_bytes,
         peer: address.to_string(),
         authentication: agreement.authentication,
+        is_certified,
     }
 }
 

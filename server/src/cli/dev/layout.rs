@@ -132,6 +132,11 @@ fn prepare_node(
         let api = section(vec![("api", vec![loopback.address(index, 5285)?].into())]);
         merge_overlay(&mut table, &Table::from_iter([("listen".to_owned(), api)]));
     }
+    // Another development server has its own CA. These names do not exist on the internet (RFC 6761).
+    if args.federation && overlay.get("federation").and_then(|keys| keys.get("dialback")).is_none() {
+        let exceptions = section(vec![("insecure_domains", vec!["test", "example", "localhost"].into())]);
+        merge_overlay(&mut table, &Table::from_iter([("federation".to_owned(), exceptions)]));
+    }
     merge_overlay(&mut table, overlay);
     // An overlay that allows an application's origin must not lock out the nodes' own pages.
     if args.browser

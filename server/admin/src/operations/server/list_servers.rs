@@ -6,6 +6,7 @@ use std::time::Duration;
 use althing_cluster::task::ListServerLinks;
 use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
+use althing_engine::routing::servers::refused_certificates::RefusedCertificates;
 use althing_engine::routing::servers::senders;
 use althing_engine::routing::servers::senders::{SenderStatus, Senders};
 use althing_engine::routing::servers::{incoming, is_active};
@@ -43,7 +44,7 @@ pub struct Link {
     pub remote: String,
     /// The local domain.
     pub local: String,
-    /// The node that sends for the pair, if any does now.
+    /// The node that sends for the pair, if any does now, or else one that has refused the remote server's certificate.
     pub node: Option<String>,
     /// The stream to the remote server.
     pub outgoing: Option<LinkStream>,
@@ -92,9 +93,20 @@ pub struct NodeLinks {
 impl NodeLinks {
     /// The links of this node.
     pub fn of(node: &NodeContext) -> Self {
+        let config = node.config();
+        let mut senders = node.state::<Senders>().list();
+        // A refused server that only calls this one has no sender, so it appears as a sender that has failed.
+        for refusal in node.state::<RefusedCertificates>().current(&config.federation) {
+            if senders.iter().all(|(pair, _)| *pair != refusal.pair) {
+                let advice = config.federation.exception_advice(refusal.pair.remote().as_str());
+                let failure = Some(format!("{}. {advice}", refusal.reason));
+                senders.push((refusal.pair, SenderStatus { failure, ..SenderStatus::default() }));
+            }
+        }
+
         let incoming = incoming::list(node).into_iter();
         NodeLinks {
-            senders: node.state::<Senders>().list(),
+            senders,
             incoming: incoming
                 .map(|stream| (stream.pair, stream.peer.to_string(), stream.authentication))
                 .collect(),
@@ -141,6 +153,11 @@ impl Operation for ListServers {
             };
             for (pair, status) in answer.senders {
                 let link = link(&mut links, &pair);
+                // Another node's refusal must not hide the pair's sender.
+                let is_busy = status.stream.is_some() || status.unstored > 0 || status.is_lost;
+                if link.node.is_some() && !is_busy {
+                    continue;
+                }
                 link.node = Some(name.clone());
                 link.outgoing = status.stream.map(|(peer, how)| LinkStream::new(&name, peer, how));
                 (link.unstored, link.failure, link.lost) = (status.unstored, status.failure, status.is_lost);

@@ -24,6 +24,9 @@ pub enum Failure {
         /// The least delay before a retry that the service's documentation asks for.
         backoff: Duration,
     },
+    /// This server has refused the certificate of the service's server, or may have. That is a health condition, and says nothing
+    /// about the device, so it never ends a registration.
+    Untrusted,
     /// The cause is elsewhere, or concerns only this device.
     Passing,
     /// The service wants no notification for this device during this time.
@@ -41,10 +44,14 @@ impl Failure {
         now: Timestamp,
     ) -> Option<PushFailure> {
         let since = earlier.map_or(now, |earlier| earlier.since);
-        let attempts = earlier.map_or(0, |earlier| earlier.attempts).saturating_add(1);
+        let attempts = match earlier {
+            // The count begins again, so that the first ordinary failure after a week of refusals is not final either.
+            Some(earlier) if self != Failure::Untrusted => earlier.attempts.saturating_add(1),
+            _ => 1,
+        };
         let least = match self {
             Failure::Suspect { backoff: delay } | Failure::RateLimit(delay) => delay,
-            Failure::Passing => Duration::ZERO,
+            Failure::Untrusted | Failure::Passing => Duration::ZERO,
         };
         let delay = (now.since(since) / 4).max(least).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         // Up to half as much again, so that the devices of one outage do not retry together.
@@ -81,6 +88,15 @@ mod tests {
         assert!(add_failure(first, true, START.after(9 * MAX_FAILING_TIME)).is_some());
         let last = (0..1_000).fold(first, |earlier, _| add_failure(earlier, true, START));
         assert_eq!(last.unwrap().attempts, 1_001);
+    }
+
+    #[test]
+    fn a_refused_certificate_never_ends_a_registration() {
+        let mut last = (0..1_000).fold(None, |earlier, _| add_failure(earlier, true, START)).unwrap();
+        while last.retry_at.since(START) < 3 * MAX_FAILING_TIME {
+            last = Failure::Untrusted.continue_series(Some(last), true, 0, last.retry_at).unwrap();
+        }
+        assert!(add_failure(Some(last), true, last.retry_at).is_some());
     }
 
     #[test]

@@ -359,7 +359,7 @@ reasons! {
             "Compare its domain and secret with components.external.";
         ServerCertificateRejected = "server_certificate_rejected": "had an invalid certificate",
             "The remote server's certificate was not accepted: {}.",
-            "Its operator should fix the certificate. Until then, it can only authenticate by dialback.";
+            "Its operator should fix the certificate. Dialback can replace a client certificate. Only federation.insecure_domains excuses the certificate on the server's own port.";
         ServerNotAuthenticated = "server_not_authenticated": "was refused",
             "The remote server failed to authenticate: {}.",
             "Tell the remote server's operator.";

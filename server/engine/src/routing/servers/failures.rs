@@ -40,6 +40,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 const MAX_ERROR_BYTES: usize = 2 << 10;
 /// Maximum length of the reason in an error, in characters. A part of it can come from the other server.
 const MAX_REASON_CHARS: usize = 400;
+/// Separates the domain from the reason in the text of an error.
+const UNREACHABLE: &str = " cannot be reached: ";
+/// The application-specific condition (RFC 6120 §8.3.4) of an error whose cause is a refused certificate, and its namespace.
+const CERTIFICATE_REFUSED: &str = "certificate-refused";
+const NS_FEDERATION: &str = "urn:althing:federation:0";
 
 /// The error for a stanza of more than `limit` bytes.
 #[must_use]
@@ -63,7 +68,19 @@ pub(super) fn unreachable(pair: &Pair, failure: Option<&ConnectFailure>) -> Stan
     };
     let reason = failure.map_or("it did not respond in time", |failure| failure.text.as_str());
     let reason: String = reason.chars().filter(|char| !char.is_control()).take(MAX_REASON_CHARS).collect();
-    StanzaError::new(condition, format!("{} cannot be reached: {reason}", pair.remote()))
+    let mut error = StanzaError::new(condition, format!("{}{UNREACHABLE}{reason}", pair.remote()));
+
+    if failure.is_some_and(|failure| failure.kind == FailureKind::Certificate) {
+        error.application = Some(Box::new(Element::bare(CERTIFICATE_REFUSED, NS_FEDERATION)));
+    }
+    error
+}
+
+/// Whether an error stanza says that this server has refused the certificate of the recipient's server.
+#[must_use]
+pub fn is_certificate_refusal(answer: &Stanza) -> bool {
+    let error = answer.element().get_child("error", ns::CLIENT);
+    error.is_some_and(|error| error.has_child(CERTIFICATE_REFUSED, NS_FEDERATION))
 }
 
 /// The error stanza for the sender, unless nobody would act on it.
@@ -82,7 +99,12 @@ fn error_for(node: &NodeContext, stanza: &Stanza, error: &StanzaError) -> Option
         }
         _ => Reason::RemoteNotSent,
     };
-    let detail = describe_error(error);
+    // A record is short. It names the recipient anyway, and must keep the advice at the end of a refusal.
+    let is_refusal = error.application.as_ref().is_some_and(|it| it.is(CERTIFICATE_REFUSED, NS_FEDERATION));
+    let detail = match error.text.as_deref().and_then(|text| text.split_once(UNREACHABLE)) {
+        Some((_, reason)) if is_refusal => reason.to_owned(),
+        _ => describe_error(error),
+    };
     let event = Event::stanza(reason, stanza).detail(&detail).counted(Dropped::Undeliverable);
     node.record(event.answered_if(answer.is_some()));
     answer

@@ -26,6 +26,8 @@ pub struct OutgoingStream {
     pub peer: String,
     /// How this server has proven its domain.
     pub authentication: Authentication,
+    /// Whether the other server has presented a valid certificate. Otherwise the configuration has excused it.
+    pub is_certified: bool,
 }
 
 /// Why no stream was opened.
@@ -39,8 +41,10 @@ pub enum FailureKind {
     Unreachable,
     /// The time for the connection has passed.
     Timeout,
-    /// TLS has failed, or the certificate of the other server is not accepted.
+    /// TLS has failed.
     Tls,
+    /// This server has refused the certificate of the other one.
+    Certificate,
     /// The other server has refused the stream or the authentication.
     Refused,
 }

@@ -564,6 +564,18 @@ impl Sender {
             self.read_confirmations(false);
             (self.connecting, self.retry_at) = (None, Instant::now());
         }
+
+        let is_uncertified = self.stream.as_ref().is_some_and(|stream| !stream.is_certified);
+        if is_uncertified && config.federation.requires_certificate(self.pair.remote().as_str()) {
+            self.read_confirmations(false);
+        }
+        let is_refused =
+            self.failure.as_ref().is_some_and(|failure| failure.kind == FailureKind::Certificate);
+        if is_refused && !config.federation.requires_certificate(self.pair.remote().as_str()) {
+            // The operator has just admitted the server, and is waiting for the result.
+            self.retry_at = self.retry_at.min(Instant::now());
+        }
+
         let expired = self.queue.take_expired(Some(self.node.now()));
         if !expired.is_empty() {
             self.fail(expired, &failures::unreachable(&self.pair, self.failure.as_ref()));
@@ -665,7 +677,7 @@ fn outcome_label(kind: FailureKind) -> &'static str {
         FailureKind::Forbidden => "forbidden",
         FailureKind::Unreachable => "unreachable",
         FailureKind::Timeout => "timeout",
-        FailureKind::Tls => "tls",
+        FailureKind::Tls | FailureKind::Certificate => "tls",
         FailureKind::Refused => "refused",
     }
 }

@@ -114,8 +114,8 @@ impl Module for Search {
             Ok(wanted) => wanted,
             Err(error) => return Outcome::refuse(packet, StanzaError::from(error)),
         };
-        match admit(view.node, from, &wanted.conditions) {
-            Ok(()) => find(packet, to.domain().as_str().to_owned(), wanted, view.node),
+        match admit(view.node, from) {
+            Ok(()) => find(packet, from.clone(), to.domain().as_str().to_owned(), wanted, view.node),
             Err(error) => Outcome::refuse(packet, error),
         }
     }
@@ -132,9 +132,9 @@ fn query_of<'a>(node: &NodeContext, request: &'a Stanza) -> Result<&'a Element, 
         .ok_or_else(|| StanzaCondition::BadRequest.into())
 }
 
-/// Checks that `from` may search for these conditions, and counts the search.
-fn admit(node: &NodeContext, from: &Jid, conditions: &[Condition]) -> Result<(), StanzaError> {
-    if !allows(node, from, Ability::Search) && conditions.iter().any(|it| it.field == ANY_NAME.number) {
+/// Checks that `from` may search, and counts the search.
+fn admit(node: &NodeContext, from: &Jid) -> Result<(), StanzaError> {
+    if !allows(node, from, Ability::Search) {
         return Err(StanzaCondition::Forbidden.into());
     }
     let settings = &node.config().search;
@@ -239,9 +239,9 @@ impl SearchRequest {
     }
 
     /// Returns the `<query/>` with the results.
-    async fn run(&self, node: &NodeContext, domain: &str) -> Result<Element, StorageError> {
+    async fn run(&self, node: &NodeContext, from: &Jid, domain: &str) -> Result<Element, StorageError> {
         let limit = node.config().search.results;
-        let entries = find_users(node, domain, &self.conditions, limit).await?;
+        let entries = find_users(node, from, domain, &self.conditions, limit).await?;
         Ok(if self.form { table(&entries) } else { items(&entries) })
     }
 }
@@ -343,11 +343,17 @@ pub(super) fn listing(owner: &BareJid, vcard: &Element) -> (Vec<Word>, Bytes) {
 }
 
 /// §2.1, §3: answers with the users who match in all fields.
-fn find(packet: &Packet, domain: String, wanted: SearchRequest, node: &Arc<NodeContext>) -> Outcome {
+fn find(
+    packet: &Packet,
+    from: Jid,
+    domain: String,
+    wanted: SearchRequest,
+    node: &Arc<NodeContext>,
+) -> Outcome {
     let node = Arc::clone(node);
     let packet = packet.clone();
     Outcome::background(async move {
-        match wanted.run(&node, &domain).await {
+        match wanted.run(&node, &from, &domain).await {
             Ok(query) => vec![Effect::Route(packet.stanza.result(Some(query)))],
             Err(error) => storage_failed(&packet, &error),
         }
@@ -392,22 +398,33 @@ async fn candidates(
 /// Up to `limit` enabled, registered users who meet all conditions.
 async fn find_users(
     node: &NodeContext,
+    from: &Jid,
     domain: &str,
     conditions: &[Condition],
     limit: usize,
 ) -> Result<Vec<(BareJid, DirectoryEntry)>, StorageError> {
     let Some(first) = conditions.first() else { return Ok(Vec::new()) };
     let users = candidates(&node.storage, domain, first).await?;
-    select(node, users, limit, &|user, shown| matches(user, shown, conditions)).await
+    select(node, from, users, limit, &|user, shown| matches(user, shown, conditions)).await
 }
 
-/// Up to `limit` of these candidates who match, and whom a search may show.
+/// Up to `limit` of these candidates who match, and whom a search by `from` may show.
 async fn select(
     node: &NodeContext,
+    from: &Jid,
     mut users: Vec<(BareJid, Option<DirectoryEntry>)>,
     limit: usize,
     is_match: &(dyn Fn(&BareJid, &DirectoryEntry) -> bool + Sync),
 ) -> Result<Vec<(BareJid, DirectoryEntry)>, StorageError> {
+    // A directory may have supplied the mail addresses, so another domain can neither see them nor find users by them.
+    for (user, shown) in &mut users {
+        if let Some(shown) = shown
+            && user.domain() != from.domain()
+        {
+            shown.email.clear();
+        }
+    }
+
     let mut seen = HashSet::new();
     let mut found = Vec::new();
     let unnamed = DirectoryEntry::default();

@@ -1,4 +1,5 @@
-//! XEP-0054: vcard-temp. Each account has one vCard, which is stored as a document. All users can read it.
+//! XEP-0054: vcard-temp. Each account has one vCard, which is stored as a document. All users can read it, apart from the
+//! details that `pubsub::profile_privacy` withholds from strangers.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use althing_storage::{LoadDocument, NewDocument, Storage, StorageError};
 
 use super::pubsub::Request;
 use super::pubsub::avatars::{self, PhotoChange};
-use super::pubsub::names;
+use super::pubsub::{names, profile_privacy};
 use super::roster::storage_failed;
 use super::{Feature, Module, Spec, search};
 
@@ -96,13 +97,16 @@ fn set(packet: &Packet, owner: &BareJid, vcard: &Element, view: &View<'_>) -> Ou
     }
     let request = Request::new(packet, owner, view);
     let (node, owner) = (Arc::clone(view.node), owner.clone());
-    let (vcard, packet) = (vcard.clone(), packet.clone());
+    let mut vcard = vcard.clone();
+    let packet = packet.clone();
     Outcome::background(async move {
         let _lock = names::lock(&request).await;
         let before = match load_replaceable(&node.storage, &owner).await {
             Ok(before) => before,
             Err(error) => return storage_failed(&packet, &error),
         };
+        profile_privacy::inherit_author(&mut vcard, before.as_ref());
+
         match store(&node, &owner, &vcard).await {
             Ok(mut effects) => {
                 effects.insert(0, Effect::Route(packet.stanza.result(None)));
@@ -172,6 +176,30 @@ pub async fn edit(
     let Some(Edit { before, after }) = edit_document(node, owner, change).await? else { return Ok(false) };
     names::from_application(Request::of_owner(node, owner), before, after).await;
     Ok(true)
+}
+
+/// As [`edit`], for a directory, a provider or the API. From now on, strangers get only the names and the photo of this profile.
+///
+/// # Errors
+/// See [`edit`].
+pub async fn manage(
+    node: &Arc<NodeContext>,
+    owner: &BareJid,
+    change: impl Fn(&mut Element),
+) -> Result<bool, StorageError> {
+    let change_and_mark = |vcard: &mut Element| {
+        change(vcard);
+        profile_privacy::mark_as_managed(vcard);
+    };
+    let Some(Edit { mut before, after }) = edit_document(node, owner, change_and_mark).await? else {
+        return Ok(false);
+    };
+
+    // The mark alone is not a change that the caller could see.
+    profile_privacy::mark_as_managed(&mut before);
+    let is_changed = writer::to_string(&before, ns::CLIENT) != writer::to_string(&after, ns::CLIENT);
+    names::from_application(Request::of_owner(node, owner), before, after).await;
+    Ok(is_changed)
 }
 
 /// A vCard before and after a change.

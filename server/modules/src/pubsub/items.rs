@@ -17,7 +17,7 @@ use althing_storage::{
 
 use super::access::error;
 use super::store::{self, StoredNode};
-use super::{ATTEMPTS, Answer, Refused, Request, bookmarks, expiry, name_of};
+use super::{ATTEMPTS, Answer, Refused, Request, bookmarks, expiry, name_of, profile_privacy};
 
 /// Maximum number of items in a page that a client asks for, and of ids in one query to the store.
 pub(super) const MAX_PAGE: u32 = 200;
@@ -85,8 +85,14 @@ pub(super) async fn read(request: &Request, pubsub: &Element, wanted: &Element) 
         }
         _ => read_page(request.stored(name), page_of(&page, limit)?, most).await?,
     };
-    let items: Vec<Element> =
+    let mut items: Vec<Element> =
         found.iter().map(|item| item_element(item, &state.config)).collect::<Result<_, _>>()?;
+    if profile_privacy::is_profile(request.stored(name)) {
+        let payloads = items.iter_mut().flat_map(Element::children_mut).collect();
+        Box::pin(profile_privacy::filter_vcard4(&request.node, &request.owner, &request.from, payloads))
+            .await?;
+    }
+
     let list = Element::builder("items", ns::PUBSUB).set(name!("node"), name).append_all(items).build();
     let mut answer = Element::builder("pubsub", ns::PUBSUB).append(list);
     // §6.5.4: the client has to know that there is more, even if it has not asked for a page. After the newest items

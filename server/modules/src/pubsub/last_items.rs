@@ -20,7 +20,7 @@ use althing_engine::core::pipeline::Effects;
 use althing_engine::routing::messages::inbox;
 use althing_engine::session::handle::SessionHandle;
 use althing_proto::jid::{BareJid, Jid};
-use althing_proto::pubsub::{NodeConfig, SendLast, notified_node};
+use althing_proto::pubsub::{Event, NodeConfig, SendLast, notified_node};
 use althing_proto::stanza::Stanza;
 use althing_storage::{LastItem, ListPubsubNodes, NodeName, PubsubItem, ReadLastItems, StorageError};
 
@@ -28,7 +28,7 @@ use super::items::{event_of, load_payload};
 use super::order::{self, Order};
 use super::request::{peer, peer_check, peer_with, with_subscription};
 use super::store::{self, StoredNode};
-use super::{bookmarks, remote_presence};
+use super::{bookmarks, profile_privacy, remote_presence};
 
 /// Maximum number of accounts whose nodes one query reads.
 const OWNERS_PER_QUERY: usize = 250;
@@ -60,7 +60,15 @@ pub(super) async fn notification(
     {
         return Ok(None);
     }
-    let message = event_of(&item, config)?.message(stored.owner, stored.name);
+
+    let mut event = event_of(&item, config)?;
+    if profile_privacy::is_profile(stored)
+        && let Event::Published { payload: Some(payload), .. } = &mut event
+    {
+        Box::pin(profile_privacy::filter_vcard4(stored.context, stored.owner, to, vec![payload])).await?;
+    }
+
+    let message = event.message(stored.owner, stored.name);
     let message = inbox::delayed(&message, stored.owner, item.stamp);
     let is_settled = now.since(item.stamp) > SETTLED_AFTER;
     let order = Order::of(position, config).map(|order| if is_settled { order.settled() } else { order });

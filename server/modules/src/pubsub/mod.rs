@@ -22,6 +22,7 @@
 //! | `options`        | further options of nodes, and the values that are refused            |
 //! | `order`          | keeps notifications in the order of the store                        |
 //! | `profile`        | the nickname and the avatar, as an application sets them             |
+//! | `profile_privacy` | what strangers get of a profile that its user did not write         |
 //! | `publish`        | publish items                                                        |
 //! | `remote_clients` | the clients of contacts on other servers, and what they want         |
 //! | `remote_presence` | learns these from their presence, and sends them the last items     |
@@ -53,6 +54,7 @@ pub mod omemo_keys;
 pub mod options;
 mod order;
 pub mod profile;
+pub(super) mod profile_privacy;
 pub(super) mod publish;
 mod remote_clients;
 mod remote_presence;

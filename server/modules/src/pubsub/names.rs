@@ -21,7 +21,7 @@ use althing_storage::{ItemChoice, PubsubNode, StorageError};
 use super::items::{payload_of, read_items};
 use super::name_forms::{CURRENT, Change, Form, Names, Readers};
 use super::publish::{new_item, publish_item};
-use super::{Answer, Refused, Request, avatars};
+use super::{Answer, Refused, Request, avatars, profile_privacy};
 use crate::vcard;
 
 /// The accounts whose profile a client of this node is changing. Some clients send all three forms at once, and the copy of one must
@@ -198,6 +198,8 @@ pub(crate) async fn vcard_for_sender(request: &Request) -> Result<Option<Element
     .await?;
     let mut exists = stored.is_some();
     let mut vcard = Stored::vcard(stored).payload;
+    Box::pin(profile_privacy::filter_vcard(&request.node, &request.owner, &request.from, &mut vcard)).await?;
+
     for Stored { form, payload, readers, .. } in [vcard4, nickname].into_iter().flatten() {
         let after = form.read(&payload);
         let before = match readers {

@@ -91,7 +91,7 @@ impl PublishedProfile {
                 }
             }
         };
-        let is_changed = boxed::future(vcard::edit(&request.node, &request.owner, replace_photo)).await?;
+        let is_changed = boxed::future(vcard::manage(&request.node, &request.owner, replace_photo)).await?;
         let avatar = Avatar::read(request).await?;
         let effects = match photo {
             Some(photo) if avatar.photo.as_ref() != Some(photo) => {

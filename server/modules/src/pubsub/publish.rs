@@ -14,7 +14,9 @@ use althing_storage::{AddedNodeOptions, PublishItem, PubsubChange, PubsubItem, P
 use super::access::{Requester, error};
 use super::items::{check_not_inherited, event_of, stored_items};
 use super::options::unmet_precondition;
-use super::{ATTEMPTS, Answer, Refused, Request, bookmarks, changes_too_often, name_of, store};
+use super::{
+    ATTEMPTS, Answer, Refused, Request, bookmarks, changes_too_often, name_of, profile_privacy, store,
+};
 use crate::inbox::read::{DISPLAYED, store_published};
 
 /// §7.1: publishes an item. A node that does not exist is created, with the options as its configuration.
@@ -151,7 +153,16 @@ pub(super) async fn publish_item(
         if !state.config.notifies {
             return Ok(Effects::new());
         }
-        let event = item.map_or(Ok(Event::PublishedWithoutItem), |item| event_of(item, &state.config))?;
+        let mut event = item.map_or(Ok(Event::PublishedWithoutItem), |item| event_of(item, &state.config))?;
+        if state.subscriptions > 0
+            && profile_privacy::is_profile(request.stored(name))
+            && let Event::Published { payload, .. } = &mut event
+            && let Some(vcard) = payload.as_ref()
+            && !Box::pin(profile_privacy::may_broadcast(&request.node, &request.owner, vcard)).await?
+        {
+            // As by default (XEP-0292 §4.2.2), each recipient fetches the vCard, and gets the part that it may read.
+            *payload = None;
+        }
         return request.announce(name, &state, event, position).await;
     }
     Err(changes_too_often())

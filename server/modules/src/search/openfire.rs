@@ -3,7 +3,7 @@
 
 use althing_engine::core::context::NodeContext;
 use althing_proto::form::{Field, FieldKind, Form, FormKind};
-use althing_proto::jid::BareJid;
+use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::xml::Element;
 use althing_storage::StorageError;
@@ -67,14 +67,19 @@ impl Search {
     }
 
     /// The lookups in the directory that find all candidates.
-    pub(super) fn lookups(&self) -> Vec<Condition> {
+    fn lookups(&self) -> Vec<Condition> {
         let lookup = |field| Condition { field, text: self.text.clone(), is_prefix: true };
         let names = (self.in_username || self.in_name).then(|| lookup(ANY_NAME.number));
         names.into_iter().chain(self.in_email.then(|| lookup(EMAIL.number))).collect()
     }
 
     /// Returns the `<query/>` with the results.
-    pub(super) async fn run(&self, node: &NodeContext, domain: &str) -> Result<Element, StorageError> {
+    pub(super) async fn run(
+        &self,
+        node: &NodeContext,
+        from: &Jid,
+        domain: &str,
+    ) -> Result<Element, StorageError> {
         let mut users = Vec::new();
         for lookup in self.lookups() {
             users.extend(candidates(&node.storage, domain, &lookup).await?);
@@ -82,7 +87,7 @@ impl Search {
         // Only the first occurrence of a user counts, so it must be one with the directory entry.
         users.sort_by_key(|(_, entry)| entry.is_none());
         let limit = node.config().search.results;
-        let found = select(node, users, limit, &|user, entry| self.is_match(user, entry)).await?;
+        let found = select(node, from, users, limit, &|user, entry| self.is_match(user, entry)).await?;
         Ok(table(&found))
     }
 

@@ -76,12 +76,12 @@ impl Service {
             return Ok(fields(&openfire::form()));
         }
         let found = if let Some(search) = openfire::Search::read(query)? {
-            admit(node, from, &search.lookups())?;
-            search.run(node, &self.domain).await
+            admit(node, from)?;
+            search.run(node, from, &self.domain).await
         } else {
             let search = SearchRequest::read(query)?;
-            admit(node, from, &search.conditions)?;
-            search.run(node, &self.domain).await
+            admit(node, from)?;
+            search.run(node, from, &self.domain).await
         };
         found.map_err(|error| {
             warn!(%error, "storage request failed: the user search is refused");

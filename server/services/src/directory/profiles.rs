@@ -90,7 +90,7 @@ async fn copy_texts(
             }
         }
     };
-    let mut is_changed = vcard::edit(node, user, write).await?;
+    let mut is_changed = vcard::manage(node, user, write).await?;
     if is_new(NAME_DIGEST) {
         is_changed |= PublishedProfile::of(node, user).set_nickname(&text(entry, DISPLAY_NAME)).await?;
     }
@@ -106,7 +106,7 @@ pub async fn copy_name(node: &Arc<NodeContext>, user: &BareJid, name: &str) -> R
         fields::FULL_NAME.write(vcard, name);
         fields::NICKNAME.write(vcard, name);
     };
-    vcard::edit(node, user, write).await?;
+    vcard::manage(node, user, write).await?;
     PublishedProfile::of(node, user).set_nickname(name).await.map(drop)
 }
 

@@ -11,8 +11,9 @@ use crate::operations::values::check_text;
 
 /// Update a user's profile
 ///
-/// A field that is missing or null stays as it is, and an empty one is removed. The rest of the vCard is preserved. Anyone can read
-/// the profile, including remote users. Contacts are notified of a new nickname (XEP-0172).
+/// A field that is missing or null stays as it is, and an empty one is removed. The rest of the vCard is preserved. From then on,
+/// only contacts and users of the same domain can read more than the names and the photo. Contacts are notified of a new nickname
+/// (XEP-0172).
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutProfile {
@@ -73,7 +74,7 @@ impl Operation for PutProfile {
                 field.write(vcard, text);
             }
         };
-        let mut changed = vcard::edit(call.node, &user, write).await?;
+        let mut changed = vcard::manage(call.node, &user, write).await?;
         if let Some(nickname) = &self.nickname {
             changed |= PublishedProfile::of(call.node, &user).set_nickname(nickname).await?;
         }

@@ -160,7 +160,7 @@ impl Operation for PutVcardField {
         let place = Place::named(&self.field.name, self.field.part.as_deref())?;
         check_text(&self.text)?;
         call.need_existing(&user).await?;
-        let changed = vcard::edit(call.node, &user, |vcard| place.write(vcard, &self.text)).await?;
+        let changed = vcard::manage(call.node, &user, |vcard| place.write(vcard, &self.text)).await?;
         if changed {
             tracing::info!(jid = %user, "profile changed by {}", call.caller.role);
         }

@@ -41,9 +41,8 @@ class Site(contextlib.ExitStack):
         self.provider = self.enter_context(Provider())
         self.services = self.enter_context(PushServices(directory / "push-ca"))
         self.config = f"{config}\n{NAMES}{push_server.config(self.services)}web.chat = true\n"
-        self.config += self.provider.config(
-            refresh_interval_s=1, roster_groups={"Sales": "s"}, rooms={ROOM: "s"}, **settings
-        )
+        usual = {"refresh_interval_s": 1, "roster_groups": {"Sales": "s"}, "rooms": {ROOM: "s"}}
+        self.config += self.provider.config(**usual | settings)
         if kind == "three nodes":
             server = Cluster(directory, self.config)
             self.nodes = server.nodes
@@ -213,14 +212,34 @@ def test_names_and_groups_follow_the_provider(site):
 
 
 @pytest.mark.gate
-def test_unknown_groups_keep_memberships_but_grant_no_role(site):
+def test_withheld_groups_grant_neither_memberships_nor_a_role(site):
     ann, _ = site.join(groups=["s", "audit"])
     assert site.log_in(ann, "console").status == 200
     ann.claims["_claim_names"] = {"groups": "src1"}
     del ann.claims["groups"]
     assert site.log_in(ann, "console").status == 403
+    site.until_refreshed(ann)
+    assert site.memberships(ann) == (False, False)
+    site.node.until_logged("groups are withheld", ann.jid)
+
+    ann.claims["groups"] = ["s"]
+    del ann.claims["_claim_names"]
+    site.until_refreshed(ann)
     assert site.memberships(ann) == (True, True)
-    site.node.until_logged("groups are unknown", ann.jid)
+
+
+def test_a_login_before_the_next_refresh_does_not_hide_a_revocation(tmp_path):
+    with Site(tmp_path, config='sources.revocation_codes = ["AADSTS50173"]', refresh_interval_s=3600) as site:
+        site.provider.metadata = {"cloud_instance_name": "microsoftonline.com"}
+        robbed, stolen = site.join(oid="1")
+        expired, phone = site.join(oid="2")
+        robbed.refusal = 50173
+        expired.refusal = 70043
+        replacement = site.phone(robbed)
+        site.log_in(expired)
+        assert not site.works(stolen)
+        assert site.works(replacement)
+        assert site.works(phone)
 
 
 @pytest.mark.gate

@@ -296,9 +296,10 @@ def test_an_empty_error_for_everyone_suspends_nobody(refreshing: Site) -> None:
 def test_a_refresh_checks_the_person_and_the_required_claims(refreshing: Site) -> None:
     provider = refreshing.provider
     refreshing.configure(refresh_interval_s=1, required_claims=STAFF_ONLY)
-    colleague, moved, removed, replaced = (refreshing.member(groups=["staff"]) for _ in range(4))
+    colleague, moved, removed, replaced, crowded = (refreshing.member(groups=["staff"]) for _ in range(5))
     refreshing.until_refreshed(colleague)
-    colleague.claims |= OVERAGE
+    crowded.claims |= OVERAGE
+    refreshing.node.until_logged(SUSPENDED, crowded.jid, "too many values")
     moved.claims["groups"], replaced.claims["sub"] = ["alumni"], "other"
     refreshing.node.until_logged(SUSPENDED, moved.jid, "lacks the required value")
     refreshing.node.until_logged(SUSPENDED, replaced.jid, "another person")

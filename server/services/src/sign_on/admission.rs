@@ -11,17 +11,18 @@ use tracing::{info, warn};
 use althing_base::config::OidcSource;
 use althing_cluster::feature::Feature;
 use althing_engine::auth::holds::{self, Standing};
+use althing_engine::auth::life_cycle;
 use althing_engine::auth::policy::{Ability, allows, privilege_of};
-use althing_engine::auth::sign_on::{refuses_passwords, remove_password, update};
+use althing_engine::auth::sign_on::{refuses_passwords, remove_password, state_of, update};
 use althing_engine::auth::sources::oidc::{Verified, account_named, is_same_name};
-use althing_engine::auth::sources::{Step, StepResult, source_of};
+use althing_engine::auth::sources::{Step, StepResult, provider_of, source_of};
 use althing_engine::core::context::NodeContext;
 use althing_modules::reserved::is_reserved_address;
 use althing_modules::{AccountLimitError, AccountPermit, permit_account};
 use althing_proto::jid::BareJid;
 use althing_storage::{
     Access, BindAccount, BindOutcome, FindPerson, GetAccess, GetTokenHolder, HaveIdsAgreed, Hold, Identity,
-    Person, Provisioning, StorageError, SuspensionReason,
+    LifeCycle, Person, Provisioning, StorageError, SuspensionReason,
 };
 
 use super::{claims, notices, policy};
@@ -324,6 +325,29 @@ async fn bind(
     Ok(())
 }
 
+/// Revokes the account's devices if the provider has revoked the person's sessions since the last refresh. Only the stored refresh
+/// token can reveal that, and this login is about to replace it.
+async fn apply_missed_revocation(
+    node: &Arc<NodeContext>,
+    source: &OidcSource,
+    user: &BareJid,
+    verified: &Verified,
+) -> Result<(), StorageError> {
+    let Some(provider) = provider_of(node, &source.domain) else { return Ok(()) };
+    let grant = state_of(node, user).await?.and_then(|state| state.grant);
+    let Some(stored) = grant.and_then(|grant| grant.refresh_token) else { return Ok(()) };
+    if verified.refresh_token.as_ref().is_none_or(|new| *new == stored) {
+        return Ok(());
+    }
+
+    let codes = node.config().extensions().sources.revocation_codes.clone();
+    if provider.has_revoked(&stored, &codes).await {
+        life_cycle::apply(node, user, LifeCycle::CredentialsRevoked).await?;
+        info!(jid = %user, "device passwords and tokens revoked: the provider has revoked the person's sessions");
+    }
+    Ok(())
+}
+
 async fn log_in(
     node: &Arc<NodeContext>,
     domain: &str,
@@ -332,7 +356,7 @@ async fn log_in(
     let (source, person) = (source_for(node, domain).map_err(Obstacle::Refused)?, &verified.person);
     let (user, claim) = choose(node, &source, verified).await?;
     match claim {
-        Claim::Own => {}
+        Claim::Own => Box::pin(apply_missed_revocation(node, &source, &user, verified)).await?,
         Claim::New(_permit) => bind(node, &user, person.clone(), None).await?,
         Claim::Existing(identity) => {
             bind(node, &user, person.clone(), identity).await?;
@@ -355,6 +379,9 @@ async fn log_in(
     Box::pin(claims::apply(node, &source, &user, verified)).await?;
     if verified.groups.is_none() {
         warn!(jid = %user, reason = claims::UNKNOWN_GROUPS, "groups are unknown: memberships stay, and grant no role");
+    }
+    if verified.are_groups_withheld {
+        warn!(jid = %user, reason = claims::WITHHELD_GROUPS, "groups are withheld: they grant no membership and no role");
     }
     if was_suspended {
         info!(jid = %user, "suspension lifted by a login");
@@ -445,6 +472,7 @@ pub async fn explain(
     let groups =
         match verified.groups.as_ref().map(|groups| claims::used_groups(&node.config(), &source, groups)) {
             None => format!("memberships stay, and grant no role, because {}", claims::UNKNOWN_GROUPS),
+            Some(_) if verified.are_groups_withheld => format!("none, because {}", claims::WITHHELD_GROUPS),
             Some(used) if used.is_empty() => "none that the configuration uses".to_owned(),
             Some(used) => format!("the configuration uses {}", used.join(", ")),
         };

@@ -20,8 +20,9 @@ use althing_storage::{
 use crate::directory::profiles::{copy_name, one_line};
 use crate::memberships;
 
-pub(super) const UNKNOWN_GROUPS: &str = "the provider's userinfo endpoint is failing, or it omits the groups, as Entra ID \
-    does above 200: there, send only the groups that are assigned to this application";
+pub(super) const UNKNOWN_GROUPS: &str = "the provider's userinfo endpoint is failing";
+pub(super) const WITHHELD_GROUPS: &str = "the provider omits the groups, as Entra ID does above 200: configure it to send \
+    only the groups that are assigned to this application";
 
 /// Those of `groups` that the configuration uses.
 pub(super) fn used_groups(config: &Config, source: &OidcSource, groups: &[String]) -> Vec<String> {
@@ -45,6 +46,9 @@ pub(super) async fn apply(
     // Before the rosters, so that new contacts have names immediately.
     if let Some(name) = &verified.name {
         Box::pin(set_name(node, user, name)).await.unwrap_or_else(postpone);
+    }
+    if verified.are_groups_withheld && !before.groups.is_empty() {
+        warn!(jid = %user, reason = WITHHELD_GROUPS, "groups are withheld: the person loses their memberships and roles");
     }
     let is_applied = match &verified.groups {
         Some(groups) => {

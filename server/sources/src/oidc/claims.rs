@@ -132,7 +132,6 @@ pub(super) fn check_required(
             Some(found) if !found.contains(value) => {
                 format!("the claim {claim} lacks the required value \"{value}\"")
             }
-            None if is_withheld(claims, claim) && expected_at_refresh.is_some() => continue,
             None if is_withheld(claims, claim) => return Err(overage(claim)),
             None if expected_at_refresh.is_none_or(|expected| expected.contains(claim)) => {
                 format!("the required claim {claim} is missing")
@@ -146,7 +145,7 @@ pub(super) fn check_required(
 }
 
 /// Whether the provider only refers to the claim (Core §5.6.2), as Entra ID does above 200 groups.
-fn is_withheld(claims: &Claims, claim: &str) -> bool {
+pub(super) fn is_withheld(claims: &Claims, claim: &str) -> bool {
     claims.get("_claim_names").is_some_and(|names| names.get(claim).is_some())
         || (claim == "groups" && claims.contains_key("hasgroups"))
 }
@@ -160,10 +159,11 @@ fn overage(claim: &str) -> Step {
     )
 }
 
-/// `None` if the groups are unknown. Providers omit an empty list, so complete claims without it mean no groups.
+/// `None` if this response does not tell the groups. Providers omit an empty list, so complete claims without it mean no groups.
+/// So does a withheld claim: it would never report that the person has left a group.
 pub(super) fn groups(config: &OidcSource, claims: &Claims, is_complete: bool) -> Option<Vec<String>> {
     let claim = &config.groups_claim;
-    values(claims, claim).or_else(|| (is_complete && !is_withheld(claims, claim)).then(Vec::new))
+    values(claims, claim).or_else(|| (is_complete || is_withheld(claims, claim)).then(Vec::new))
 }
 
 pub(super) fn full_name(claims: &Claims) -> Option<String> {

@@ -74,6 +74,8 @@ pub struct Verified {
     pub name: Option<String>,
     /// `None` if they are unknown.
     pub groups: Option<Vec<String>>,
+    /// Whether the provider has left out the groups because there are too many. `groups` is then empty.
+    pub are_groups_withheld: bool,
     pub refresh_token: Option<String>,
     pub claims: Claims,
 }
@@ -331,12 +333,27 @@ impl Provider {
         }
     }
 
+    /// Whether the provider refuses `token` with one of `revocation_codes`. The token must not be used again.
+    pub async fn has_revoked(&self, token: &str, revocation_codes: &[String]) -> bool {
+        let Ok(metadata) = self.metadata(MIN_READ_INTERVAL).await else { return false };
+
+        // Some providers treat the use of a replaced token as theft, so one that cannot send any of the codes is not asked.
+        if !revocation_codes.iter().any(|code| metadata.is_entra || !response::is_entra_code(code)) {
+            return false;
+        }
+
+        let form = vec![("grant_type", "refresh_token"), ("refresh_token", token)];
+        let response = self.request_tokens(&metadata, form, token).await;
+        response.is_err_and(|failure| failure.codes.cause(revocation_codes) == RefusalCause::Revoked)
+    }
+
     fn describe(&self, person: Person, claims: Claims, tokens: &Tokens, is_complete: bool) -> Verified {
         Verified {
             person,
             user: claims::user(&self.config, &claims),
             name: claims::full_name(&claims),
             groups: claims::groups(&self.config, &claims, is_complete),
+            are_groups_withheld: claims::is_withheld(&claims, &self.config.groups_claim),
             refresh_token: tokens.refresh.clone(),
             claims,
         }

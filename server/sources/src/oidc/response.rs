@@ -46,6 +46,11 @@ pub struct ErrorCodes {
     pub details: Vec<String>,
 }
 
+/// Whether only Entra ID sends this code.
+pub(super) fn is_entra_code(code: &str) -> bool {
+    code.to_ascii_uppercase().starts_with("AADSTS")
+}
+
 /// Why a provider refuses a refresh token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefusalCause {

@@ -148,7 +148,7 @@ fn groups_are_a_list_or_a_string_at_any_depth() {
     assert_eq!(groups("roles", json!({"roles": {"a": {}, "b": false}}), true).unwrap(), "a");
     assert_eq!(groups("groups", json!({}), true).unwrap(), "");
     assert_eq!(groups("groups", json!({}), false), None);
-    assert_eq!(groups("groups", json!({"_claim_names": {"groups": "src1"}}), true), None);
+    assert_eq!(groups("groups", json!({"_claim_names": {"groups": "src1"}}), true).unwrap(), "");
 }
 
 #[test]

@@ -766,11 +766,13 @@ function checkSupported(room, unmet, ignored) {
   invalid(`not supported: ${reasons.join("; ")}. To go without, add ${refused.join(", ")} to the plug-in's setting "ignore"`);
 }
 
-function roomOptions(room, unmet) {
+function roomOptions(room, unmet, isNew) {
   const { naturalName = "", description = "", maxUsers = 0, allowPM = "anyone" } = room;
   if (!Object.hasOwn(PRIVATE_MESSAGES, allowPM)) invalid("allowPM must be anyone, participants, moderators or none");
   return {
     ...Object.fromEntries(Object.entries(ROOM_FLAGS).map(([field, option]) => [option, room[field] ?? false])),
+    // The site's defaults decide about the restrictions that a new room's request omits.
+    ...(isNew && { members_only: room.membersOnly, moderated: room.moderated }),
     persistent: room.persistent || unmet.includes("persistent"),
     archived: room.logEnabled || unmet.includes("logEnabled"),
     name: naturalName,
@@ -851,7 +853,7 @@ function roomRoutes(plugin, ignored) {
     const changed = [...wanted].filter(([user, affiliation]) => current.get(user) !== affiliation);
     const members = changed.map(([user, affiliation]) => ({ user, affiliation }));
     const [first, ...others] = batches(members, MEMBERS_PER_CALL);
-    if (options || first) await api.putRoom({ room, options, members: first, invite }).catch(missingUser);
+    if (options || first) await api.putRoom({ room, options, members: first, invite, private: !options }).catch(missingUser);
     for (const batch of others) await api.putRoom({ room, members: batch, invite }).catch(missingUser);
     // Removing the last owner can fail, which must not keep the others in.
     const isOwner = (user) => current.get(user) === "owner";
@@ -881,7 +883,7 @@ function roomRoutes(plugin, ignored) {
     const admin = `admin@${domain}`;
     if (!given.owners?.length && !wanted.has(admin) && current.get(admin) === "owner") wanted.set(admin, "owner");
     const leaving = [...current.keys()].filter((user) => !wanted.has(user));
-    await change(room, { options: roomOptions(given, unmet), current, wanted, leaving, invite: sendsInvitations(request) });
+    await change(room, { options: roomOptions(given, unmet, !old), current, wanted, leaving, invite: sendsInvitations(request) });
     if (changesSubject(given, old) && !unmet.includes("subject") && !(await setSubject(room, given))) {
       if (given.subject && !ignored.includes("subject")) {
         invalid("the room is saved without its subject: setting it as a disabled user or a server administrator is not supported");

@@ -11,7 +11,7 @@ export const MAX_ENTERED = 50;
 const MAX_NICK_ATTEMPTS = 20;
 const REENTRY_DELAY_MS = 1_000;
 const ROLES = /** @type {const} */ (["owner", "admin", "member"]);
-/** The server's definition of a private room, `Options::private_group`. An integration test compares the two. */
+/** The server's definition of a private room, `Options::into_private_group`. An integration test compares the two. */
 const PRIVATE_ROOM = { persistentroom: 1, publicroom: 0, membersonly: 1, whois: "anyone" };
 /** The errors of a group that the user can no longer read. */
 export const EXCLUDED = ["forbidden", "registration-required", "item-not-found", "gone"];

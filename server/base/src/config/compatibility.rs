@@ -6,8 +6,8 @@ section! {
     /// Habits of other servers that their apps and back ends rely on. Each departs from a standard or from Althing's own behaviour.
     /// `althing init --from` sets those of the old server. Keep the section the same on all nodes of a cluster.
     Compatibility = "compatibility" {
-        /// Whether rooms that the ejabberd API creates start with the `rooms.default_*` settings. Otherwise they are public and open. They are always persistent.
-        api_room_defaults: bool = false => Kept, Reload;
+        /// Whether rooms that the ejabberd API creates start with the `rooms.default_*` settings, like all others. Otherwise they are public and open, and participants can change the subject. They are always persistent.
+        api_room_defaults: bool = true => Kept, Reload;
         /// Room options that the ejabberd API accepts without effect when Althing cannot apply them, such as `logging`. Otherwise such a request fails.
         /// An ignored restriction, such as `captcha_protected`, leaves the room more open than the back end expects.
         ignored_room_options: Vec<String> = Vec::new() => Kept, Reload;

@@ -231,7 +231,14 @@ pub(super) async fn act(visit: Visit) -> Answer {
                 return Ok(question);
             }
             visit
-                .run(PutRoom { room, options, members: Vec::new(), invite: false, only_create: false })
+                .run(PutRoom {
+                    room,
+                    options,
+                    members: Vec::new(),
+                    invite: false,
+                    only_create: false,
+                    private: None,
+                })
                 .await?;
             "Options saved."
         }

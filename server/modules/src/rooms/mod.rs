@@ -89,7 +89,7 @@ use super::roster::storage_failed;
 use super::{Module, Spec};
 
 pub use host::{submit, supervise};
-pub use room::{ImportedRoom, RoomImportError, SubscriberImportError, trim_nick};
+pub use room::{ImportedRoom, MemberChanges, RoomImportError, SubscriberImportError, trim_nick};
 
 /// The module.
 pub(super) const MODULE: Rooms = Rooms;

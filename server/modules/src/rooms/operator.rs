@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
+use althing_base::config::Config;
 use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::wire::{self, WireError};
 use althing_engine::auth::sources;
@@ -672,6 +673,15 @@ pub fn shown_options(options: &Options) -> Vec<RoomOption> {
         Some(RoomOption { name, value })
     });
     shown.collect()
+}
+
+/// The options with which an [`Update`] creates a persistent room with the site's defaults, instead of a private one.
+#[must_use]
+pub fn site_options(config: &Config) -> Vec<RoomOption> {
+    let private = shown_options(&Options::default().into_private_group());
+    let mut options = shown_options(&Options { is_persistent: true, ..Options::initial(config) });
+    options.retain(|option| !private.contains(option));
+    options
 }
 
 /// Describes a room.

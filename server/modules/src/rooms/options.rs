@@ -153,7 +153,7 @@ impl Options {
         }
     }
 
-    /// The configuration of a new room.
+    /// The configuration of a new room, however it is created. Its creator's choices are applied on top of this.
     pub(super) fn initial(config: &Config) -> Self {
         let rooms = &config.extensions().rooms;
         Options {
@@ -170,17 +170,42 @@ impl Options {
         }
     }
 
-    /// The configuration of a persistent room that only its members can find and enter. They see each other's addresses.
+    /// Makes this a persistent room that only its members can find and enter. They see each other's addresses.
     ///
-    /// The command line, the console and the API create private rooms from this. The web chat is a client, so it submits these
+    /// The command line, the console and the API create private rooms with this. The web chat is a client, so it submits these
     /// values as `PRIVATE_ROOM` of `server/web/lib/group.js`; `tests/integration/python/test_club.py` compares them.
-    pub(super) fn private_group() -> Self {
+    pub(super) fn into_private_group(self) -> Self {
         Options {
             is_persistent: true,
             is_public: false,
             is_members_only: true,
             is_non_anonymous: true,
-            ..Options::default()
+            ..self
+        }
+    }
+
+    /// This configuration, with every restriction of `other` added. The password is left to the caller.
+    pub(super) fn restricted_by(&self, other: &Options) -> Self {
+        let senders = self.private_messages_from.zip(other.private_messages_from);
+        let mut broadcast_roles = self.broadcast_roles.clone();
+        broadcast_roles.retain(|role| other.broadcast_roles.contains(role));
+
+        Options {
+            is_public: self.is_public && other.is_public,
+            is_members_only: self.is_members_only || other.is_members_only,
+            is_moderated: self.is_moderated || other.is_moderated,
+            is_non_anonymous: self.is_non_anonymous && other.is_non_anonymous,
+            is_archived: self.is_archived && other.is_archived,
+            is_archive_private: self.is_archive_private || other.is_archive_private,
+            members_invite: self.members_invite && other.members_invite,
+            participants_change_subject: self.participants_change_subject
+                && other.participants_change_subject,
+            private_messages_from: senders.map(|(own, other)| own.max(other)),
+            broadcast_roles,
+            max_history: self.max_history.into_iter().chain(other.max_history).min(),
+            nick_rules: self.nick_rules.restricted_by(other.nick_rules),
+            occupant_rules: self.occupant_rules.restricted_by(other.occupant_rules),
+            ..self.clone()
         }
     }
 

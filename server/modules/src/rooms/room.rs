@@ -95,7 +95,7 @@ pub(super) use bots::{BotCopy, appointees};
 pub(super) use commands::needs_commands;
 pub use erasure::Erasure;
 pub(super) use fan_out::{FanOut, JoinedClient, Published, Purpose, Withholding};
-pub use import::{ImportedRoom, RoomImportError, SubscriberImportError};
+pub use import::{ImportedRoom, MemberChanges, RoomImportError, SubscriberImportError};
 pub(super) use invitations::invitees;
 use journal::Journal;
 use lifecycle::Phase;
@@ -208,6 +208,8 @@ pub(super) struct Found {
     pub(super) has_account: bool,
     /// That user's objections, if the sender is somebody else.
     pub(super) objections: Objections,
+    /// The users who block its sender, among those to whom the room would pass it on. The sender must not be told.
+    pub(super) blockers: Vec<BareJid>,
 }
 
 impl Incoming<'_> {
@@ -581,12 +583,34 @@ impl Room {
     /// Whether the store is to be searched for a stanza. All others wait meanwhile, so strangers cause no search, and occupants
     /// only within their rate.
     pub(super) fn deserves_search(&self, incoming: &Incoming<'_>) -> bool {
-        let Incoming { stanza, sender, bytes, .. } = incoming;
-        let (limits, now) = (&self.facts.config.rooms, self.facts.uptime);
+        let Incoming { stanza, sender, .. } = incoming;
         self.is_moderator(sender)
-            || matches!(stanza.kind(), Kind::Message(_))
+            || (matches!(stanza.kind(), Kind::Message(_)) || incoming.nick().is_some())
                 && (self.nicks.contains_key(&sender.jid) || self.is_subscriber(&sender.user))
-                && self.rates.has_credit(sender.user.clone(), Cost::of(stanza, *bytes), limits, now)
+                && self.is_within_rate(incoming)
+    }
+
+    /// Whether [`limit_rate`](Self::limit_rate) would accept a stanza.
+    fn is_within_rate(&self, Incoming { stanza, sender, bytes, .. }: &Incoming<'_>) -> bool {
+        let cost = Cost::of(stanza, *bytes);
+        self.rates.has_credit(sender.user.clone(), cost, &self.facts.config.rooms, self.facts.uptime)
+    }
+
+    /// The private message, `set` request, invitations or refusals that the room would pass on for a stanza, each with the user
+    /// who could block it. There are none if the room is going to refuse the stanza because of its sender.
+    pub(super) fn relayed_stanzas(&self, incoming: &Incoming<'_>) -> Vec<(BareJid, Stanza)> {
+        match (incoming.stanza.kind(), incoming.nick()) {
+            (Kind::Message(MessageType::Groupchat | MessageType::Error), _) => Vec::new(),
+            (Kind::Message(_) | Kind::Iq(IqType::Set), Some(nick)) if self.deserves_search(incoming) => {
+                let parties = self.private_parties(incoming, nick).into_iter();
+                parties.map(|(author, user)| (user.clone(), incoming.stanza.with_from(author))).collect()
+            }
+            (Kind::Message(_), None) => {
+                let users = self.invitation_recipients(incoming).into_iter();
+                users.map(|user| (user, self.own_message(MessageType::Normal, []))).collect()
+            }
+            _ => Vec::new(),
+        }
     }
 
     fn check_disk(&self) -> Handled {

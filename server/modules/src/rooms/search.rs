@@ -1,5 +1,5 @@
-//! Looks up what a room cannot decide from its memory: the message that a stanza retracts, the users that it invites, and the
-//! clients that it evicts.
+//! Looks up what a room cannot decide from its memory: the message that a stanza retracts, the users that it invites, the
+//! recipients who block its sender, and the clients that it evicts.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -9,6 +9,8 @@ use futures_util::future::try_join_all;
 
 use althing_engine::auth::policy::{Ability, allows};
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::why::{Event, Reason};
+use althing_engine::routing::block_lists;
 use althing_engine::routing::components::to_component;
 use althing_engine::routing::deliver::Receiver;
 use althing_engine::session::{eviction, sleepers};
@@ -18,6 +20,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_storage::{ArchiveQuery, GetAccount, MAX_PAGE, RoomMessage, StorageError};
 
 use super::bot_access::excluded_bots;
+use super::mentions::{Addressed, are_accepted};
 use super::room::{
     Crowding, Found, Incoming, Retracted, Room, appointees, author_id, invitees, retracted_id,
     subscribed_user,
@@ -50,11 +53,13 @@ pub(super) async fn find(
         }
         return Ok(found);
     }
+
+    let blockers = find_blockers(node, room, incoming).await?;
     let (id, invitees) = (retracted_id(incoming.stanza), invitees(incoming.stanza));
     let mut newcomers = appointees(incoming.stanza);
     newcomers.extend(invitees.iter().map(Jid::to_bare));
     if id.is_none() && newcomers.is_empty() || !room.deserves_search(incoming) {
-        return Ok(Found::default());
+        return Ok(Found { blockers, ..Found::default() });
     }
     let retracted = find_retracted(node, jid, room, incoming).await?;
     let receivers = try_join_all(invitees.iter().map(|to| find_invitee(node, incoming, to))).await?;
@@ -62,9 +67,40 @@ pub(super) async fn find(
     Ok(Found {
         retracted,
         excluded_bots,
+        blockers,
         invitees: HashMap::from_iter(invitees.into_iter().zip(receivers)),
         ..Found::default()
     })
+}
+
+/// The local recipients of a stanza who block its sender. They cannot check this themselves, because they get the stanza from
+/// an address of the room.
+async fn find_blockers(
+    node: &NodeContext,
+    room: &Room,
+    incoming: &Incoming<'_>,
+) -> Result<Vec<BareJid>, StorageError> {
+    let mut relayed = room.relayed_stanzas(incoming);
+    relayed.retain(|(user, _)| node.serves(user.domain().as_str()) && *user != incoming.sender.user);
+    if relayed.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let messages: Vec<_> = relayed
+        .iter()
+        .map(|(member, message)| Addressed { member, author: incoming.sender.jid.clone(), message })
+        .collect();
+    let accepted = are_accepted(node, &messages).await?;
+
+    let mut blockers = Vec::new();
+    for ((user, _), is_accepted) in relayed.into_iter().zip(accepted) {
+        // An invitation across an isolation fails with its own error.
+        if !is_accepted && !incoming.stanza.to().is_some_and(|room| node.separates(room, &user)) {
+            node.record(Event::stanza(Reason::SenderBlocked, incoming.stanza).to(&user));
+            blockers.push(user);
+        }
+    }
+    Ok(blockers)
 }
 
 /// Chooses the disconnected clients that give way to the client that is `joining`.
@@ -185,6 +221,15 @@ async fn find_invitee(
         };
         return Ok(if is_reachable { Ok(to.clone()) } else { Err(StanzaCondition::RemoteServerNotFound) });
     }
+
+    // The server's block lists would take the invitation for a message of the room.
+    let direct = incoming.stanza.with_to(to.clone());
+    if block_lists::is_from_listed_sender(node, &direct)
+        && block_lists::refusal(node, &direct).await.is_some()
+    {
+        return Ok(Err(StanzaCondition::PolicyViolation));
+    }
+
     if to.try_as_full().is_ok_and(|client| node.routes.locate(client).is_some()) {
         return Ok(Ok(to.clone()));
     }

@@ -6,9 +6,7 @@ use althing_base::runtime::clock;
 use althing_modules::rooms::operator::{OCCUPANT_RULE_OPTIONS, PREFIX};
 use althing_moving::model::{Origin, RoomSubscription, Setting};
 use althing_proto::jid::BareJid;
-use althing_storage::{
-    GetImportState, ImportAction, ImportPlace, ImportState, ReadRoomRows, RoomChange, RoomPart,
-};
+use althing_storage::{GetImportState, ImportAction, ImportPlace, ImportState, RoomChange};
 
 use super::{DAMAGED, Draft, Loader, Note, OTHER_SOURCE, Owner};
 use crate::messages::{Unusable, address};
@@ -21,7 +19,11 @@ const DESTRUCTION_TIMEOUT: Duration = Duration::from_secs(60);
 const DESTRUCTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 const CHANGED_ROOM: &str = "the source has changed the settings or the affiliations of the room, which replace those \
-                            here. Bans stay";
+                            here. Restrictions and bans stay";
+const STRICTER_ROOM: &str = "the room keeps restrictions or a password that it does not have in the source: \
+                             `althing room show` lists its options, and `althing room set` changes them";
+const WITHHELD_AFFILIATIONS: &str = "nobody is added to the room or promoted, because its affiliations have also changed here: \
+                                     use `althing room affiliate` for those who belong in it";
 
 /// The field of the configuration form that allows subscriptions.
 const SUBSCRIPTION_OPTION: &str = "muc#roomconfig_allow_subscription";
@@ -122,13 +124,24 @@ impl Loader<'_> {
         let earlier = |place| owner.earlier.own(&place).map(|mark| mark.digest);
         let origin = owner.origin.clone();
         if let Some(earlier) = earlier(ImportPlace::RoomSettings).zip(earlier(ImportPlace::RoomMembers)) {
-            // Without the setting that it needs no members, a room would end with its last one.
-            let loses_all_members = earlier.1 != members && !room.rows.has_members();
-            let has_new_settings = earlier.0 != settings || loses_all_members;
-            let mut changes = if has_new_settings { room.rows.settings_changes()? } else { Vec::new() };
+            let mut has_new_settings = earlier.0 != settings;
+            let mut member_changes = Vec::new();
             if earlier.1 != members {
-                let stored = self.store.list(ReadRoomRows::new(&owner.jid, RoomPart::Affiliations))?;
-                changes.extend(room.rows.member_changes(stored.iter().map(|row| &row.value[..]))?);
+                let update = room.rows.member_changes(self.store.room_members(&owner.jid)?, earlier.1)?;
+                for user in &update.withheld {
+                    self.store.note(format_args!("{}: {user} is not added or promoted", owner.jid));
+                }
+                if !update.withheld.is_empty() {
+                    self.report.warn(WITHHELD_AFFILIATIONS);
+                }
+                has_new_settings |= update.needs_settings;
+                member_changes = update.changes;
+            }
+
+            let mut changes = if has_new_settings { room.rows.settings_changes()? } else { Vec::new() };
+            changes.extend(member_changes);
+            if has_new_settings && room.rows.is_stricter_than_source() {
+                self.report.warn(STRICTER_ROOM);
             }
             if earlier != (settings, members) {
                 self.report.warn(CHANGED_ROOM);

@@ -78,7 +78,7 @@ pub(super) fn with_implied(
 ) -> Vec<(String, String)> {
     let implied = match name.as_str() {
         // Rooms store one flag for both options, so the site's default stands in for the room's `members_by_default`.
-        "moderated" if initial_fields(config).get("moderatedroom").is_some_and(|flag| flag == "true") => {
+        "moderated" if follows_site(config) && config.extensions().rooms.default_moderated => {
             Some(("members_by_default".to_owned(), false.to_string()))
         }
         "allow_private_messages" => {
@@ -100,28 +100,26 @@ fn affiliations(list: &str) -> Result<Vec<NewRoomMember>, Error> {
     list.split([',', ';']).filter(|entry| !entry.is_empty()).map(member).collect()
 }
 
-/// The fields of a new room, unless its options say otherwise. It is always persistent, because it begins without occupants.
-pub(super) fn initial_fields(config: &Config) -> Fields {
-    let rooms = &config.extensions().rooms;
-    let follows_site = config.extensions().compatibility.api_room_defaults;
-    // Without the setting, everybody can find and enter the room, as with ejabberd's own defaults.
-    let either = |site, usual| if follows_site { site } else { usual };
-    let flags = [
-        ("publicroom", either(rooms.default_public, true)),
-        ("membersonly", either(rooms.default_members_only, false)),
-        ("allowinvites", either(rooms.default_members_invite, false)),
-        ("moderatedroom", either(rooms.default_moderated, false)),
-        ("enablearchiving", either(rooms.default_archived, true)),
-        ("changesubject", either(rooms.default_change_subject, true)),
-    ];
-    let mut fields: Fields =
-        flags.into_iter().map(|(name, flag)| (name.to_owned(), flag.to_string())).collect();
-    let whois = if either(rooms.default_non_anonymous, false) { "anyone" } else { "moderators" };
-    fields.insert("whois".to_owned(), whois.to_owned());
-    if either(rooms.default_subscriptions, false) {
-        fields.insert("allow_subscription".to_owned(), true.to_string());
+fn follows_site(config: &Config) -> bool {
+    config.extensions().compatibility.api_room_defaults
+}
+
+/// The fields that replace the site's defaults in a new room, if the operator has asked for ejabberd's own.
+pub(super) fn fixed_fields(config: &Config) -> Fields {
+    if follows_site(config) {
+        return Fields::new();
     }
-    fields
+    let fields = [
+        ("publicroom", "true"),
+        ("membersonly", "false"),
+        ("allowinvites", "false"),
+        ("moderatedroom", "false"),
+        ("enablearchiving", "true"),
+        ("changesubject", "true"),
+        ("whois", "moderators"),
+        ("allow_subscription", "false"),
+    ];
+    fields.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 /// The answer of `get_room_options`.

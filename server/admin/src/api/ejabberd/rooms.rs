@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::arguments::{Arguments, address, word};
-use super::room_options::{Changes, describe, initial_fields, with_implied};
+use super::room_options::{Changes, describe, fixed_fields, with_implied};
 use super::{Answer, Context, PAGE, Refusal, YES, if_found, subscriptions};
 use crate::health::record_api_room;
 use crate::operations::rooms::{
@@ -55,7 +55,7 @@ async fn create(context: &Context, arguments: Arguments, options: Vec<(String, S
     }
     let mut changes = Changes::of(&options, &BTreeMap::new(), &node.config())?;
     let chosen: Vec<_> = changes.fields.keys().cloned().collect();
-    for (name, value) in initial_fields(&node.config()) {
+    for (name, value) in fixed_fields(&node.config()) {
         changes.fields.entry(name).or_insert(value);
     }
     let room = address(&room, &service)?;
@@ -68,7 +68,14 @@ async fn create(context: &Context, arguments: Arguments, options: Vec<(String, S
 }
 
 fn put(room: String, Changes { fields, members }: Changes, only_create: bool) -> PutRoomFields {
-    let put = PutRoom { room, options: RoomOptionChanges::default(), members, invite: false, only_create };
+    let put = PutRoom {
+        room,
+        options: RoomOptionChanges::default(),
+        members,
+        invite: false,
+        only_create,
+        private: Some(false),
+    };
     PutRoomFields { put, fields }
 }
 

@@ -91,19 +91,19 @@ pub struct RoomOptionChanges {
     pub language: Option<String>,
     /// Whether the room stays when nobody is in it. For a new room, the default is true.
     pub persistent: Option<bool>,
-    /// Whether the room is in the list of public rooms. For a new room, the default is false.
+    /// Whether the room is in the list of public rooms. For a new private room, the default is false.
     pub public: Option<bool>,
-    /// Whether only members can join. For a new room, the default is true.
+    /// Whether only members can join. For a new private room, the default is true.
     pub members_only: Option<bool>,
-    /// Whether non-members need permission to post. For a new room, the default is false.
+    /// Whether non-members need permission to post. For a new room, the default is `rooms.default_moderated`.
     pub moderated: Option<bool>,
-    /// Whether the room archives its messages. For a new room, the default is true.
+    /// Whether the room archives its messages. For a new room, the default is `rooms.default_archived`.
     pub archived: Option<bool>,
-    /// Whether members can invite others to become members. For a new room, the default is false.
+    /// Whether members can invite others to become members. For a new room, the default is `rooms.default_members_invite`.
     pub members_can_invite: Option<bool>,
-    /// Whether participants can change the subject, and not only moderators. For a new room, the default is false.
+    /// Whether participants can change the subject, and not only moderators. For a new room, the default is `rooms.default_change_subject`.
     pub participants_can_change_subject: Option<bool>,
-    /// Whether all occupants see the real addresses of the others, and not only moderators. For a new room, the default is true.
+    /// Whether all occupants see the real addresses of the others, and not only moderators. For a new private room, the default is true.
     pub shows_addresses: Option<bool>,
     /// Who can send private messages. For a new room, the default is `anyone`.
     pub private_messages: Option<PrivateMessageSenders>,

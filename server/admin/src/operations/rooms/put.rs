@@ -11,7 +11,7 @@ use crate::operations::prelude::*;
 /// Create or change a room
 ///
 /// Options and members are set atomically. By default, a new room is private: only members can find and join it. It needs
-/// no owner, and stays until it is destroyed, even without members.
+/// no owner, and stays until it is destroyed, even without members. Its other options start with the server's `rooms.default_*` settings.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutRoom {
@@ -30,6 +30,9 @@ pub struct PutRoom {
     /// Whether to fail if the room exists. Otherwise this also changes a room that a user has created and owns.
     #[serde(default)]
     pub only_create: bool,
+    /// Whether a new room starts as unlisted and members-only, with visible addresses. The default is true. With false, the
+    /// server's `rooms.default_*` settings decide these options too. `options` take precedence in both cases.
+    pub private: Option<bool>,
 }
 
 /// A member to add or change.
@@ -85,8 +88,16 @@ impl PutRoom {
             };
         options.extend(self.options.into_fields());
         let update = Update { creates, options, affiliations, reason: None, invites: self.invite };
+
+        let mut first_attempt = update.clone();
+        if creates && self.private == Some(false) {
+            let mut defaults = operator::site_options(&call.node.config());
+            defaults.retain(|default| update.options.iter().all(|chosen| chosen.name != default.name));
+            first_attempt.options.extend(defaults);
+        }
+
         let role = &call.caller.role;
-        let created = match operator::change(call.node, &room, &Change::Update(update.clone()), role).await {
+        let created = match operator::change(call.node, &room, &Change::Update(first_attempt), role).await {
             // Another request has created the room meanwhile.
             Err(RoomError::Refused { condition: StanzaCondition::Conflict, .. })
                 if creates && !self.only_create =>

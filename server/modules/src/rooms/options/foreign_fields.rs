@@ -30,6 +30,15 @@ impl NickRules {
         *self == NickRules::default()
     }
 
+    /// The restrictions of both.
+    pub(super) fn restricted_by(self, other: Self) -> Self {
+        NickRules {
+            enforces_reserved: self.enforces_reserved || other.enforces_reserved,
+            forbids_change: self.forbids_change || other.forbids_change,
+            forbids_registration: self.forbids_registration || other.forbids_registration,
+        }
+    }
+
     /// The fields with the current values. Smack cannot set a field that the form lacks.
     pub(in crate::rooms) fn fields(self) -> [Field; 3] {
         [

@@ -34,6 +34,17 @@ impl OccupantRules {
         *self == OccupantRules::default()
     }
 
+    /// The restrictions of both.
+    pub(super) fn restricted_by(self, other: Self) -> Self {
+        OccupantRules {
+            forbids_queries: self.forbids_queries || other.forbids_queries,
+            forbids_visitor_status: self.forbids_visitor_status || other.forbids_visitor_status,
+            forbids_visitor_nick_change: self.forbids_visitor_nick_change
+                || other.forbids_visitor_nick_change,
+            forbids_voice_requests: self.forbids_voice_requests || other.forbids_voice_requests,
+        }
+    }
+
     /// The fields of all options, with the current values.
     pub(super) fn fields(self) -> impl Iterator<Item = Field> {
         let field = |name: &str, label: &str, is_forbidden: bool| {

@@ -171,7 +171,14 @@ impl Room {
         let (tag, mut element) = (self.request_tag(&sender.jid, target, id), filtered(stanza, |_| true));
         element.set(name!("id"), format!("{tag}:{}:{}{id}", target.nick().len(), target.nick()));
         let request = Stanza::from_parts(stanza.kind(), Some(asker.address.clone().into()), to, element);
+        let is_blocked = incoming.found.blockers.contains(&target.user);
         self.limit_rate(incoming)?;
+        if is_blocked {
+            // This is the response of a client that does not support the request. An error of the room would name the room.
+            self.draft.routed.extend(stanza.error(StanzaCondition::ServiceUnavailable));
+            return Ok(());
+        }
+
         // A client can use an id again.
         self.answered.retain(|other| *other != tag);
         self.draft.bytes += incoming.bytes;

@@ -20,7 +20,7 @@ use super::messages::{MAX_SUBJECT_BYTES, Subject};
 use super::rights::UNAPPROVED;
 use super::{Hat, Membership, filtered};
 use crate::pubsub::import::UnusedOption;
-use crate::rooms::options::{PREFIX, submitted_logging};
+use crate::rooms::options::{Options, PREFIX, submitted_logging};
 use crate::rooms::subscriptions::Subscription;
 
 /// Number of affiliations in one entry of an import.
@@ -63,10 +63,34 @@ pub struct ImportedRoom {
     /// The members whose accounts were deleted here. Their names may belong to others by now.
     deleted: BTreeSet<BareJid>,
     vcard: Option<Vec<u8>>,
-    /// Whether an earlier import has created the room.
-    is_continued: bool,
+    /// The options that the room has here, if an earlier import has created it.
+    current_options: Option<Options>,
     /// The secret that the room had on another Althing server.
     old_secret: Option<[u8; 32]>,
+}
+
+/// The changes of a repeated import to the affiliations of a room.
+pub struct MemberChanges {
+    /// The rows to write.
+    pub changes: Vec<RoomChange>,
+    /// The users who do not get the higher affiliation that they have in the source.
+    pub withheld: Vec<BareJid>,
+    /// Whether the room has to stay without members from now on, which [`ImportedRoom::settings_changes`] stores.
+    pub needs_settings: bool,
+}
+
+fn digest_of<'a>(members: impl Iterator<Item = &'a Membership>) -> u64 {
+    let parts = members.flat_map(|member| {
+        let nodes = member.subscription.iter().flat_map(|it| &it.nodes).map(|node| node.uri());
+        [member.user.as_str(), member.affiliation.name(), member.nick.as_deref().unwrap_or_default()]
+            .into_iter()
+            .chain(nodes)
+    });
+    import_digest(&parts.map(str::as_bytes).collect::<Vec<_>>())
+}
+
+fn password_digest(options: &Options) -> Option<u64> {
+    options.password.as_ref().map(|password| import_digest(&[password.as_bytes()]))
 }
 
 fn row(member: &Membership) -> anyhow::Result<RoomChange> {
@@ -103,11 +127,14 @@ impl ImportedRoom {
                         ["roomsecret", "passwordprotectedroom", "membersonly"]
                             .iter()
                             .any(|name| var.ends_with(name));
+                    settings.options.is_public &= !var.ends_with("publicroom");
+                    settings.options.is_moderated |= var.ends_with("moderatedroom");
                     unused.push(UnusedOption::Invalid(var));
                 }
             }
         }
         (settings.phase, settings.secret, settings.options.is_persistent) = (Phase::Open, secret, true);
+        settings.imported_password = password_digest(&settings.options);
         (
             ImportedRoom {
                 jid,
@@ -115,7 +142,7 @@ impl ImportedRoom {
                 members: BTreeMap::new(),
                 deleted: BTreeSet::new(),
                 vcard: None,
-                is_continued: false,
+                current_options: None,
                 old_secret: None,
             },
             unused,
@@ -126,16 +153,18 @@ impl ImportedRoom {
     /// Returns `false` if the room is being destroyed.
     pub fn continue_room(&mut self, stored: &[u8]) -> anyhow::Result<bool> {
         let mut settings: Settings = serde_json::from_slice(stored)?;
-        std::mem::swap(&mut settings.options, &mut self.settings.options);
+        let imported = std::mem::take(&mut self.settings.options);
+        self.current_options = Some(std::mem::replace(&mut settings.options, imported));
         (settings.subject, settings.avatar) = (None, None);
-        (self.settings, self.is_continued) = (settings, true);
+        self.settings = settings;
         Ok(self.settings.is_in_use())
     }
 
     /// Takes the state that the room had on another Althing server, after its subject. With its secret, occupants keep their ids.
     pub fn restore_state(&mut self, secret: [u8; 32], is_managed: bool, subject_author: Option<BareJid>) {
-        (self.old_secret, self.settings.is_managed) = (Some(secret), is_managed);
-        if !self.is_continued {
+        self.old_secret = Some(secret);
+        self.settings.is_managed |= is_managed;
+        if self.current_options.is_none() {
             self.settings.secret = secret;
         }
         if let Some((subject, author)) = self.settings.subject.as_mut().zip(subject_author) {
@@ -268,13 +297,41 @@ impl ImportedRoom {
         !self.stored_members().all(Membership::is_banned)
     }
 
+    /// The settings to store. A room of an earlier import keeps its restrictions, because the source cannot tell whether they
+    /// were added here, or were lost there.
+    fn stored_settings(&self) -> Settings {
+        let mut settings = self.settings.clone();
+        let Some(current) = &self.current_options else { return settings };
+        settings.options = settings.options.restricted_by(current);
+
+        // A password that was set here stays: the imported one may have leaked.
+        let is_set_here =
+            current.password.is_some() && password_digest(current) != settings.imported_password;
+        if settings.options.password.is_none() || is_set_here && settings.options.password != current.password
+        {
+            settings.options.password.clone_from(&current.password);
+        } else {
+            settings.imported_password = password_digest(&settings.options);
+        }
+
+        // A room that stays closed would otherwise end, with its archive.
+        settings.is_managed |= settings.options != self.settings.options && !self.has_members();
+        settings
+    }
+
+    /// Whether the room keeps a restriction or a password that the source does not have.
+    pub fn is_stricter_than_source(&self) -> bool {
+        self.stored_settings().options != self.settings.options
+    }
+
     fn settings_row(&self) -> anyhow::Result<RoomChange> {
-        Ok(RoomChange::Settings(Some(serde_json::to_vec(&self.settings)?.into())))
+        Ok(RoomChange::Settings(Some(serde_json::to_vec(&self.stored_settings())?.into())))
     }
 
     /// The name in the list of public rooms.
     fn listing(&self) -> Option<String> {
-        let (options, local) = (&self.settings.options, self.jid.node().map_or("", |node| node.as_str()));
+        let options = self.stored_settings().options;
+        let local = self.jid.node().map_or("", |node| node.as_str());
         options.is_public.then(|| if options.name.is_empty() { local } else { &options.name }.to_owned())
     }
 
@@ -297,38 +354,56 @@ impl ImportedRoom {
 
     /// The digest of the affiliations.
     pub fn members_digest(&self) -> u64 {
-        let parts = self.members.values().flat_map(|member| {
-            let nodes = member.subscription.iter().flat_map(|it| &it.nodes).map(|node| node.uri());
-            [member.user.as_str(), member.affiliation.name(), member.nick.as_deref().unwrap_or_default()]
-                .into_iter()
-                .chain(nodes)
-        });
-        import_digest(&parts.map(str::as_bytes).collect::<Vec<_>>())
+        digest_of(self.members.values())
     }
 
     /// The changes that replace the `stored` affiliations, but lift no ban. Removals are last, so the room always has an owner.
-    pub fn member_changes<'a>(
-        &self,
-        stored: impl Iterator<Item = &'a [u8]>,
-    ) -> anyhow::Result<Vec<RoomChange>> {
-        let stored = stored.map(|row| Membership::from_row(row).map(|member| (member.user.clone(), member)));
-        let mut stored = stored.collect::<Result<BTreeMap<_, _>, _>>()?;
+    ///
+    /// `earlier` is the digest of the previous import. If the affiliations have changed here since then, a user who is missing
+    /// may have been removed, so nobody is added or promoted.
+    pub fn member_changes(&mut self, stored: Vec<Membership>, earlier: u64) -> anyhow::Result<MemberChanges> {
+        let mut stored: BTreeMap<_, _> =
+            stored.into_iter().map(|member| (member.user.clone(), member)).collect();
+        let is_changed_here = digest_of(stored.values()) != earlier;
+
         let mut changes = Vec::new();
+        let mut withheld = Vec::new();
+        let mut keeps_owner = false;
         for member in self.stored_members() {
-            let is_same = |here: Membership| {
-                here.is_banned()
-                    || here.affiliation == member.affiliation
-                        && (member.nick.is_none() || here.nick == member.nick)
-                        && here.subscriber() == member.subscriber()
-            };
-            if !stored.remove(&member.user).is_some_and(is_same) {
-                changes.push(row(member)?);
+            let here = stored.remove(&member.user);
+            let affiliation = here.as_ref().map_or(Affiliation::None, |here| here.affiliation);
+            if affiliation == Affiliation::Outcast {
+                continue;
+            }
+            if is_changed_here && member.affiliation > affiliation {
+                withheld.push(member.user.clone());
+                continue;
+            }
+            keeps_owner |= member.affiliation == Affiliation::Owner;
+
+            let is_same = here.as_ref().is_some_and(|here| {
+                here.affiliation == member.affiliation
+                    && (member.nick.is_none() || here.nick == member.nick)
+                    && here.subscriber() == member.subscriber()
+            });
+            if !is_same {
+                let mut member = member.clone();
+                if let Some(subscription) = &mut member.subscription {
+                    subscription.is_muted |=
+                        here.and_then(|here| here.subscription).is_some_and(|it| it.is_muted);
+                }
+                changes.push(row(&member)?);
             }
         }
+
         let removal = |user| RoomChange::Affiliation { user, value: None, outlasts_account: false };
         stored.retain(|user, here| !here.is_banned() && !self.deleted.contains(user));
         changes.extend(stored.into_keys().map(removal));
-        Ok(changes)
+
+        // Without the setting that it needs no members, a room would end with its last one.
+        let loses_owner = !keeps_owner && !withheld.is_empty() && !self.settings.is_managed;
+        self.settings.is_managed |= loses_owner;
+        Ok(MemberChanges { changes, withheld, needs_settings: loses_owner || !self.has_members() })
     }
 
     /// All data but the messages.

@@ -43,6 +43,20 @@ pub(crate) fn invitees(stanza: &Stanza) -> Vec<Jid> {
 }
 
 impl Room {
+    /// The users who would get the invitations and refusals in a message. A refusal usually comes from outside the room, so its
+    /// sender only has to be within the rate.
+    pub(super) fn invitation_recipients(&self, incoming: &Incoming<'_>) -> Vec<BareJid> {
+        if !self.is_within_rate(incoming) || self.check_invitation_sender(incoming).is_err() {
+            return Vec::new();
+        }
+        let requests = requests_in(incoming.stanza).unwrap_or_default().into_iter();
+        requests
+            .map(|(request, to)| (request, to.into_bare()))
+            .filter(|(request, user)| request.name() == "invite" || self.is_possible_inviter(user))
+            .map(|(_, user)| user)
+            .collect()
+    }
+
     /// Forwards the invitations in a message, or the refusal of one. An invitee that does not exist causes an error (§7.8.2), but
     /// the others get their invitations.
     pub(super) fn forward_invitations(&mut self, incoming: &Incoming<'_>) -> Handled {
@@ -59,19 +73,21 @@ impl Room {
                 .append_all(reason.as_deref().map(|reason| text_element("reason", ns::MUC_USER, reason)))
                 .append_all(request.get_child("continue", ns::MUC_USER).cloned())
                 .build();
+            let is_blocked = incoming.found.blockers.contains(&to.to_bare());
             if request.name() == "invite" && incoming.found.excluded_bots.contains(&to.to_bare()) {
                 // Most clients do not display the error of an invitation.
                 self.notify_privately(&incoming.sender.jid, &exclusion_text(&to.to_bare()));
             } else if request.name() == "invite" {
                 match incoming.found.invitees.get(&to).cloned().unwrap_or(Err(StanzaCondition::ItemNotFound))
                 {
+                    Ok(_) if is_blocked => {}
                     Ok(to) => {
                         let content = self.invite(&to, forwarded, reason.as_deref())?;
                         self.route_for(incoming, to, content);
                     }
                     Err(condition) => missing.push((to, condition)),
                 }
-            } else if self.is_possible_inviter(&to.to_bare()) {
+            } else if !is_blocked && self.is_possible_inviter(&to.to_bare()) {
                 // Other refusals cause no error, which would tell strangers who is in the room.
                 self.route_for(incoming, to, vec![muc::user_element([forwarded], &[])]);
             }

@@ -45,6 +45,9 @@ pub(crate) struct Settings {
     /// When the room was created, unless an earlier release did that. Its head can stem from an earlier room with this address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) created: Option<Timestamp>,
+    /// The digest of the password that an import has set. A later import replaces only that password.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) imported_password: Option<u64>,
 }
 
 impl Settings {
@@ -462,7 +465,10 @@ impl Room {
     /// Makes all changes of an update, or none.
     fn update(&mut self, update: Update, nick: Option<String>) -> Handled {
         let Update { creates, options, affiliations, reason, invites } = update;
-        let current = if creates { Options::private_group() } else { self.settings.options.clone() };
+        let current = match creates {
+            true => Options::initial(&self.facts.config).into_private_group(),
+            false => self.settings.options.clone(),
+        };
         let is_configured = creates || !options.is_empty();
         let (options, reason) = (with_options(&current, options)?, check_reason(reason)?);
         if is_configured {

@@ -73,6 +73,10 @@ impl Room {
         element.append_child(muc::user_element([], &[]));
         let message = Stanza::from_parts(kind, Some(author), None, element);
         self.limit_rate(incoming)?;
+        if incoming.found.blockers.contains(&account) {
+            // The sender can see that the recipient is present, so any error would reveal the block.
+            return Ok(());
+        }
 
         let copy = message.with_to(clients.last().cloned().unwrap_or_else(|| account.clone().into()));
         let policy = self.storage_policy(&copy, &account).filter(|it| it.is_pending || !clients.is_empty());

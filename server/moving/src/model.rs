@@ -140,6 +140,10 @@ pub enum Record {
     /// A [`Record::Group`] or [`Record::ExportedGroup`] whose members are visible to all users of their domain.
     #[doc(hidden)]
     VisibleGroup(Box<Record>),
+    /// A contact who does not get the user's presence, although a group that both are in would share it.
+    PresenceWithdrawnFrom(String),
+    /// A contact whose presence the user does not get, likewise.
+    PresenceWithdrawnBy(String),
 }
 
 impl Record {

@@ -485,16 +485,20 @@ impl<'a, 'o> Export<'a, 'o> {
     }
 
     /// The listed items as clients see them, for other servers. An item that groups have changed also has the user's own version.
+    /// Writes the contacts from whom the user has withdrawn presence, which the imported groups would share again.
     fn contacts(&mut self, user: &BareJid, items: &[RosterItem]) -> anyhow::Result<Vec<Element>> {
         let listed = items.iter().filter(|item| item.listed);
         if self.is_personal || !self.store.settings.has_extensions {
             return Ok(listed.map(item_element).collect());
         }
         let ungrouped = self.store.ask(LoadUngroupedRoster { owner: user.clone() })?;
-        for contact in ungrouped.unsubscribed.iter().filter(|it| self.includes(it.domain().as_str())) {
-            self.store.note(format_args!(
-                "not exported: {user} no longer shares presence with {contact}; their group restores it on import"
-            ));
+        for contact in &ungrouped.unsubscribed {
+            if !self.includes(contact.domain().as_str()) {
+                continue;
+            }
+            let withdrawal =
+                Element::builder("presence-withdrawn", EXTENSION).set(name!("jid"), contact.as_str());
+            self.out.element(&withdrawal.build())?;
         }
         let mut elements = Vec::new();
         for item in listed {

@@ -206,6 +206,8 @@ pub(super) struct Loader<'a> {
     is_group_visible: bool,
     /// The groups and members of earlier imports that the source has not named again.
     memberships: BTreeSet<(String, BareJid)>,
+    /// The presence subscriptions that users have ended, and that the imported groups grant again.
+    withdrawals: BTreeMap<groups::Withdrawal, Origin>,
     /// The rooms of earlier imports that have changed, each with the place of a change. A node may have them in its memory.
     changed_rooms: BTreeMap<BareJid, Origin>,
     /// The time at which the first imported message expires, and the days for which it is kept.
@@ -262,6 +264,7 @@ impl<'a> Loader<'a> {
             groups: BTreeSet::new(),
             is_group_visible: false,
             memberships: BTreeSet::new(),
+            withdrawals: BTreeMap::new(),
             changed_rooms: BTreeMap::new(),
             first_expiry: None,
             has_missing_keys: false,
@@ -296,6 +299,7 @@ impl<'a> Loader<'a> {
         self.end_owner()?;
         self.repair_subscriptions()?;
         self.leave_groups()?;
+        self.repeat_withdrawals()?;
         if self.args.only.is_empty() && self.coverage.has_whole_accounts {
             for (domain, origin) in std::mem::take(&mut self.continued) {
                 self.find_deleted_accounts(&domain, &origin)?;
@@ -535,6 +539,10 @@ impl<'a> Loader<'a> {
             Record::Keys(..) | Record::Password(_) => {}
             _ if self.begin_account(&mut owner, Some(ImportedIdentity::default()))? => {}
             _ => return Ok(()),
+        }
+        if self.note_withdrawal(origin, &owner.jid, &record) {
+            self.owner = Some(owner);
+            return Ok(());
         }
         let is_archived = matches!(record, Record::Archived { .. });
         if let Record::Archived { stamp, .. } = &mut record {

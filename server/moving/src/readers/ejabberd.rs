@@ -60,11 +60,8 @@ const UNNEEDED_TABLES: &[&str] = &[
 const SERVICE_NODES: &str = "nodes of the publish-subscribe service are not imported";
 const EMPTY_ITEMS: &str = "PEP items without a payload are not imported";
 const TEMPORARY_ARCHIVES: &str = "archives of rooms without a persistent configuration are not imported";
-const CLOSED_ROOM: &str = "the room has subscribers but no owner, and is imported as members-only, because ejabberd can \
-    store a private room as open. If it was open, run `althing room set ROOM membersonly=false`";
-const OPEN_ROOM: &str = "the room has subscribers, and is imported as open, but ejabberd can store a private room as open \
-    and without its password. If it was private, make its subscribers members with `althing room affiliate`, and run \
-    `althing room set ROOM membersonly=true`";
+const CLOSED_ROOM: &str = "the room has subscribers, and is imported as members-only, because ejabberd can store a private \
+    room as open and without its password. If it was open, run `althing room set ROOM membersonly=false`";
 /// The host of shared roster groups in the index, so that they come after all users.
 const LAST_HOST: &str = "\u{10FFFF}";
 /// The options of a PEP node that XEP-0060 §16.4.4 has under the same name. The others describe ejabberd, as does
@@ -453,13 +450,12 @@ fn read_room(
     // While `subscribe_room` adds a subscriber, ejabberd 23.01 lifts the room's restrictions, and can store it like that.
     let Translation { mut fields, problems } = translate_options(options);
     let may_be_private = !subscribers.is_empty() && !is_true(options.get("members_only"));
-    let is_closed = may_be_private && !has_owner(options);
-    if is_closed {
+    if may_be_private {
         fields.insert("membersonly", true.to_string());
     }
     out.put(Record::Room { name: name.to_owned(), host: host.to_owned(), config: room_config(fields).0 })?;
     if may_be_private {
-        out.warn_of_owner(if is_closed { CLOSED_ROOM } else { OPEN_ROOM });
+        out.warn_of_owner(CLOSED_ROOM);
     }
 
     read_mutes(options, &mut subscribers, out)?;
@@ -483,11 +479,6 @@ fn read_room(
 fn affiliation_in(pair: &Term) -> Outcome<&str> {
     // Newer versions have a reason beside the affiliation.
     pair.at(1).atom().map_or_else(|| atom(pair.at(1).at(0)), Ok)
-}
-
-/// Whether a room has an owner. Those that `create_room` makes have none.
-fn has_owner(options: &Term) -> bool {
-    options.get("affiliations").parts().iter().any(|pair| matches!(affiliation_in(pair), Ok("owner")))
 }
 
 /// In a moderated room, ejabberd gives a returning occupant their last role. Here, only a subscription keeps a role.
@@ -605,7 +596,7 @@ impl VisibleGroups {
 }
 
 /// Before ejabberd 24.06, `ejabberdctl ban_account` has only replaced the password.
-fn plain_password(password: &str) -> Vec<Record> {
+pub(super) fn plain_password(password: &str) -> Vec<Record> {
     let banned = password.starts_with("BANNED_ACCOUNT--").then_some(Record::Disabled);
     (!password.is_empty())
         .then(|| Record::Password(Secret::new(password)))

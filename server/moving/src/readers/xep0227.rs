@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use althing_proto::foreign::document::Document;
 use althing_proto::ns;
-use althing_proto::sasl::{Mechanism, Secret};
+use althing_proto::sasl::Mechanism;
 use althing_proto::xml::Element;
 use althing_proto::xml::build::ElementExt;
 
@@ -20,7 +20,7 @@ use super::elements::{self, Contact, EncodedKeys, attribute, into_client, time};
 use super::index::{Entry, Index};
 use super::output::{Failure, Outcome, Output};
 use super::profile::Profile;
-use super::{EXPECTED, entries, read_start, tigase, unknown, unreadable};
+use super::{EXPECTED, ejabberd, entries, read_start, tigase, unknown, unreadable};
 use crate::model::{OpenError, Position, Record, Setting, Sink, Source, Stopped};
 
 /// §4, and the namespace of the versions before 1.0.
@@ -39,6 +39,9 @@ const DEPTH: usize = 32;
 
 const MISSING_FROM_EJABBERD: &str = "ejabberd's XEP-0227 export has no archives, rooms or PEP (OMEMO keys): import its SQL database, or the \
      output of `ejabberdctl dump`";
+
+const MISSING_FROM_OPENFIRE: &str = "Openfire's XEP-0227 export does not say who is locked out: import its database instead, or run \
+     `althing user disable` for those users before clients connect";
 
 /// A file, or a folder of files.
 pub(super) struct Export {
@@ -378,6 +381,9 @@ impl Walk {
             out.put_all(tigase::is_disabled(status).then_some(Record::Disabled))?;
             self.warn_once(tigase::MISSING, out)?;
         }
+        if user.attr("password") == Some(name.as_str()) {
+            self.warn_once(MISSING_FROM_OPENFIRE, out)?;
+        }
         let created = user.attr_ns(PROSODY, "created").and_then(|seconds| seconds.parse().ok());
         out.put_all(created.map(elements::from_seconds).map(Record::Created))?;
         out.each(user.attr("password").filter(|password| !password.is_empty()), |out, password| {
@@ -388,7 +394,7 @@ impl Walk {
                     "passwords that equal the user's name are not imported, because Openfire exports the name if it has \
                      only a hash: set them with `althing user passwd`",
                 ),
-                None => out.put(Record::Password(Secret::new(password))),
+                None => out.put_all(ejabberd::plain_password(password)),
             }
         })?;
         Ok(Level::User { host: host.to_owned() })
@@ -457,7 +463,16 @@ impl Walk {
             {
                 Record::SubscriptionRequest(into_client(document.complete()?, &PIE))
             }
-            (Level::Roster, "item", ns::ROSTER) => return read_contact(&document.complete()?, out),
+            (Level::User { .. }, "presence-withdrawn", ALTHING) => {
+                Record::PresenceWithdrawnFrom(attribute(&document.complete()?, "jid")?)
+            }
+            (Level::Roster, "item", ns::ROSTER) => {
+                let item = document.complete()?;
+                if item.get_child("group", ns::ROSTER).is_some_and(|group| group.text().is_empty()) {
+                    self.warn_once(MISSING_FROM_OPENFIRE, out)?;
+                }
+                return read_contact(&item, out);
+            }
             (Level::Private, ..) => Record::Private(document.complete()?),
             (Level::Waiting, "message", FORMAT | ns::SERVER) => {
                 Record::Waiting { stamp: None, message: into_client(document.complete()?, &PIE) }
@@ -569,6 +584,12 @@ fn old_ejabberd_keys(values: &str) -> Outcome<Record> {
 
 /// An item that groups have changed contains the user's own version, if there is one. The imported groups add the rest again.
 fn read_contact(item: &Element, out: &mut Output<'_>) -> Outcome {
+    // Every group grants this subscription, so one of the two users has ended it.
+    if item.has_child("without-groups", ALTHING) && !matches!(item.attr("subscription"), Some("to" | "both"))
+    {
+        out.put(Record::PresenceWithdrawnBy(attribute(item, "jid")?))?;
+    }
+
     match item
         .get_child("without-groups", ALTHING)
         .map_or(Some(item), |own| own.get_child("item", ns::ROSTER))

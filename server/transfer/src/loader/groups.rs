@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use althing_modules::groups::check_name;
-use althing_moving::model::Origin;
+use althing_moving::model::{Origin, Record};
 use althing_proto::jid::BareJid;
+use althing_proto::roster::Subscription;
 use althing_storage::{
-    CheckImportMarks, ExtendedAction, GetGroupMembers, GroupName, ImportAction, ImportData, ImportEntry,
-    ImportPlace, ImportUpdate, Imported, ListDirectoryGroups, UpdateImport,
+    CheckImportMarks, CheckPeer, ExtendedAction, GetGroupMembers, GroupName, ImportAction, ImportData,
+    ImportEntry, ImportPlace, ImportUpdate, Imported, ListDirectoryGroups, UpdateImport,
 };
 
 use super::{DAMAGED, Loader, SkipReason};
@@ -17,7 +18,73 @@ use crate::server::Action;
 
 const NO_NODE: &str = "groups need a running server: start it and import again";
 
+/// A user's presence, which another member of a group no longer gets.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Withdrawal {
+    publisher: BareJid,
+    subscriber: BareJid,
+}
+
 impl Loader<'_> {
+    /// Keeps a record of `user` for [`Self::repeat_withdrawals`]. Returns `false` if it is about something else.
+    pub(super) fn note_withdrawal(&mut self, origin: &Origin, user: &BareJid, record: &Record) -> bool {
+        let (Record::PresenceWithdrawnFrom(contact) | Record::PresenceWithdrawnBy(contact)) = record else {
+            return false;
+        };
+        match address(contact, "the contact").map(|contact| contact.into_bare()) {
+            Ok(contact) if self.is_local(&contact) => {
+                let withdrawal = match record {
+                    Record::PresenceWithdrawnBy(_) => {
+                        Withdrawal { publisher: contact, subscriber: user.clone() }
+                    }
+                    _ => Withdrawal { publisher: user.clone(), subscriber: contact },
+                };
+                self.withdrawals.insert(withdrawal, origin.clone());
+            }
+            Ok(_) => {}
+            Err(unusable) => self.report_unusable(origin, unusable),
+        }
+        true
+    }
+
+    /// Ends those subscriptions again. This follows all groups, because each of them grants the subscription anew.
+    pub(super) fn repeat_withdrawals(&mut self) -> anyhow::Result<()> {
+        let withdrawals = std::mem::take(&mut self.withdrawals);
+        if self.args.dry_run || !self.store.server.has_node() || withdrawals.is_empty() {
+            return Ok(());
+        }
+        self.flush()?;
+
+        // Each roster is narrowed separately, so that no source can use this to obtain a subscription.
+        for (Withdrawal { publisher, subscriber }, origin) in &withdrawals {
+            self.narrow_subscription(origin, publisher, subscriber, Subscription::To)?;
+            self.narrow_subscription(origin, subscriber, publisher, Subscription::From)?;
+        }
+        Ok(())
+    }
+
+    /// Removes all but `most` from the subscription in the roster of `user`.
+    fn narrow_subscription(
+        &mut self,
+        origin: &Origin,
+        user: &BareJid,
+        contact: &BareJid,
+        most: Subscription,
+    ) -> anyhow::Result<()> {
+        let policy = self.store.ask(CheckPeer { owner: user.clone(), peer: contact.clone().into() })?;
+        let current = policy.item.map_or(Subscription::None, |item| item.subscription);
+        let to = Subscription::new(current.is_to() && most.is_to(), current.is_from() && most.is_from());
+
+        if to != current
+            && let Err(error) =
+                self.store.server.perform(Action::SetSubscription { user, contact, to, is_one_sided: true })
+        {
+            let reason = format!("a group shares presence that a user had withdrawn: {error}");
+            self.report.skip_of(Some(user), origin, 1, &reason);
+        }
+        Ok(())
+    }
+
     /// Adds the imported accounts among `members` to a shared roster group. Only Althing's own exports have `directories`.
     pub(super) fn add_group(
         &mut self,

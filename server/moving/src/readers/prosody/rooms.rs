@@ -33,6 +33,9 @@ const KNOWN: &[&str] = &[
     "whois",
 ];
 
+const CLOSED_ROOM: &str = "the room is imported as members-only, because Snikket admits only local users to it: add them with \
+                           `althing room affiliate`";
+
 /// Reads the store `config`. Returns whether the room is imported.
 pub(super) fn read_config(name: &str, host: &str, room: &Value, out: &mut Output<'_>) -> Outcome<bool> {
     let data = room.get("_data");
@@ -40,14 +43,15 @@ pub(super) fn read_config(name: &str, host: &str, room: &Value, out: &mut Output
     if !data.get("persistent").is_true() || data.get("destroyed").is_true() {
         return out.skip("temporary and destroyed rooms are not imported").map(|()| false);
     }
-    out.put(Record::Room { name: name.to_owned(), host: host.to_owned(), config: config(data).0 })?;
-    // Snikket closes this room to other servers in its configuration file.
-    if name == "general" && host.starts_with("groups.") && !data.get("members_only").is_true() {
-        out.warn(&format!(
-            "users of other servers can enter general@{} here: make it members-only",
-            host.escape_debug()
-        ))?;
+
+    // Snikket closes this room to remote servers in its configuration file.
+    let is_closed = name == "general" && host.starts_with("groups.") && !data.get("members_only").is_true();
+    let config = config(data, is_closed).0;
+    out.put(Record::Room { name: name.to_owned(), host: host.to_owned(), config })?;
+    if is_closed {
+        out.warn_of_owner(CLOSED_ROOM);
     }
+
     out.each(fields(data), |out, field| match field?.0 {
         option if KNOWN.contains(&option) => Ok(()),
         option => out.skip(&format!("the room option `{}` is not imported", option.escape_debug())),
@@ -75,7 +79,7 @@ pub(super) fn read_config(name: &str, host: &str, room: &Value, out: &mut Output
     Ok(true)
 }
 
-fn config(data: &Value) -> RoomConfig {
+fn config(data: &Value, is_closed: bool) -> RoomConfig {
     let mut config = RoomConfig::default();
     for (name, key) in
         [("roomname", "name"), ("roomdesc", "description"), ("lang", "language"), ("whois", "whois")]
@@ -84,13 +88,13 @@ fn config(data: &Value) -> RoomConfig {
     }
     for (name, key) in [
         ("persistentroom", "persistent"),
-        ("membersonly", "members_only"),
         ("moderatedroom", "moderated"),
         ("changesubject", "changesubject"),
         ("allowinvites", "allow_member_invites"),
     ] {
         config.set_flag(name, data.get(key).is_true());
     }
+    config.set_flag("membersonly", is_closed || data.get("members_only").is_true());
     config.set_flag("publicroom", !data.get("hidden").is_true());
     config.set_flag("enablearchiving", *data.get("archiving") != Value::Flag(false));
     config.set_password(data.get("password").text());

@@ -245,6 +245,14 @@ impl Owner {
                 "prosody:admin" | "prosody:operator" => {
                     out.warn(&format!("{user} was an administrator: add it to xmpp.admins"))
                 }
+                // Accounts have no such limits here, and these are often children's.
+                "prosody:restricted" | "prosody:guest" => {
+                    out.put(Record::Disabled)?;
+                    out.skip(&format!(
+                        "{user} was a limited user, and is disabled: restrict the account with filter rules, \
+                         then run `althing user enable`"
+                    ))
+                }
                 role => out.skip(&format!(
                     "the role `{}` is not imported: {user} can do what all users can",
                     role.escape_debug()

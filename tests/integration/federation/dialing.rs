@@ -106,6 +106,7 @@ async fn mistakes_in_the_section_are_named() {
     for (line, words) in [
         ("allow = ['*.example.net']", "federation.allow"),
         ("block = ['spam@example.net']", "federation.block"),
+        ("insecure_domains = ['*']", "federation.insecure_domains"),
         ("hosts = ['example.net=192.0.2.1']", "with an IP address and a port"),
         ("private_targets = ['10.0.0.0/33']", "federation.private_targets"),
         ("ca = 'missing.pem'", "missing.pem: cannot be read"),

@@ -59,7 +59,8 @@ async fn only_proven_pairs_of_domains_can_send() {
     let network = Network::new(&[(NORTH, 1), (PEER, 1), (REFUSED, 1)]).unwrap();
     network.certify(PEER, PEER, false).unwrap();
     let certified = network.peer(REFUSED).await.unwrap();
-    let (mut north, peer) = (network.start(NORTH, "").await.unwrap(), network.peer(PEER).await.unwrap());
+    let mut north = network.start(NORTH, "[federation]\ninsecure_domains = ['peer.test']").await.unwrap();
+    let peer = network.peer(PEER).await.unwrap();
     let (address, mut alice) = (north.address(0), north.online(0, "alice").await.unwrap());
 
     let mut plain = PeerStream::connect(PEER, NORTH, address).await.unwrap();

@@ -121,7 +121,9 @@ async fn servers_federate_over_ipv6() {
     network.certify(NORTH, NORTH, false).unwrap();
     let overlays = [
         format!("[federation]\nlisten = ['{plain}']\nhosts = ['{SOUTH}=tls://{direct}']"),
-        format!("[federation]\nlisten_tls = ['{direct}']\nhosts = ['{NORTH}={plain}']"),
+        format!(
+            "[federation]\nlisten_tls = ['{direct}']\nhosts = ['{NORTH}={plain}']\ninsecure_domains = ['{NORTH}']"
+        ),
     ];
     let (north, south) = tokio::join!(network.start(NORTH, &overlays[0]), network.start(SOUTH, &overlays[1]));
     let (north, south) = (north.unwrap(), south.unwrap());

@@ -153,7 +153,7 @@ async fn senders_learn_why_a_silent_or_wrong_server_gets_nothing() {
     let domains = [NORTH, "silent.test", "plain.test", "wrong.test"].map(|domain| (domain, 1));
     let network = Network::new(&domains).unwrap();
     network.certify("wrong.test", "other.test", true).unwrap();
-    let overlay = "[federation]\ndialback = false\nconnect_timeout_s = 2\nmessage_timeout_s = 4";
+    let overlay = "[federation]\nconnect_timeout_s = 2\nmessage_timeout_s = 4";
     let north = network.start(NORTH, overlay).await.unwrap();
     let _silent = network.peer("silent.test").await.unwrap();
     let (plain, wrong) =
@@ -189,12 +189,13 @@ async fn senders_learn_why_a_silent_or_wrong_server_gets_nothing() {
 }
 
 #[tokio::test]
-async fn a_silent_target_does_not_use_up_the_time_and_dialback_accepts_any_certificate() {
+async fn a_silent_target_does_not_use_up_the_time_and_an_exception_accepts_any_certificate() {
     let network = Network::new(&[(NORTH, 1), (PEER, 1), ("silent.test", 1)]).unwrap();
     network.certify(PEER, "other.test", false).unwrap();
     let [first, second] = ["silent.test", PEER].map(|domain| network.addresses(domain).unwrap()[0]);
     let overlay = format!(
-        "[federation]\nconnect_timeout_s = 8\nhosts = ['{PEER}={first}:5269', '{PEER}={second}:5269']"
+        "[federation]\nconnect_timeout_s = 8\ninsecure_domains = ['{PEER}']\n\
+         hosts = ['{PEER}={first}:5269', '{PEER}={second}:5269']"
     );
     let north = network.start(NORTH, &overlay).await.unwrap();
     let (silent, peer) = (network.peer("silent.test").await.unwrap(), network.peer(PEER).await.unwrap());

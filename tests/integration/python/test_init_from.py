@@ -276,7 +276,16 @@ CASES = {
         {"xmpp.hosts": [{"domain": "a.test", "rooms": "muc.a.test"}]},
         "cannot share a service",
     ),
-    "dialback for all": (SMALL + "modules: {mod_s2s_dialback: {}}", {"federation.dialback": True}, ""),
+    "dialback for all": (
+        SMALL + "modules: {mod_s2s_dialback: {}}",
+        {"federation.dialback": None},
+        "federation.insecure_domains",
+    ),
+    "insecure domains": (
+        "modules_enabled = { 'dialback' } s2s_secure_auth = true s2s_insecure_domains = { 'old.test' }" + HOST,
+        {"federation.dialback": False, "federation.insecure_domains": ["old.test"]},
+        "also covers the subdomains",
+    ),
     "dialback for one": (
         SMALL + "modules: {mod_s2s_dialback: {access: {allow: {server: old.test}}}}",
         {"federation.dialback": False},

@@ -38,6 +38,7 @@ def node(tmp_path_factory, remote_address):
         listen = ["{{address}}:5269"]
         listen_tls = []
         hosts = ["remote.test=tls://{remote_address}"]
+        insecure_domains = ["remote.test"]
         """
     with Node(tmp_path_factory.mktemp("node"), config) as started:
         yield started

@@ -7,6 +7,7 @@ all checks run in it, or those whose title matches the regular expression. The m
 """
 
 import asyncio
+import contextlib
 import functools
 import logging
 import re
@@ -18,10 +19,12 @@ from collections.abc import Awaitable, Callable
 from checks import BOTH_WAYS, ONE_WAY, exchange
 from harness.lab import Lab, Server, enter_namespaces
 from harness.wait import TIMEOUT_S
+from relay import relays
 from spam_drill import spam_drill
+from trust import dialback_replaces_certificate, refusal_and_exception
 from user import Clients
 
-MODES = ("certs", "serverauth", "dialback", "mixed")
+MODES = ("certs", "serverauth", "dialback", "relayed", "mixed")
 CHECK_TIMEOUT_S = 5 * TIMEOUT_S
 # More would only make each of them slower.
 CHECKS_AT_ONCE = 4
@@ -29,6 +32,8 @@ CHECKS_AT_ONCE = 4
 DRILL = "certs: spam drill with Prosody"
 
 Check = Callable[[Clients, Server, Server], Awaitable[None]]
+# These checks begin their modes, for one peer after the other.
+TRUST_CHECKS = {"dialback": refusal_and_exception, "relayed": dialback_replaces_certificate}
 
 
 async def run_check(title: str, check: Check, here: Server, there: Server, turns: asyncio.Semaphore) -> bool:
@@ -58,6 +63,18 @@ async def run_checks(mode: str, ours: Server, peers: list[Server], is_whole: boo
     return list(await asyncio.gather(*runs))
 
 
+async def run_trust_checks(lab: Lab, ours: Server, peers: list[Server]) -> list[bool]:
+    """Runs the mode's check of certificates, and then admits the peers if that is necessary."""
+    passed = []
+    if check := TRUST_CHECKS.get(lab.mode):
+        for peer in peers:
+            title = f"{lab.mode}: {check.__name__} with {peer.domain}"
+            passed.append(await run_check(title, functools.partial(check, lab), ours, peer, asyncio.Semaphore()))
+    if lab.mode == "dialback":
+        lab.reload(ours.domain, f"insecure_domains = {[peer.domain for peer in peers]}")
+    return passed
+
+
 def main() -> int:
     chosen, pattern = [*sys.argv[1:], "", ""][:2]
     if chosen not in ("", *MODES):
@@ -69,11 +86,15 @@ def main() -> int:
     logging.getLogger("omemo").setLevel(logging.ERROR)
     results: list[bool] = []
     for mode in [chosen] if chosen else MODES:
-        with Lab.open(mode) as lab:
+        with Lab.open(mode) as lab, contextlib.ExitStack() as cleanup:
             peers = [lab.prosody()] if mode == "serverauth" else [lab.prosody(), lab.ejabberd()]
             ours = lab.althing("althing.test")
+            if mode == "relayed":
+                cleanup.enter_context(relays(lab, ours.domain))
             lab.until_ready()
-            passed = asyncio.run(run_checks(mode, ours, peers, bool(chosen) or mode == "mixed", pattern))
+
+            passed = asyncio.run(run_trust_checks(lab, ours, peers))
+            passed += asyncio.run(run_checks(mode, ours, peers, bool(chosen) or mode == "mixed", pattern))
             if mode == "certs" and re.search(pattern, DRILL):
                 drill = functools.partial(spam_drill, lab)
                 passed.append(asyncio.run(run_check(DRILL, drill, ours, peers[0], asyncio.Semaphore())))

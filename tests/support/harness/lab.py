@@ -4,13 +4,15 @@ mode        certificates                     the servers accept
 certs       serverAuth and clientAuth        SASL EXTERNAL
 serverauth  serverAuth only                  SASL EXTERNAL; ejabberd refuses such a certificate of a caller
 mixed       serverAuth only                  SASL EXTERNAL or dialback, as much of the public network does
-dialback    from a CA that no server trusts  dialback
+dialback    from a CA that no server trusts  dialback; Althing only after an entry in federation.insecure_domains
+relayed     serverAuth only                  as in mixed; port 5269 of Althing is left to a relay
 """
 
 import contextlib
 import dataclasses
 import os
 import pathlib
+import re
 import shutil
 import socket
 import subprocess
@@ -127,7 +129,7 @@ class Lab:
 
     def __init__(self, directory: pathlib.Path, mode: str) -> None:
         self.directory, self.mode = directory, mode
-        self.has_dialback = mode in ("mixed", "dialback")
+        self.has_dialback = mode in ("mixed", "dialback", "relayed")
         self.certificates = directory / "certs"
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.althing_addresses: list[str] = []
@@ -180,7 +182,7 @@ class Lab:
                         lines.append(f"host-record={name},{address}")
                         continue
                     lines.append(f"srv-host=_xmpp-server._tcp.{name},{target},5269,10,1")
-                    if domain != "ejabberd.test":
+                    if domain != "ejabberd.test" and self.mode != "relayed":
                         lines.append(f"srv-host=_xmpps-server._tcp.{name},{target},5270,5,1")
         config = self._write("dns.conf", "\n".join(lines))
         self._spawn("dns", ["dnsmasq", "--keep-in-foreground", "--log-facility=-", f"--conf-file={config}"])
@@ -237,11 +239,10 @@ class Lab:
                 web_tls = ["{address}:5281"]
                 [federation]
                 enabled = true
-                listen = ["{address}:5269"]
+                listen = {[] if self.mode == "relayed" else [f"{address}:5269"]}
                 listen_tls = ["{address}:5270"]
                 ca = "{self.trusted}"
                 private_targets = ["127.0.0.0/8"]
-                dialback = {str(self.has_dialback).lower()}
                 {self.federation_keys}
                 """
             cluster = f"""
@@ -258,6 +259,21 @@ class Lab:
             processes.append(self._spawn(f"{domain}-{name}", command))
         self.althing_addresses += addresses
         return self._server(domain, processes)
+
+    def _althing_configs(self, domain: str) -> list[pathlib.Path]:
+        return [self.directory / f"{domain}-node-{number}.toml" for number in range(len(HOSTS[domain]))]
+
+    def command(self, domain: str, *words: str, node: int = 0) -> str:
+        """The output of an `althing` command on a node of the domain."""
+        command = [binary(), *words, "--config", str(self._althing_configs(domain)[node])]
+        return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
+
+    def reload(self, domain: str, exceptions: str) -> None:
+        """Replaces the line `insecure_domains = ...` on all nodes of the domain."""
+        for node, config in enumerate(self._althing_configs(domain)):
+            text = re.sub(r"insecure_domains.*\n", "", config.read_text())
+            config.write_text(text.replace("[federation]\n", f"[federation]\n{exceptions}\n"))
+            self.command(domain, "reload", node=node)
 
     def prosody(
         self,

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 
 use althing_admin::operations::Error;
+use althing_base::rules::passwords::MIN_PASSWORD_CHARS;
 use althing_proto::time::Timestamp;
 
 use crate::visit::{ORIGINAL_PREFIX, Visit};
@@ -98,7 +99,7 @@ pub(crate) fn secret(text: impl AsRef<str>) -> Markup {
 
 /// A field that may stay empty.
 pub(crate) fn input(label: &str, name: &str, kind: &str, value: impl AsRef<str>) -> Markup {
-    html! { label { (label) input name=(name) type=(kind) value=(value.as_ref()) autocomplete=(completion(kind)); } }
+    html! { label { (label) input name=(name) type=(kind) value=(value.as_ref()) autocomplete="off"; } }
 }
 
 /// Records the initial value of the field `name`, for [`Visit::edited`].
@@ -107,12 +108,12 @@ pub(crate) fn original(name: &str, value: &str) -> Markup {
 }
 
 pub(crate) fn required(label: &str, name: &str, kind: &str) -> Markup {
-    html! { label { (label) input name=(name) type=(kind) required autocomplete=(completion(kind)) autocapitalize="none"; } }
+    html! { label { (label) input name=(name) type=(kind) required autocomplete="off" autocapitalize="none"; } }
 }
 
-/// Keeps the browser from filling in the administrator's own password.
-fn completion(kind: &str) -> &'static str {
-    if kind == "password" { "new-password" } else { "off" }
+/// A field for a new password, which may stay empty. The browser does not fill in the administrator's own.
+pub(crate) fn new_password(label: &str, name: &str) -> Markup {
+    html! { label { (label) input name=(name) type="password" minlength=(MIN_PASSWORD_CHARS) autocomplete="new-password"; } }
 }
 
 pub(crate) fn checkbox(label: &str, name: &str, value: &str, is_checked: bool) -> Markup {

@@ -10,6 +10,7 @@ pub mod known_presences;
 pub mod message_text;
 pub mod occupant_presence;
 pub mod own_xml;
+pub mod passwords;
 pub mod privacy_rules;
 pub mod published_presence;
 #[doc(hidden)]

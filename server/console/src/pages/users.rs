@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use althing_admin::operations::users::list::{ListUsers, ListedUser};
 use althing_admin::operations::users::put::{PutUser, UserAction};
 use althing_admin::operations::values::{Page, Password};
+use althing_base::rules::passwords;
 use althing_proto::sasl::Secret;
 
 use super::parts::{Names, domain_field, hint, listing, more, post_form, unknown_action, user_link};
@@ -94,7 +95,7 @@ async fn show(visit: Visit) -> Answer {
         .fields(html! {
             (ui::required("Name", "name", "text"))
             (domain_field(visit, "put_user"))
-            (ui::input("Password (optional)", "password", "password", "")) (hint("Leave empty to get a link that lets the user choose one."))
+            (ui::new_password("Password (optional)", "password")) (hint("Leave empty to get a link that lets the user choose one."))
         })
         .command("althing user add {name}@{domain}");
     Ok(Reply::page(SECTION.title, html! { (ui::card("Accounts", list)) (create.card(visit, "New user")) }))
@@ -106,6 +107,10 @@ async fn act(visit: Visit) -> Answer {
         return Err(unknown_action());
     }
     let (name, password) = (visit.field("name"), visit.raw("password"));
+    if !password.is_empty() {
+        passwords::check_length(&password).map_err(Error::invalid)?;
+    }
+
     let user = if name.contains('@') { name } else { format!("{name}@{}", visit.field("domain")) };
     let put = PutUser {
         user: user.clone(),

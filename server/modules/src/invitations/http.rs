@@ -17,6 +17,7 @@ use ring::digest;
 use tokio::time::timeout;
 
 use althing_base::metrics::Registration;
+use althing_base::rules::passwords;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::mode::{Mode, Modes};
 use althing_engine::routing::filters::plugins::Decision;
@@ -27,9 +28,7 @@ use althing_storage::InvitationRefusal;
 use super::chat_login::{self, ChatLogin};
 use super::language::Language;
 use super::offer::Offer;
-use super::page::{
-    self, Entered, Frame, LandingPage, MAX_NAME_CHARS, MIN_PASSWORD_CHARS, Notice, Platform, ResetPage,
-};
+use super::page::{self, Entered, Frame, LandingPage, MAX_NAME_CHARS, Notice, Platform, ResetPage};
 use super::registration::{Permit, Preauth, counted_as, find_permit, register};
 use super::texts::Text;
 use super::{InvitationError, Links, Token, accept, is_enabled_on, reset, team};
@@ -184,9 +183,7 @@ impl Form {
         if !repeated.is_empty() && repeated != password {
             return Err(Text::PasswordsDiffer);
         }
-        if password.chars().count() < MIN_PASSWORD_CHARS {
-            return Err(Text::PasswordTooShort);
-        }
+        passwords::check_length(&password).or(Err(Text::PasswordTooShort))?;
         Ok(Secret::new(password))
     }
 }

@@ -5,6 +5,7 @@ use qrcode::QrCode;
 use qrcode::render::svg;
 use time::OffsetDateTime;
 
+use althing_base::rules::passwords::MIN_PASSWORD_CHARS;
 use althing_engine::core::mode::Mode;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
@@ -18,9 +19,6 @@ use super::{Links, Token};
 
 /// The style of all pages.
 pub(super) const STYLE: &str = include_str!("page.css");
-
-/// Minimum number of characters of a password in the form.
-pub(super) const MIN_PASSWORD_CHARS: usize = 8;
 
 /// Maximum number of characters of a display name, as in the web chat.
 pub(super) const MAX_NAME_CHARS: usize = 100;

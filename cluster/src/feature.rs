@@ -246,6 +246,9 @@ features! {
 
     /// The events for offline subscribers of rooms have their own quota.
     RoomEventQuota since 10,
+
+    /// The store tells whether a new password ends sessions, and when a directory's password has last changed.
+    PasswordChanges since 11,
 }
 
 impl Feature {

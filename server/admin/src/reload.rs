@@ -17,6 +17,7 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::core::module::Apply;
 use althing_engine::routing::filters::{ActiveRules, Rules};
 use althing_engine::routing::new_accounts::NewAccounts;
+use althing_engine::session::recheck;
 use althing_net::servers::resolve::Dns;
 use althing_net::servers::trust::Authorities;
 use althing_proto::stream::component::ComponentConfig;
@@ -134,6 +135,10 @@ impl Reloader {
                 if report.changed.iter().any(|key| key == "xmpp.admins") {
                     let context = Arc::clone(&self.context);
                     boxed::spawn(async move { warn_missing_admins(&context).await });
+                }
+                if report.changed.iter().any(|key| key == "auth.blocked_accounts") {
+                    let context = Arc::clone(&self.context);
+                    boxed::spawn(async move { recheck::end_blocked_sessions(&context).await });
                 }
             }
             Err(error) => {

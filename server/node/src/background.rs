@@ -96,6 +96,7 @@ impl TaskGroup {
         self.with_domains("backup", backup::schedule::run);
         self.with_domains("continuous_backup", backup::continuous::run);
         self.restarting("directories", directory::run);
+        self.restarting("source_sessions", directory::unsynchronized::run);
         self.with_domains("single_sign_on", althing_services::sign_on::run);
         self.with_domains("memberships", althing_services::memberships::run);
         self.restarting("history", history::run);

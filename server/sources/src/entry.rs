@@ -18,9 +18,17 @@ const ACCOUNT_EXPIRES: &str = "accountExpires";
 const ACCOUNT_LOCK: &str = "nsAccountLock";
 const LOCKED_TIME: &str = "pwdAccountLockedTime";
 
+/// The attributes that hold the time at which the password was set.
+const PASSWORD_TIMES: [&str; 2] = ["pwdChangedTime", "pwdLastSet"];
 /// The attributes that change with the password, the most exact first. `entryCSN` also shows two changes within one second.
 pub(crate) const PASSWORD_VERSIONS: [&str; 4] =
-    ["pwdChangedTime", "pwdLastSet", "entryCSN", "modifyTimestamp"];
+    [PASSWORD_TIMES[0], PASSWORD_TIMES[1], "entryCSN", "modifyTimestamp"];
+/// The attributes by which Active Directory, 389 Directory Server, FreeIPA and OpenLDAP show when the password expires.
+pub(crate) const PASSWORD_EXPIRIES: [&str; 4] =
+    ["msDS-UserPasswordExpiryTimeComputed", "passwordExpirationTime", "krbPasswordExpiration", "pwdEndTime"];
+/// The name of a user's password policy in OpenLDAP, and that policy's lifetime of passwords in seconds.
+pub(crate) const POLICY: &str = "pwdPolicySubentry";
+pub(crate) const POLICY_MAX_AGE: &str = "pwdMaxAge";
 
 /// The flag `ACCOUNTDISABLE` of `userAccountControl`.
 const DISABLED_FLAG: i64 = 2;
@@ -39,11 +47,28 @@ pub struct Entry {
     attributes: BTreeMap<String, Vec<Vec<u8>>>,
 }
 
-/// The attributes that [`Entry::accounts`], [`Entry::id`] and [`Entry::lock`] read.
+/// The attributes that [`Entry::accounts`], [`Entry::id`], [`Entry::lock`] and [`Entry::password_time`] read.
 #[must_use]
 pub fn user_attributes(config: &LdapSource) -> Vec<&str> {
     let own = config.id_attributes.iter().chain([&config.name_attribute]).map(String::as_str);
-    own.chain([ACCOUNT_CONTROL, ACCOUNT_EXPIRES, ACCOUNT_LOCK, LOCKED_TIME]).collect()
+    own.chain([ACCOUNT_CONTROL, ACCOUNT_EXPIRES, ACCOUNT_LOCK, LOCKED_TIME]).chain(PASSWORD_TIMES).collect()
+}
+
+/// A time in Active Directory's steps of 100 ns since 1601.
+fn to_steps(time: Timestamp) -> u64 {
+    time.as_millis().saturating_add(MS_FROM_1601_TO_1970).saturating_mul(STEPS_PER_MS)
+}
+
+/// Parses a generalized time with seconds (RFC 4517 §3.3.13), such as `20300131120000Z` or `20300131130000.5+0100`.
+fn parse_generalized_time(text: &str) -> Option<Timestamp> {
+    let date = format!("{}-{}-{}", text.get(..4)?, text.get(4..6)?, text.get(6..8)?);
+    let time = format!("{}:{}:{}", text.get(8..10)?, text.get(10..12)?, text.get(12..14)?);
+    let mut rest = text.get(14..)?.to_owned();
+    if !rest.ends_with('Z') {
+        let (hours, minutes) = rest.split_at_checked(rest.len().checked_sub(2)?)?;
+        rest = format!("{hours}:{minutes}");
+    }
+    Timestamp::from_xep0082(&format!("{date}T{time}{rest}"))
 }
 
 impl From<SearchEntry> for Entry {
@@ -95,6 +120,30 @@ impl Entry {
             .as_ref()
             .first_chunk()
             .copied()
+    }
+
+    /// The value of an attribute as a time, in steps of 100 ns since 1601. Active Directory sends this number.
+    fn time(&self, attribute: &str) -> Option<u64> {
+        let text = self.text(attribute)?;
+        text.parse().ok().or_else(|| parse_generalized_time(text).map(to_steps))
+    }
+
+    /// When the password was set, as in [`althing_storage::DirectoryPassword::time`]. Other changes of the entry do not affect it.
+    #[must_use]
+    pub fn password_time(&self) -> Option<u64> {
+        PASSWORD_TIMES.iter().find_map(|attribute| self.time(attribute))
+    }
+
+    /// Whether the password has expired, according to the entry or to its password `policy`.
+    pub(crate) fn has_expired_password(&self, policy: Option<&Entry>, now: Timestamp) -> bool {
+        let mut ends = Vec::from_iter(PASSWORD_EXPIRIES.iter().filter_map(|attribute| self.time(attribute)));
+
+        // A maximum age of 0 stands for none.
+        let max_age_s = policy.and_then(|policy| policy.text(POLICY_MAX_AGE)?.parse::<u64>().ok());
+        if let (Some(set), Some(seconds @ 1..)) = (self.password_time(), max_age_s) {
+            ends.push(set.saturating_add(seconds.saturating_mul(1_000 * STEPS_PER_MS)));
+        }
+        ends.into_iter().any(|end| end <= to_steps(now))
     }
 
     /// The attribute by which the entry is disabled or has expired, if any.
@@ -153,6 +202,25 @@ mod tests {
         ] {
             let lock = entry(attribute, value).lock(Timestamp::from_millis(1_000));
             assert_eq!(lock, is_locked.then_some(attribute), "{value}");
+        }
+    }
+
+    #[test]
+    fn a_password_expires_at_the_time_that_the_entry_shows() {
+        let [active_directory, generalized, ..] = PASSWORD_EXPIRIES;
+        for (attribute, value, has_expired) in [
+            (active_directory, "0", true),
+            (active_directory, "116444736010000000", true),
+            (active_directory, "116444736020000000", false),
+            (active_directory, "9223372036854775807", false),
+            (generalized, "19700101000001Z", true),
+            (generalized, "19700101000001.5Z", false),
+            (generalized, "19700101010001+0100", true),
+            (generalized, "19700101000001-0100", false),
+            (generalized, "1970é101000001Z", false),
+        ] {
+            let found = entry(attribute, value).has_expired_password(None, Timestamp::from_millis(1_000));
+            assert_eq!(found, has_expired, "{value}");
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Each request has a connection of its own, so no connection is stale or bound as another user.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -20,7 +21,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_storage::x509;
 
-use super::entry::{Entry, PASSWORD_VERSIONS, user_attributes};
+use super::entry::{Entry, PASSWORD_EXPIRIES, PASSWORD_VERSIONS, POLICY, POLICY_MAX_AGE, user_attributes};
 use super::name::{is_name_of, names_of};
 use super::reader::{Reader, guarded};
 use super::steps::{Step, StepResult, quote};
@@ -53,7 +54,10 @@ pub struct Directory {
 pub struct Found {
     /// The id of the user's entry; empty if the source shows none.
     pub entry: Vec<u8>,
+    /// A digest that changes with the password. `None` if the source shows none, or if the password has expired.
     pub password_version: Option<[u8; 8]>,
+    /// See [`Entry::password_time`].
+    pub password_time: Option<u64>,
 }
 
 impl Directory {
@@ -179,8 +183,7 @@ impl Directory {
         steps: &mut Vec<Step>,
     ) -> Result<Found, Step> {
         self.bind_service(ldap, steps).await?;
-        let attributes: Vec<String> =
-            user_attributes(&self.config).into_iter().chain(PASSWORD_VERSIONS).map(str::to_owned).collect();
+        let attributes = self.login_attributes();
         let filter = self.filter(user);
         ldap.with_search_options(SearchOptions::new().sizelimit(2));
         // This call skips the references to other servers that Active Directory adds to its results.
@@ -192,6 +195,8 @@ impl Directory {
             let text = format!("{attribute} shows that it is disabled or has expired");
             return Err(Step::refused("entry", text, "Enable the user in the directory."));
         }
+        // Before the user's bind, which replaces the permissions of `bind_dn`.
+        let policy = Box::pin(read_policy(ldap, &entry)).await?;
         if let Some(password) = password {
             let result = ldap.simple_bind(&entry.dn, password.expose()).await.map_err(interrupted)?;
             if result.rc != SUCCESS {
@@ -203,7 +208,16 @@ impl Directory {
             }
             steps.push(Step::passed("password", "the directory accepts it"));
         }
-        Ok(Found { entry: entry.id(&self.config), password_version: entry.password_version(&self.config) })
+
+        let has_expired = entry.has_expired_password(policy.as_ref(), clock::now());
+        let password_version = if has_expired { None } else { entry.password_version(&self.config) };
+        Ok(Found { entry: entry.id(&self.config), password_version, password_time: entry.password_time() })
+    }
+
+    /// The attributes that a login reads, each named once (RFC 4511 §4.5.1.8).
+    fn login_attributes(&self) -> Vec<String> {
+        let all = user_attributes(&self.config).into_iter().chain(PASSWORD_VERSIONS).chain(PASSWORD_EXPIRIES);
+        BTreeSet::from_iter(all.chain([POLICY])).into_iter().map(str::to_owned).collect()
     }
 
     /// The filter for the entry of `user` (RFC 4515 §3).
@@ -263,6 +277,14 @@ impl Directory {
         };
         Err(Step::refused("name", format!("{attribute} is \"{}\"", quote(&names.join("\", \""))), cure))
     }
+}
+
+/// The password policy that an entry names. `None` if it names none, or if `bind_dn` cannot read it.
+async fn read_policy(ldap: &mut Ldap, entry: &Entry) -> Result<Option<Entry>, Step> {
+    let Some(dn) = entry.text(POLICY) else { return Ok(None) };
+    let found = ldap.search(dn, Scope::Base, "(objectClass=*)", vec![POLICY_MAX_AGE.to_owned()]).await;
+    let SearchResult(entries, _) = found.map_err(interrupted)?;
+    Ok(entries.into_iter().next().map(|policy| SearchEntry::construct(policy).into()))
 }
 
 fn no_server() -> Step {

@@ -2,7 +2,7 @@
 
 use anyhow::{bail, ensure};
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use althing_admin::control::protocol::{Answer, DataUsage, OperationInput, Reached, Request};
 use althing_admin::control::remote::RemoteServer;
@@ -10,7 +10,7 @@ use althing_admin::control::users::UserDetails;
 use althing_admin::control::{AdminClient, account_address};
 use althing_admin::operations::Operation;
 use althing_admin::operations::users::ClearedHolds;
-use althing_admin::operations::users::put::PutUser;
+use althing_admin::operations::users::put::{PutUser, UserChange};
 use althing_base::config::Config;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
@@ -145,9 +145,19 @@ impl Connection {
         self.change(Request::UserAdd { jid: jid.to_owned(), password })
     }
 
-    /// Sets the password. Returns `false` if the account does not exist.
-    pub(super) fn set_password(&mut self, jid: &str, password: Secret) -> anyhow::Result<bool> {
-        self.change(Request::UserSetPassword { jid: jid.to_owned(), password })
+    /// Sets the password. Returns `None` if the account does not exist.
+    pub(super) fn set_password(
+        &mut self,
+        jid: &str,
+        password: &Secret,
+        keep_sessions: bool,
+    ) -> anyhow::Result<Option<UserChange>> {
+        let mut input = json!({"user": jid, "password": password.expose(), "only": "change"});
+        // A node of an earlier release rejects fields that it does not know.
+        if keep_sessions {
+            input["keep_sessions"] = true.into();
+        }
+        self.change_user(jid, input)
     }
 
     /// Deletes the account and all its data. Returns `false` if the account does not exist.
@@ -162,8 +172,14 @@ impl Connection {
 
     /// Enables the account. Returns `None` if it does not exist. A node of an earlier release names no holds.
     pub(super) fn enable(&mut self, jid: &str) -> anyhow::Result<Option<ClearedHolds>> {
-        let input = OperationInput(json!({"user": jid, "disabled": false, "only": "change"}));
-        let request = Request::Operation { name: PutUser::SPEC.name.to_owned(), input };
+        let change = self.change_user(jid, json!({"user": jid, "disabled": false, "only": "change"}))?;
+        Ok(change.map(|change| change.holds))
+    }
+
+    /// Sends `input` as a [`PutUser`]. Returns `None` if the account does not exist.
+    fn change_user(&mut self, jid: &str, input: Value) -> anyhow::Result<Option<UserChange>> {
+        let request =
+            Request::Operation { name: PutUser::SPEC.name.to_owned(), input: OperationInput(input) };
         let answer = self.ask(request);
         // The socket's errors are only texts.
         if answer.is_err() && self.usage(jid).is_ok_and(|data| data.is_empty()) {
@@ -281,7 +297,9 @@ mod tests {
         Connection::with(opening, |access| {
             assert!(access.add("alice@localhost", Secret::new("a")).unwrap());
             assert!(!access.add("alice@localhost", Secret::new("a")).unwrap());
-            assert!(access.set_password("alice@localhost", Secret::new("b")).unwrap());
+            assert!(
+                access.set_password("alice@localhost", &Secret::new("b"), false).unwrap().unwrap().changed
+            );
             assert_eq!(listed(access), ["alice@localhost"]);
             assert_eq!(access.usage("alice@localhost").unwrap()[0].data, "accounts");
             assert_eq!(access.usage("bob@localhost").unwrap(), []);

@@ -9,13 +9,14 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 
-use althing_admin::control::protocol::{DataUsage, Request, USERS};
+use althing_admin::control::protocol::{DataUsage, Reached, Request, USERS};
 use althing_admin::control::users::UserDetails;
 use althing_admin::operations::users::get::{GetUser, User};
 use althing_admin::operations::users::list::{ListUsers, ListedUser};
 use althing_admin::operations::users::{BoundPerson, LinkState, UserBinding, UserHold};
 use althing_admin::operations::values::Limit;
 use althing_base::config::decode_text;
+use althing_base::rules::passwords;
 use althing_proto::sasl::Secret as Password;
 use althing_storage::PurgedSender;
 
@@ -37,7 +38,7 @@ const PASSWORD_LINE_BYTES: u64 = 32 * 1024;
 pub(super) enum UserCommand {
     /// Create an account
     Add(Secret),
-    /// Set an account's password, and revoke its device tokens
+    /// Set an account's password; a new one ends its sessions, tokens and push registrations
     Passwd(NewPassword),
     /// Create a single-use password reset link
     ResetLink(super::reset_link::ResetLinkArgs),
@@ -155,9 +156,12 @@ enum ShownAccount<'a> {
 pub(super) struct NewPassword {
     #[command(flatten)]
     secret: Secret,
-    /// Also end all sessions and push registrations, so that each device needs the new password
+    /// End all sessions and push registrations even if the account has this password already
     #[arg(long)]
     end_sessions: bool,
+    /// Keep the sessions of the old password and their push registrations; those of tokens still end
+    #[arg(long, conflicts_with = "end_sessions")]
+    keep_sessions: bool,
 }
 
 /// Arguments that name an account and where its password comes from.
@@ -200,22 +204,29 @@ fn add(secret: &Secret) -> anyhow::Result<()> {
 fn set_password(access: &mut Connection, args: &NewPassword) -> anyhow::Result<()> {
     let AccountQuery { jid, format, .. } = &args.secret.account;
     let password = prepare(access, &args.secret)?;
-    ensure!(access.set_password(jid, password)?, "{jid}: no such account");
-    let (mut fields, text) = (json!({"jid": jid, "result": "password set"}), format!("{jid}: password set"));
-    if !args.end_sessions {
-        return format.confirm(&fields, text);
+    let change = access.set_password(jid, &password, args.keep_sessions)?;
+    let change = change.with_context(|| format!("{jid}: no such account"))?;
+
+    let ended = match change.ended {
+        Some(ended) => ended,
+        // A node of an earlier release ends only the sessions of tokens, and does not count them.
+        None if args.end_sessions || change.changed => {
+            let ended = access.end_sessions(jid, Some("the password was changed".to_owned()))?;
+            // This removes all push registrations. It comes last, so that no session can register again.
+            access.ask(Request::RevokeDevices { jid: jid.clone(), device: None })?;
+            ended
+        }
+        None => Reached::default(),
+    };
+
+    let fields = json!({"jid": jid, "result": "password set", "sessions": ended.sessions});
+    let result = if change.changed { "password set" } else { "password unchanged" };
+    match ended.sessions {
+        0 => format.confirm(&fields, format_args!("{jid}: {result}"))?,
+        sessions => format.confirm(&fields, format_args!("{jid}: {result}, {} ended", counted(sessions)))?,
     }
-    format.comment(text)?;
-    let ended = access.end_sessions(jid, Some("the password was changed".to_owned()))?;
-    // This removes all push registrations. It comes last, so that no session can register again.
-    access.ask(Request::RevokeDevices { jid: jid.clone(), device: None })?;
-    fields["sessions"] = ended.sessions.into();
-    format.confirm(&fields, format_args!("{jid}: {} ended", counted(ended.sessions)))?;
     if ended.unanswered > 0 {
-        bail!(
-            "the nodes of {} sessions did not respond; rerun `althing session kick {jid}`",
-            ended.unanswered
-        );
+        bail!("the nodes of {} sessions did not respond; run `althing session kick {jid}`", ended.unanswered);
     }
     Ok(())
 }
@@ -417,7 +428,7 @@ fn prepare(connection: &Connection, secret: &Secret) -> anyhow::Result<Password>
     read_password(secret.password_stdin).map(Password::new)
 }
 
-/// Reads the password from standard input, or asks for it twice.
+/// Reads the password from standard input, or asks a person to choose one.
 pub(super) fn read_password(from_stdin: bool) -> anyhow::Result<String> {
     if from_stdin {
         return first_line(std::io::stdin().lock());
@@ -425,6 +436,7 @@ pub(super) fn read_password(from_stdin: bool) -> anyhow::Result<String> {
     ensure!(std::io::stdin().is_terminal(), "no terminal for the password prompt; use --password-stdin");
     let ask = |prompt: &str| rpassword::prompt_password(prompt).context("the password cannot be read");
     let password = ask("Password: ")?;
+    passwords::check_length(&password)?;
     if password != ask("Once more: ")? {
         bail!("the two passwords differ");
     }

@@ -63,8 +63,8 @@ section! {
         anonymous_per_ip_burst: u32 = 20, in 1..=1000000 => Kept, Reload;
     }
     added {
-        /// Accounts that cannot log in, whether they exist yet or not, in the form of `registration.reserved_names`. Open sessions
-        /// continue; `althing user disable` also ends those.
+        /// Accounts that cannot log in, whether they exist yet or not, in the form of `registration.reserved_names`. Their sessions
+        /// end, and they get no push notifications.
         blocked_accounts: Vec<String> = Vec::new() => Kept, Reload;
     }
 }

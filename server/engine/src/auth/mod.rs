@@ -20,17 +20,20 @@ use std::sync::Arc;
 use ring::hmac;
 
 use althing_cluster::boxed;
+use althing_cluster::feature::Feature;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::sasl::{Credentials, DeviceId, Hash, PasswordError, PasswordStamp, Secret, decoy};
 use althing_proto::stream::{AccountRestriction, CredentialsReply, PasswordVerdict};
 use althing_storage::{
     Access, AccessGrant, Account, CompleteKeys, CreateAccount, Denial, GetAccess, GetAccount, Hold,
-    LifeCycle, ListDevicePasswords, SetCredentials, StorageError, TokenBasis,
+    LifeCycle, ListDevicePasswords, ReplacePassword, RotatePassword, SetCredentials, StorageError,
+    TokenBasis,
 };
 
 use crate::core::context::NodeContext;
 use crate::core::module::AccountChange;
 use crate::core::rights::Rights;
+use crate::session::ending::Ended;
 use crate::session::handle::SessionHandle;
 use policy::{Ability, allows};
 use sign_on::{device_passwords, tickets};
@@ -83,10 +86,30 @@ pub async fn create_account(
     }
 }
 
-/// Sets a new password for `user`, for all mechanisms. Returns `false` if there is no such account.
-///
-/// This revokes all device and login tokens, and ends their sessions. If the change comes from a session `by` of `user`, that
-/// session continues, and all others end: the old password may have leaked, and a client has no other way to end them.
+/// The sessions that continue after a password change.
+#[derive(Debug, Clone, Copy)]
+pub enum KeptSessions<'a> {
+    /// No session, because the old password may have leaked.
+    None,
+    /// The user's own session that makes the change.
+    Own(&'a FullJid),
+    /// Those that have logged in with a password and have no token, for a back end that sets a fresh password at each sign-in.
+    OfPasswords,
+}
+
+/// The result of [`set_password`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PasswordChange {
+    /// There is no such account.
+    NoAccount,
+    /// The account has this password already, so nothing has ended.
+    Unchanged,
+    /// The account has the new password.
+    Changed(Ended),
+}
+
+/// Sets a new password for `user`, for all mechanisms. This revokes all device and login tokens, and ends all sessions and their push
+/// registrations, except the `kept` ones.
 ///
 /// # Errors
 /// [`CreateError`], except [`CreateError::Exists`].
@@ -94,30 +117,63 @@ pub async fn set_password(
     node: &Arc<NodeContext>,
     user: &BareJid,
     password: Secret,
-    by: Option<&FullJid>,
-) -> Result<bool, CreateError> {
+    kept: KeptSessions<'_>,
+) -> Result<PasswordChange, CreateError> {
     if allows(node, user, Ability::SourceLogin) || sign_on::forbids_new_password(node, user).await? {
         return Err(CreateError::HasSource);
     }
-    let by = by.filter(|jid| jid.to_bare() == *user);
     // Until the commit, someone with the old password can take over the resource, so the bind identifies the session.
-    let own_bind = by.and_then(|jid| node.routes.locate(jid)).map(|route| route.index);
+    let own_bind = match kept {
+        KeptSessions::Own(jid) => node.routes.locate(jid).map(|route| route.index),
+        KeptSessions::None | KeptSessions::OfPasswords => None,
+    };
+
+    match boxed::future(check_stored_password(node, user, password.clone())).await.verdict {
+        PasswordVerdict::Right | PasswordVerdict::Barred(_) => return Ok(PasswordChange::Unchanged),
+        PasswordVerdict::Unavailable => return Err(CreateError::Unavailable),
+        PasswordVerdict::Wrong => {}
+    }
+
     let credentials = derive(node, password).await?;
     if let Some(session) = own_bind.and_then(|index| node.sessions.get(index)) {
         let mut stamps = session.own_passwords.lock();
         *stamps =
             credentials.stamp().into_iter().chain(stamps.iter().copied()).take(MAX_OWN_PASSWORDS).collect();
     }
-    if !node.storage.run(SetCredentials { user: user.clone(), credentials }).await? {
-        return Ok(false);
+    if !boxed::future(store_password(node, user.clone(), credentials, kept)).await? {
+        return Ok(PasswordChange::NoAccount);
     }
-    if by.is_some() {
-        devices::end_other_sessions(node, user, own_bind).await;
-        life_cycle::run_hooks(node, AccountChange { user, change: LifeCycle::PasswordChanged, by }).await?;
-    } else {
-        life_cycle::announce(node, user, LifeCycle::PasswordChanged, None).await?;
+
+    let ended = match kept {
+        KeptSessions::None => life_cycle::announce(node, user, LifeCycle::PasswordReset, None).await?,
+        KeptSessions::Own(jid) => {
+            let sessions = devices::end_other_sessions(node, user, own_bind).await;
+            let change = AccountChange { user, change: LifeCycle::PasswordChanged, by: Some(jid) };
+            life_cycle::run_hooks(node, change).await?;
+            Ended { sessions, ..Ended::default() }
+        }
+        KeptSessions::OfPasswords => {
+            life_cycle::announce(node, user, LifeCycle::PasswordChanged, None).await?
+        }
+    };
+    Ok(PasswordChange::Changed(ended))
+}
+
+/// Returns `false` if there is no such account.
+async fn store_password(
+    node: &NodeContext,
+    user: BareJid,
+    credentials: Credentials,
+    kept: KeptSessions<'_>,
+) -> Result<bool, StorageError> {
+    let storage = &node.storage;
+    let is_upgraded = storage.engine.supports(Feature::PasswordChanges);
+    match kept {
+        KeptSessions::None if is_upgraded => storage.run(ReplacePassword { user, credentials }).await,
+        KeptSessions::OfPasswords if is_upgraded => storage.run(RotatePassword { user, credentials }).await,
+        // The push module removes the registrations afterwards.
+        _ => storage.run(SetCredentials { user, credentials }).await,
     }
-    Ok(true)
 }
 
 /// Whether someone else has changed the password since `session` logged in. Such a session must not take the account back.
@@ -132,10 +188,10 @@ pub async fn has_old_password(node: &NodeContext, session: &SessionHandle) -> Re
     let keys = &access.account.credentials;
     let is_unchanged = match grant.stamp.map(TokenBasis::of) {
         Some(TokenBasis::Password(stamp)) => keys.has_stamp(stamp),
-        // The session is from the time when the domain had a source. Each new password raises the generation.
+        // The session is from the time when the domain had a source.
         _ => grant.identity == access.identity,
     };
-    Ok(!is_unchanged && !session.own_passwords.lock().iter().any(|stamp| keys.has_stamp(*stamp)))
+    Ok(!is_unchanged && !session.has_set_password(keys))
 }
 
 /// Ends all sessions of `user` after a link has reset the password. Returns the number of sessions that have ended. Failures are
@@ -317,6 +373,11 @@ pub async fn check_password(node: &Arc<NodeContext>, user: &BareJid, password: S
     if let Some(source) = source {
         return boxed::future(source.log_in(node, user, &password)).await;
     }
+    check_stored_password(node, user, password).await
+}
+
+/// Checks a password against the account's own keys.
+async fn check_stored_password(node: &Arc<NodeContext>, user: &BareJid, password: Secret) -> PasswordCheck {
     let standing = match node.storage.ask(GetAccess { user: user.clone() }).await {
         Ok(standing) => standing,
         Err(error) => {

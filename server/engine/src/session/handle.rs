@@ -25,7 +25,7 @@ use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
 use althing_proto::ns;
-use althing_proto::sasl::{DeviceId, PasswordStamp};
+use althing_proto::sasl::{Credentials, DeviceId, PasswordStamp};
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::error::{StreamCondition, StreamError};
@@ -216,6 +216,8 @@ pub struct SessionHandle {
     pub rights: Rights,
     /// The last passwords that this session has set, newest first. Several changes can be in progress.
     pub(crate) own_passwords: Mutex<Vec<PasswordStamp>>,
+    /// The push registration that this session has last made or repeated on this node. It survives the session's password change.
+    pub own_push: Mutex<Option<althing_storage::PushServiceId>>,
     mailbox: DeferringMailbox,
     /// The last connection that was attached to the running actor.
     pub(super) attached: Mutex<Option<Box<ClientConnection>>>,
@@ -263,6 +265,7 @@ impl SessionHandle {
             device,
             rights: Rights::default(),
             own_passwords: Mutex::default(),
+            own_push: Mutex::default(),
             mailbox: DeferringMailbox::new(mailbox),
             attached: Mutex::default(),
             claim_turn: tokio::sync::Mutex::default(),
@@ -292,6 +295,11 @@ impl SessionHandle {
     #[must_use]
     pub fn client(&self) -> Option<ClientConnection> {
         self.attached.lock().as_deref().copied().or(self.connection)
+    }
+
+    /// Whether the session itself has set the password that has these keys.
+    pub(crate) fn has_set_password(&self, keys: &Credentials) -> bool {
+        self.own_passwords.lock().iter().any(|stamp| keys.has_stamp(*stamp))
     }
 
     /// The amount of data that waits for the session.

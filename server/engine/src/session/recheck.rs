@@ -11,12 +11,15 @@ use tokio::time::sleep;
 use tracing::info;
 
 use althing_cluster::boxed;
+use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_storage::{
-    Access, GetAccess, GetApiKey, GetTokenDevice, IsStreamClosed, StorageError, StreamKey,
+    Access, GetAccess, GetApiKey, GetDirectoryPasswords, GetTokenDevice, IsStreamClosed, StorageError,
+    StreamKey, TokenBasis,
 };
 
+use crate::auth::policy::{Ability, allows};
 use crate::core::context::NodeContext;
 use crate::core::jobs::{Job, Next, Scope};
 use crate::session::handle::{ClientConnection, EndReason, SessionHandle};
@@ -65,13 +68,59 @@ pub(super) fn is_revoked_or_closed<'a>(
     })
 }
 
-/// A new generation ends only the sessions of login tokens, because others can survive a password change.
+/// Whether `auth.blocked_accounts` ends the sessions of `user`. It refuses logins, and a bot's session has none.
+pub(crate) fn is_blocked(node: &NodeContext, user: &BareJid) -> bool {
+    node.config().blocks_account(user) && !allows(node, user, Ability::RunByPlugin)
+}
+
+/// The stream error for the sessions of an account in `auth.blocked_accounts`.
+pub(crate) fn blocked() -> StreamError {
+    StreamError::new(StreamCondition::NotAuthorized, "the account is blocked")
+}
+
+/// Ends this node's sessions of the accounts in `auth.blocked_accounts`, after that list has changed.
+pub async fn end_blocked_sessions(node: &NodeContext) {
+    let sessions =
+        node.sessions.filter_map(|session| is_blocked(node, &session.jid.to_bare()).then_some(session));
+    for session in sessions.await {
+        info!(jid = %session.jid, "ending a session of an account in auth.blocked_accounts");
+        boxed::spawn(async move { session.end(EndReason::Error(blocked())).await });
+    }
+}
+
+/// A new generation alone ends only the sessions of login tokens, because others survive the revocation of all devices.
 fn may_continue(session: &SessionHandle, access: &Access) -> bool {
     let grant = match session.client().and_then(|connection| connection.grant) {
         Some(grant) if session.rights.is_of_token() || grant.identity.id != access.identity.id => grant,
         _ => access.grant(),
     };
     access.check(&grant).is_ok()
+}
+
+/// Whether the session's password was replaced by a change that ends sessions.
+async fn has_revoked_password(
+    node: &NodeContext,
+    session: &SessionHandle,
+    access: &Access,
+) -> Result<bool, StorageError> {
+    let Some(grant) = session.client().and_then(|connection| connection.grant) else { return Ok(false) };
+    // A change that keeps sessions also keeps the generation, but only once all nodes are upgraded.
+    if grant.identity == access.identity || !node.storage.engine.supports(Feature::PasswordChanges) {
+        return Ok(false);
+    }
+
+    match grant.stamp.map(TokenBasis::of) {
+        Some(TokenBasis::Password(stamp)) => {
+            let keys = &access.account.credentials;
+            Ok(!keys.has_stamp(stamp) && !session.has_set_password(keys))
+        }
+        Some(TokenBasis::Directory(_)) => {
+            let known =
+                node.storage.ask(GetDirectoryPasswords { users: vec![session.jid.to_bare()] }).await?;
+            Ok(known.iter().flatten().any(|password| grant.identity.generation < password.first_generation))
+        }
+        Some(TokenBasis::DevicePassword(_) | TokenBasis::Ticket(_)) | None => Ok(false),
+    }
 }
 
 /// Whether the session has logged in with its account's or its source's password, or with a device token that stands in for one.
@@ -105,9 +154,13 @@ async fn check_sessions(node: &NodeContext) -> Result<(), StorageError> {
             Vec::from_iter(sessions.iter().map(|session| GetAccess { user: session.jid.to_bare() }));
         let accounts = node.storage.ask(queries).await?;
         for (session, access) in sessions.into_iter().zip(accounts) {
-            let error = match access.is_some_and(|access| may_continue(&session, &access)) {
-                true => sign_on_refusal(node, &session).await?,
-                false => Some(StreamCondition::NotAuthorized.into()),
+            let error = match access.filter(|access| may_continue(&session, access)) {
+                None => Some(StreamCondition::NotAuthorized.into()),
+                Some(access) if has_revoked_password(node, &session, &access).await? => {
+                    Some(ending::revoked())
+                }
+                Some(_) if is_blocked(node, &session.jid.to_bare()) => Some(blocked()),
+                Some(_) => sign_on_refusal(node, &session).await?,
             };
             if let Some(error) = error {
                 info!(jid = %session.jid, "ending a session whose access was revoked");
@@ -123,7 +176,8 @@ async fn check_sessions(node: &NodeContext) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Periodically ends this node's sessions of disabled, suspended and deleted accounts, and of revoked login tokens. Never returns.
+/// Periodically ends this node's sessions of disabled, blocked, suspended and deleted accounts, and of revoked passwords and
+/// login tokens. Never returns.
 pub async fn run(node: Arc<NodeContext>) {
     let round = async || Ok(check_sessions(&node).await.map(|()| Next::Interval)?);
     Job::cleanup("session_access", PASS_INTERVAL, Scope::EveryNode).run(&node, round).await;

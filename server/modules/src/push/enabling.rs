@@ -74,6 +74,9 @@ pub(super) async fn register(
             undo_if_revoked(node, session, service).await?;
         }
     }
+    if let Some(session) = session {
+        *session.own_push.lock() = Some(service);
+    }
     if !unchanged.is_some_and(Registered::is_settled) {
         if let Some(earlier) = earlier.and_then(|it| it.registration.resource.as_ref())
             && Some(earlier) != registration.resource.as_ref()

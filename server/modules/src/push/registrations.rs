@@ -149,7 +149,7 @@ pub(super) struct Registrations {
     pub(super) services: Vec<Registered>,
     /// The services that the ledger has, but whose registrations are deleted, damaged, revoked or suspended.
     pub(super) lost: Vec<PushServiceId>,
-    /// The registrations, if the account is disabled or suspended, or its domain is removed.
+    /// The registrations, if the account is disabled, blocked or suspended, or its domain is removed.
     suspended: Vec<Registered>,
     /// The number of pending messages.
     pub(super) pending: u32,
@@ -304,7 +304,8 @@ impl Registrations {
             let id = registered.id;
             registered.record = records.extract_if(.., |record| record.service == id).next();
         }
-        if is_disabled || !node.serves(self.account.domain().as_str()) {
+        let is_blocked = node.config().blocks_account(&self.account);
+        if is_disabled || is_blocked || !node.serves(self.account.domain().as_str()) {
             self.suspended = std::mem::take(&mut self.services);
         }
         self.lost =

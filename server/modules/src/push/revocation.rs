@@ -49,23 +49,40 @@ fn describe(change: LifeCycle) -> Option<&'static str> {
     }
 }
 
-/// Selects all registrations except those of the session `own`. Without a device token, only the resource identifies them.
+/// Selects all registrations except those of the session `own`.
 async fn select_other_devices(
     node: &NodeContext,
     user: &BareJid,
     own: &FullJid,
 ) -> Result<Vec<PushSelection>, StorageError> {
-    let own_device = node.routes.locate(own).and_then(|route| node.sessions.get(route.index)?.device);
-    let is_own = |registration: Registration| match registration.origin.device.zip(own_device) {
-        Some((device, own_device)) => device == own_device,
-        None => {
-            registration.origin.key.is_none()
-                && registration.resource.as_deref() == Some(own.resource().as_str())
-        }
+    let Some(session) = node.routes.locate(own).and_then(|route| node.sessions.get(route.index)) else {
+        return Ok(vec![PushSelection::All]);
     };
-    let rows = node.storage.list(ListPrivate::of(user, PUSH, MOST)).await?;
-    let others = rows.iter().filter(|(_, row)| !Registration::decode(row).is_ok_and(is_own));
-    Ok(others.map(|(key, _)| PushSelection::One(PushServiceId::of(user, key))).collect())
+
+    let mut others = Vec::new();
+    for (key, row) in node.storage.list(ListPrivate::of(user, PUSH, MOST)).await? {
+        let id = PushServiceId::of(user, &key);
+        if !is_made_by(&session, id, &row) {
+            others.push(PushSelection::One(id));
+        }
+    }
+    Ok(others)
+}
+
+/// Whether a registration is from the device of `session`, or from the session itself. The resource alone proves nothing: anyone with
+/// the old password could bind it before the session began.
+fn is_made_by(session: &SessionHandle, id: PushServiceId, row: &[u8]) -> bool {
+    let Ok((registration, time)) = Registration::decode_with_time(row) else { return false };
+    if let Some((device, own_device)) = registration.origin.device.zip(session.device) {
+        return device == own_device;
+    }
+
+    // Repeating a registration does not change its time.
+    let is_of_session =
+        time.is_some_and(|time| time >= session.since) || *session.own_push.lock() == Some(id);
+    is_of_session
+        && registration.origin.key.is_none()
+        && registration.resource.as_deref() == Some(session.jid.resource().as_str())
 }
 
 /// Removes a new registration if its session was revoked while the request was queued.

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use althing_cluster::boxed;
 use althing_engine::auth::policy::{Ability, allows};
 use althing_engine::auth::sources::MANAGED_ELSEWHERE;
-use althing_engine::auth::{CreateError, has_old_password, set_password};
+use althing_engine::auth::{CreateError, KeptSessions, PasswordChange, has_old_password, set_password};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::core::pipeline::{Effects, Outcome, Packet, refusal};
@@ -158,12 +158,14 @@ fn change(
             return refused;
         }
         let by = packet.stanza.from().and_then(|from| from.try_as_full().ok());
-        match set_password(&node, &account, password, by).await {
-            Ok(true) => {
+        let kept = by.map_or(KeptSessions::None, KeptSessions::Own);
+        match set_password(&node, &account, password, kept).await {
+            Ok(PasswordChange::Unchanged) => vec![Effect::Route(packet.stanza.result(None))],
+            Ok(PasswordChange::Changed(_)) => {
                 tracing::info!(jid = %account, "password changed in band");
                 vec![Effect::Route(packet.stanza.result(None))]
             }
-            Ok(false) => refusal(&packet, StanzaCondition::RegistrationRequired),
+            Ok(PasswordChange::NoAccount) => refusal(&packet, StanzaCondition::RegistrationRequired),
             Err(error @ CreateError::Password(_)) => {
                 refusal(&packet, StanzaError::new(StanzaCondition::NotAcceptable, error.to_string()))
             }

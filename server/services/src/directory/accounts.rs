@@ -9,7 +9,9 @@ use althing_cluster::feature::Feature;
 use althing_engine::auth::holds;
 use althing_engine::auth::life_cycle::announce;
 use althing_engine::auth::policy::{Ability, allows};
-use althing_engine::auth::sources::{Entry, OTHER_ENTRY_CURE, Source, StepResult, user_attributes};
+use althing_engine::auth::sources::{
+    Entry, OTHER_ENTRY_CURE, Source, StepResult, password_changes, user_attributes,
+};
 use althing_proto::jid::BareJid;
 use althing_storage::{
     CopiedProfile, EntryLink, GetAccountStatus, Hold, LifeCycle, LinkAccount, ListAccounts,
@@ -35,6 +37,8 @@ pub(super) struct Person {
     pub(super) keys: Vec<MemberKey>,
     /// See [`CopiedProfile::version`].
     pub(super) version: u64,
+    /// See [`Entry::password_time`].
+    password_time: Option<u64>,
     /// The entry's values as the profile has last got them.
     pub(super) copied: CopiedProfile,
 }
@@ -87,7 +91,7 @@ impl Stored {
 }
 
 /// Whether the loss of so many entries is more likely a mistake in the directory or the configuration.
-fn are_too_many(leavers: usize, enabled: usize) -> bool {
+pub(super) fn are_too_many(leavers: usize, enabled: usize) -> bool {
     leavers > 1 && (leavers == enabled || leavers > max_leavers(enabled))
 }
 
@@ -102,7 +106,13 @@ impl Round<'_> {
         let stored = self.read_accounts().await?;
         let mut locked = BTreeMap::new();
         let mut active = Box::pin(self.read_people(source, &mut locked)).await?;
-        match Box::pin(self.apply_people(source, stored, &mut active, locked)).await {
+        let applied = Box::pin(self.apply_people(source, stored, &mut active, locked)).await;
+
+        // Also if a safeguard has stopped the round, because it protects only the users who are missing.
+        let times = Vec::from_iter(active.iter().map(|(user, person)| (user, person.password_time)));
+        Box::pin(password_changes::note(self.node, &times)).await?;
+
+        match applied {
             Ok(gone) => Ok(Users { active, gone }),
             Err(error) => {
                 Box::pin(self.revoke_admins(source, &active)).await?;
@@ -234,6 +244,7 @@ impl Round<'_> {
                         id: entry.id(config),
                         keys: MemberKey::of_user(&entry),
                         version: version(&entry),
+                        password_time: entry.password_time(),
                         copied: CopiedProfile::default(),
                     };
                     people.insert(user, person);

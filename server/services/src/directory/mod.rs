@@ -11,6 +11,8 @@
 //! | `memberships` | administrators, roster groups, members of rooms  |
 //! | `profiles`    | names and photos                                 |
 //! | `dn`          | the comparison of distinguished names            |
+//!
+//! [`unsynchronized`] checks the sessions of the sources that have no synchronization.
 
 pub(crate) mod accounts;
 mod dn;
@@ -18,6 +20,7 @@ mod groups;
 pub(crate) mod memberships;
 pub(crate) mod profiles;
 mod round;
+pub mod unsynchronized;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,7 @@
 
 mod access;
 mod deletion;
+mod passwords;
 
 use althing_proto::sasl::Credentials;
 
@@ -17,6 +18,7 @@ pub(crate) use access::{IDENTITIES, create_identity, identity_of, update_generat
 pub(crate) use deletion::DELETIONS_PER_BATCH;
 pub use deletion::{BeginDeletion, ContinueDeletion, DeleteAccount, ListDeletions};
 pub(crate) use deletion::{end_relation, finish_deletion};
+pub use passwords::{ReplacePassword, RotatePassword};
 
 /// `s` user: the time since which the account is disabled.
 pub(crate) const DISABLED: Keyspace = Keyspace::of_users(b's', RowContent::Data);

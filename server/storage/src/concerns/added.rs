@@ -144,6 +144,9 @@ added! {
         1561 PinInvitationRooms since AcceptedInvitations;
         1520 NoteTokenLogin since TokenHistory;
         1521 RecordDeletion since TokenHistory;
+        1740 ReplacePassword since PasswordChanges;
+        1741 RotatePassword since PasswordChanges;
+        1742 NotePasswordTime since PasswordChanges;
         65000 SwapSample since LargeMessages, if test;
     }
     queries {
@@ -167,6 +170,7 @@ added! {
         1500 ListPastRestores since PastRestores;
         1560 GetPinnedRooms since AcceptedInvitations;
         1520 GetTokenHistory since TokenHistory;
+        1740 GetDirectoryPasswords since PasswordChanges;
         65000 GetSample since LargeMessages, if test;
     }
 }

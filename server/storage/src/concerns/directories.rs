@@ -1,5 +1,7 @@
 //! Directories (LDAP): the entry to which each account belongs, and the state of the synchronization of each domain.
 
+mod passwords;
+
 use althing_proto::sasl::Credentials;
 
 use super::accounts::{Account, CreateAccount, DISABLED, ListAccounts, SetDisabled};
@@ -7,11 +9,13 @@ use crate::concern::prelude::*;
 use crate::concern::within;
 use crate::keyspace::{Keyspace, RowContent};
 
+pub use passwords::{DirectoryPassword, GetDirectoryPasswords, NotePasswordTime};
+
 /// `4` user: the [`EntryLink`].
 pub(super) const LINKS: Keyspace = Keyspace::of_users(b'4', RowContent::Data);
 /// `:` domain NUL 0: the [`DirectoryState`]. `:` domain NUL 1 name: the name of a roster group that the directory has filled.
 const DIRECTORIES: Keyspace = Keyspace::of_nobody(b':', RowContent::Data);
-pub(crate) const ROWS: &[Keyspace] = &[LINKS, DIRECTORIES];
+pub(crate) const ROWS: &[Keyspace] = &[LINKS, DIRECTORIES, passwords::PASSWORDS];
 
 /// Maximum length of the id of an entry, in bytes.
 pub const MAX_ENTRY_ID_BYTES: usize = 256;

@@ -25,6 +25,15 @@ fn apply_change(rows: &mut Tx<'_, '_>, user: &BareJid, change: LifeCycle) -> Res
         return Ok(());
     }
     update_generation(rows, user, change)?;
+    remove_revoked_rows(rows, user, change)
+}
+
+/// Removes the rows that give access until `change`.
+pub(super) fn remove_revoked_rows(
+    rows: &mut Tx<'_, '_>,
+    user: &BareJid,
+    change: LifeCycle,
+) -> Result<(), Fault> {
     super::push::revoke_registrations(rows, user, change)?;
     for kind in
         keyspaces().filter(|kind| matches!(kind.content, RowContent::AccessUntil(ends) if ends(change)))

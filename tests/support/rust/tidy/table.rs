@@ -366,6 +366,7 @@ pub const OTHER_JOBS: &[(&str, &str)] = &[
     ("self.name", "deletes nothing"),
     ("session_access", "only ends sessions"),
     ("single_sign_on", "only suspends accounts, by the expiry time"),
+    ("source_sessions", "ends sessions, and deletes the push registrations of a few leavers"),
     ("undelivered_events", "deletes nothing"),
     ("unserved_domains", "deletes nothing"),
     ("upload_directory", "deletes nothing"),

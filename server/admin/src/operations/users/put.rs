@@ -5,18 +5,17 @@ use tracing::info;
 use althing_cluster::feature::Feature;
 use althing_engine::auth::policy::{self, Ability};
 use althing_engine::auth::sources::source_of;
-use althing_engine::auth::{self, CreateError, holds};
+use althing_engine::auth::{self, CreateError, KeptSessions, PasswordChange, holds};
 use althing_modules::upload::CHECK_USER_PREFIX;
 use althing_modules::{AccountLimitError, AccountPermit, permit_account};
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::sasl::{Credentials, Secret};
-use althing_proto::stream::PasswordVerdict;
 use althing_storage::{Account, CreateAccount, Hold, ListDeletions};
 
 use super::holds::enable;
 use super::{ClearedHolds, no_account};
-use crate::operations::Role;
 use crate::operations::prelude::*;
+use crate::operations::sessions::ReachedSessions;
 use crate::operations::values::Password;
 
 /// Create or change a user
@@ -29,16 +28,20 @@ use crate::operations::values::Password;
 pub struct PutUser {
     /// The address: `name@domain`.
     pub user: String,
-    /// The password. A user who is created without one can log in only with a login token. A different password invalidates the
-    /// user's tokens and ends the sessions of the user's devices.
+    /// The password. A user who is created without one can log in only with a login token. A different password ends the user's
+    /// tokens, sessions and push registrations. The same password ends nothing.
     pub password: Option<Password>,
+    /// Whether the sessions of the old password continue with their push registrations, for a back end that sets a fresh password at
+    /// each sign-in. Tokens and their sessions still end.
+    #[serde(default)]
+    pub keep_sessions: bool,
     /// Whether the account is disabled, which blocks logins. Disabling sets the operator's hold, ends all sessions, and
     /// keeps all data. Enabling clears that hold, and with the scope `users:provision` also the directory's and SCIM's. It is a
     /// conflict if one of these remains; the other changes are made even then.
     pub disabled: Option<bool>,
     /// With `create`, a user who exists stays unchanged, and `created` is false. With `change`, a missing user is an error.
     pub only: Option<UserAction>,
-    /// The session that makes the request. A new password does not end it.
+    /// The session that makes the request. It survives a new password of its own account.
     #[serde(skip)]
     pub own_session: Option<FullJid>,
     /// Whether a console session acts as an administrator of the domain, who may clear the holds of sources. Only that role
@@ -65,6 +68,9 @@ pub struct UserChange {
     pub created: bool,
     /// False if nothing needed to change.
     pub changed: bool,
+    /// The sessions that a new password has ended. Omitted unless the request has changed the password.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended: Option<ReachedSessions>,
     #[serde(flatten)]
     pub holds: ClearedHolds,
 }
@@ -111,7 +117,8 @@ impl Operation for PutUser {
         }
 
         let created = is_new && create(call, &user, password.clone()).await?;
-        let mut output = UserChange { created, changed: created, holds: ClearedHolds::default() };
+        let mut output =
+            UserChange { created, changed: created, ended: None, holds: ClearedHolds::default() };
         if !created && self.only == Some(UserAction::Create) {
             return Ok(output);
         }
@@ -121,7 +128,13 @@ impl Operation for PutUser {
             return Err(Error::conflict(format!("{user} is being deleted: wait until this is done")));
         }
         if !created && let Some(password) = password {
-            output.changed |= set_password(call, &user, password, self.own_session.as_ref()).await?;
+            let kept = match &self.own_session {
+                Some(own) if own.to_bare() == user => KeptSessions::Own(own),
+                _ if self.keep_sessions => KeptSessions::OfPasswords,
+                _ => KeptSessions::None,
+            };
+            output.ended = set_password(call, &user, password, kept).await?;
+            output.changed |= output.ended.is_some();
         }
 
         match self.disabled {
@@ -185,26 +198,21 @@ async fn is_being_deleted(call: &Call<'_>, user: &BareJid) -> Result<bool, Error
     Ok(is_known && storage.ask(ListDeletions).await?.contains(user))
 }
 
-/// Returns `false` if the account keeps its keys.
+/// Returns the sessions that have ended, or `None` if the account has this password already.
 async fn set_password(
     call: &Call<'_>,
     user: &BareJid,
     password: Secret,
-    own_session: Option<&FullJid>,
-) -> Result<bool, Error> {
-    // Applications repeat their requests. A person who sets the same password again wants the devices to be revoked.
-    if matches!(call.caller.role, Role::Key { .. }) {
-        match auth::check_password(call.node, user, password.clone()).await.verdict {
-            PasswordVerdict::Right | PasswordVerdict::Barred(_) => return Ok(false),
-            PasswordVerdict::Unavailable => return Err(CreateError::Unavailable.into()),
-            PasswordVerdict::Wrong => {}
+    kept: KeptSessions<'_>,
+) -> Result<Option<ReachedSessions>, Error> {
+    match auth::set_password(call.node, user, password, kept).await? {
+        PasswordChange::NoAccount => Err(no_account(user)),
+        PasswordChange::Unchanged => Ok(None),
+        PasswordChange::Changed(ended) => {
+            info!(jid = %user, sessions = ended.sessions, "password changed by {}", call.caller.role);
+            Ok(Some(ReachedSessions { sessions: ended.sessions as u64, unanswered: ended.unanswered }))
         }
     }
-    if !auth::set_password(call.node, user, password, own_session).await? {
-        return Err(no_account(user));
-    }
-    info!(jid = %user, "password changed by {}", call.caller.role);
-    Ok(true)
 }
 
 impl From<CreateError> for Error {

@@ -7,6 +7,7 @@
 
 mod holder;
 mod old_tokens;
+pub mod password_changes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -200,7 +201,16 @@ impl Source {
         Ok(boxed::future(self.ask_and_count(node, user, None, &self.lookups)).await?.entry)
     }
 
-    /// The version of the password of `user`, for a login with a device token. `None` if the user has left or is locked.
+    /// Asks whether `user` still exists. Returns the time at which the password was set, if a directory shows it.
+    ///
+    /// # Errors
+    /// The step at which the source has refused the user, or has failed.
+    pub async fn find_password_time(&self, node: &NodeContext, user: &BareJid) -> Result<Option<u64>, Step> {
+        Ok(boxed::future(self.ask_and_count(node, user, None, &self.lookups)).await?.password_time)
+    }
+
+    /// The version of the password of `user`, for a login with a device token. `None` if the user has left or is locked, or
+    /// if the password has expired.
     pub(super) async fn password_version(
         &self,
         node: &NodeContext,
@@ -355,7 +365,14 @@ impl Source {
         found: Found,
     ) -> Result<PasswordCheck, StorageError> {
         let token = self.token_that_creates(secret);
-        let check = self.admit(node, user, found.entry, token).await?;
+        let mut check = self.admit(node, user, found.entry.clone(), token).await?;
+        // A new password ends the old one's sessions now, so that the next synchronization does not end this one with them.
+        if check.verdict == PasswordVerdict::Right
+            && self.is_directory()
+            && boxed::future(password_changes::note(node, &[(user, found.password_time)])).await? > 0
+        {
+            check = boxed::future(self.admit(node, user, found.entry, token)).await?;
+        }
         if check.verdict != PasswordVerdict::Right || !node.storage.engine.supports(Feature::SignOn) {
             return Ok(check);
         }

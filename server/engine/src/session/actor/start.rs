@@ -32,6 +32,7 @@ use crate::session::ending;
 use crate::session::handle::{ClientConnection, EndReason, SessionHandle};
 use crate::session::lifecycle::Event;
 use crate::session::outbox::Outbox;
+use crate::session::recheck;
 use crate::session::state::SessionState;
 use crate::session::state::occupants::KnownOccupants;
 use crate::session::state::online::OnlineAccounts;
@@ -179,6 +180,7 @@ impl Session {
                 None | Some(Err(Denial::Disabled)) => Some(StreamError::from(StreamCondition::NotAuthorized)),
                 Some(Err(Denial::Revoked)) => Some(ending::revoked()),
                 Some(Ok(())) if is_revoked => Some(ending::revoked()),
+                Some(Ok(())) if recheck::is_blocked(&node, &account) => Some(recheck::blocked()),
                 Some(Ok(())) => crate::session::sign_on::suspension(&node, &account).await?,
             };
             Ok::<_, StorageError>((login, shared, last, refusal))

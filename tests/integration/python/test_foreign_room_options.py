@@ -122,9 +122,9 @@ def test_allowing_private_messages_keeps_a_narrower_choice(api):
     assert options(api, room)["private_messages"] == "moderators"
 
 
-def test_health_warns_until_the_api_follows_the_sites_defaults(api):
+def test_health_warns_while_the_api_ignores_the_sites_defaults(api):
     node = api.node
-    node.configure(PRIVATE)
+    node.configure(PRIVATE + "compatibility.api_room_defaults = false")
     node.run("reload")
     try:
         create(api, public="true", members_only="false", moderated="false")
@@ -133,7 +133,7 @@ def test_health_warns_until_the_api_follows_the_sites_defaults(api):
         warning = until_condition(node, "configuration", "warning")
         assert "rooms.default_members_only" in warning["summary"] and "api_room_defaults" in warning["fix"]
 
-        node.configure(PRIVATE + "compatibility.api_room_defaults = true")
+        node.configure(PRIVATE)
         node.run("reload")
         until_condition(node, "configuration", None)
         room = create(api)

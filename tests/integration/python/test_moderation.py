@@ -244,6 +244,9 @@ def test_a_block_list_keeps_spammers_out_of_rooms_and_away_from_strangers(nodes)
     assert enter(friends, room, "Friend") == "entered"
     assert is_refused(eves, message(ann)) and is_refused(eves, f"<presence to='{ann.jid}' type='subscribe'/>")
     assert "block_listed" in [record["reason"] for record in first.rows("why", ann.jid)[0]["records"]]
+    first.run("room", "affiliate", club, eve.jid, "admin")
+    eves.send(f"<message to='{club}'><x xmlns='{MUC}#user'><invite to='{ann.jid}'/></x></message>")
+    assert eves.wait_for("{*}error/{*}policy-violation").get("from") == club
     eves.chat(friend.jid, "known")
     assert friends.wait_for("{*}body").findtext("{*}body") == "known"
 

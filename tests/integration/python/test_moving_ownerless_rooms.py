@@ -91,15 +91,12 @@ def test_a_room_with_subscribers_is_closed_and_reported(api, tmp_path):
     assert subscribers(api, room) == {ann.jid}
 
 
-def test_an_owned_room_with_subscribers_stays_open_and_is_reported(api, tmp_path):
+def test_an_owned_room_with_subscribers_is_closed_too(api, tmp_path):
     room, ann, ben = f"owned@{SERVICE}", api.node.add_user(), api.node.add_user()
     report = report_of(api.node, write_dump(tmp_path, room, affiliation(ann, "owner"), subscriber(ben)))
-    assert warned_rooms(report, "imported as open") == [room]
-    assert not describe(api, room)["options"]["members_only"]
+    assert warned_rooms(report, "imported as members-only") == [room]
+    assert App(api.node, api.node.add_user()).join(room, "stranger") == "registration-required"
 
-    # The advice in the warning works.
-    api.node.run("room", "affiliate", room, ben.jid, "member")
-    api.node.run("room", "set", room, "membersonly=true", "--yes")
     app = App(api.node, ben)
     app.post(room, "still here")
     app.event("still here")

@@ -19,6 +19,7 @@ export const manifest = {
     secret: { description: "the back end's secret key: a long random string", secret: true },
     addresses: { description: "the back end's IP addresses or networks, separated by commas" },
     ignore: { description: "the unsupported fields of rooms to accept without effect, separated by commas", default: "" },
+    keep_sessions: { description: "true if a new password keeps the sessions of the old one", default: "false" },
   },
 };
 
@@ -356,7 +357,7 @@ const findUser = (plugin, name) => plugin.api.getUser({ user: addressOf(plugin, 
 const PROPERTY = record({ key: text, value: text }, "key");
 const USER = record({ username: text, password: text, name: text, email: text, properties: list("property", PROPERTY) });
 
-function userRoutes(plugin) {
+function userRoutes(plugin, keepsSessions) {
   const { api, store } = plugin;
   const [domain] = plugin.domains;
 
@@ -410,7 +411,9 @@ function userRoutes(plugin) {
       if (given.username !== undefined && ![name, localPart(user)].includes(given.username)) {
         invalid("renaming a user is not supported: username must be the name in the path");
       }
-      if (given.password !== undefined) await api.putUser({ user, password: given.password, only: "change" });
+      if (given.password !== undefined) {
+        await api.putUser({ user, password: given.password, keep_sessions: keepsSessions, only: "change" });
+      }
       await saveDetails(user, given);
       return OK;
     },
@@ -1092,7 +1095,7 @@ function errorResponse(error, { method, path }) {
 }
 
 export default function (plugin) {
-  const { secret, addresses, ignore } = plugin.settings;
+  const { secret, addresses, ignore, keep_sessions: keepSessions } = plugin.settings;
   if (plugin.domains.length !== 1) throw new Error("install this plug-in for one domain, with --domain");
   if (secret.length < MIN_SECRET_CHARS) throw new Error(`the secret must have at least ${MIN_SECRET_CHARS} characters`);
   const networks = splitList(addresses).map(parseNetwork);
@@ -1100,8 +1103,10 @@ export default function (plugin) {
   const ignored = splitList(ignore);
   const ignorable = Object.keys({ ...FIXED_FIELDS, ...CONDITIONAL_FIELDS });
   if (!ignored.every((field) => ignorable.includes(field))) throw new Error(`ignore accepts only ${ignorable.join(", ")}`);
+  if (!["true", "false"].includes(keepSessions)) throw new Error("keep_sessions must be true or false");
 
-  const tables = [userRoutes(plugin), rosterRoutes(plugin), groupRoutes(plugin), roomRoutes(plugin, ignored), sessionRoutes(plugin)];
+  const users = userRoutes(plugin, keepSessions === "true");
+  const tables = [users, rosterRoutes(plugin), groupRoutes(plugin), roomRoutes(plugin, ignored), sessionRoutes(plugin)];
   const routes = tables.flatMap(Object.entries).map(([key, handler]) => {
     const [method, path] = key.split(" ");
     return { method, pattern: path.split("/"), handler };

@@ -8,6 +8,9 @@ section! {
     Compatibility = "compatibility" {
         /// Whether rooms that the ejabberd API creates start with the `rooms.default_*` settings, like all others. Otherwise they are public and open, and participants can change the subject. They are always persistent.
         api_room_defaults: bool = true => Kept, Reload;
+        /// Whether `change_password` of the ejabberd API keeps the sessions of the old password, for a back end that sets a fresh password at each sign-in.
+        /// `althing init --from` never sets it, because a leaked password then stays in use.
+        api_password_keeps_sessions: bool = false => Kept, Reload;
         /// Room options that the ejabberd API accepts without effect when Althing cannot apply them, such as `logging`. Otherwise such a request fails.
         /// An ignored restriction, such as `captcha_protected`, leaves the room more open than the back end expects.
         ignored_room_options: Vec<String> = Vec::new() => Kept, Reload;

@@ -88,7 +88,9 @@ fn yes_or_no(result: Result<bool, Error>) -> Answer {
 pub(super) async fn change_password(context: &Context, arguments: Arguments) -> Answer {
     let [user, host, password] = arguments.texts(["user", "host", "newpass"])?;
     let (user, password) = (address(&user, &host)?, Some(Password(Secret::new(password))));
-    change(context, PutUser { user, password, ..PutUser::default() }).await
+    let keep_sessions =
+        context.operations.node.config().extensions().compatibility.api_password_keeps_sessions;
+    change(context, PutUser { user, password, keep_sessions, ..PutUser::default() }).await
 }
 
 pub(super) async fn ban_account(context: &Context, arguments: Arguments) -> Answer {

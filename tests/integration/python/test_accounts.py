@@ -246,7 +246,7 @@ def test_accounts_are_described_and_a_new_password_can_end_their_sessions(cluste
     with open(reader, "rb") as shown:
         assert b"LAST LOGIN" in shown.readline() and shown.readline().split()[:2] == [idle.encode(), b"disabled"]
 
-    first.run("user", "passwd", jid, "--password-stdin", stdin="the second one")
+    first.run("user", "passwd", jid, "--password-stdin", "--keep-sessions", stdin="the second one")
     assert first.rows("user", "show", jid)[0]["sessions"] == 2
     output = first.run("user", "passwd", jid, "--password-stdin", "--end-sessions", stdin="the third one")
     assert "2 sessions ended" in output

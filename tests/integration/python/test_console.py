@@ -132,6 +132,8 @@ def test_only_an_administrator_logs_in_and_a_new_password_ends_the_session(node)
         refused = Visitor(node).post(LOGIN, user=jid, password=password)
         assert refused.status == 403 and "Set-Cookie" not in refused.headers
     admin = log_in(node, ADMIN)
+    node.run("user", "passwd", ADMIN.jid, "--password-stdin", stdin="another password")
+    # Other tests log in with the first one.
     node.run("user", "passwd", ADMIN.jid, "--password-stdin", stdin=ADMIN.password)
     until(lambda: is_sent_to_login(admin.get("/console")), "the session has ended")
 

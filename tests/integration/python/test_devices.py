@@ -172,7 +172,8 @@ def test_tokens_end_with_the_password_and_with_the_account(cluster):
     one, two, three = cluster.nodes
     account = one.add_user()
     phone, laptop = Device(account).with_password(one), Device(account, "laptop").with_password(two)
-    assert phone.stream.register(account) == "result"
+    for password in ("another password", account.password):
+        assert phone.stream.register(Account(account.jid, password)) == "result"
     assert laptop.stream.is_revoked() and phone.stream.is_open()
     assert phone.with_token(three) == laptop.with_token(three) == REFUSED
 
@@ -180,7 +181,8 @@ def test_tokens_end_with_the_password_and_with_the_account(cluster):
     assert phone.with_password(two).with_token(one, old) == REFUSED
 
     def change_password():
-        three.run("user", "passwd", account.jid, "--password-stdin", stdin=account.password)
+        for password in ("another password", account.password):
+            three.run("user", "passwd", account.jid, "--password-stdin", stdin=password)
 
     # A login that has begun with the old password gets no token.
     late, inline = Client(one).open(), (agent("late"), request_token(NONE))

@@ -106,7 +106,8 @@ def test_a_revoked_stream_reads_nothing_by_resuming(nodes, api):
     (speaker, _), (phone, _) = enter(nodes[0], ann, room), enter(nodes[1], ben, room, xmpp.ENABLE)
     phone.drop()
     stream = Client(nodes[2]).open().authenticate(ben)
-    change_password(api, ben)
+    # The phone's session has to outlast the change, so that there is something to resume.
+    put(api, ben, password="another", keep_sessions=True)
     say(speaker, room, "<body>secret</body>")
     stream.send(xmpp.resume(phone.sasl_result.find(".//{*}enabled").get("id")))
     stream.next("failed")
@@ -116,7 +117,7 @@ def test_a_revoked_stream_reads_nothing_by_resuming(nodes, api):
 def test_a_session_with_the_old_password_cannot_take_the_account_back(nodes, api):
     ann = put(api, Account.unique("ann"))
     thief = session(nodes[1], ann, bind2())
-    put(api, ann, password="second")
+    put(api, ann, password="second", keep_sessions=True)
     for payload in (xmpp.registration(ann), "<query xmlns='jabber:iq:register'><remove/></query>"):
         assert outcome(thief.ask("set", payload)) == "not-authorized"
     session(nodes[2], Account(ann.jid, "second"), bind2()).sync()
@@ -145,7 +146,7 @@ def test_a_password_change_ends_sessions_on_nodes_of_the_last_release(tmp_path):
         owner.sync()
 
 
-def test_an_administrator_ends_other_sessions_only_with_their_own_password(nodes, api):
+def test_an_administrators_command_ends_all_sessions_of_the_account_but_its_own(nodes, api):
     def change(account):
         command = "<command xmlns='http://jabber.org/protocol/commands' node='{}' {}>{}</command>"
         node = "http://jabber.org/protocol/admin#change-user-password"
@@ -160,7 +161,7 @@ def test_an_administrator_ends_other_sessions_only_with_their_own_password(nodes
     laptop, anns = session(nodes[1], ADMIN, bind2()), session(nodes[1], ann, bind2())
     change(ann)
     laptop.sync()
-    anns.sync()
+    assert name(anns.stream_error()[0]) == "policy-violation"
     change(ADMIN)
     assert name(laptop.stream_error()[0]) == "not-authorized"
     admin.sync()

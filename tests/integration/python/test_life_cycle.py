@@ -47,7 +47,8 @@ CHANGES = {
     "user disable": [DISABLE],
     "user disable, then enable": [DISABLE, "user enable {jid}"],
     "user passwd": [PASSWD],
-    "user passwd --end-sessions": [f"{PASSWD} --end-sessions"],
+    "user passwd --keep-sessions": [f"{PASSWD} --keep-sessions"],
+    "user passwd with the same password": ["repeat_password"],
     "password reset by link": ["reset_password"],
     "password change in a client": ["change_own_password"],
     "user revoke for the device": ["revoke_each_device"],
@@ -83,6 +84,7 @@ USUAL = (
     "no change",
     "user disable",
     "user disable, then enable",
+    "user passwd",
     "password change in a client",
     "user revoke --all",
     "api-key revoke",
@@ -311,6 +313,9 @@ class User:
         form = urlencode({"password": NEW_PASSWORD, "repeated": NEW_PASSWORD})
         assert fetch(self.server.first, "POST", self.reset_link, form) == 200
 
+    def repeat_password(self):
+        self.server.first.run(*PASSWD.format(jid=self.jid).split(), stdin=PASSWORD)
+
     def change_own_password(self):
         with contextlib.closing(session(self.server.first, self.account, bind2())) as client:
             request(client, "set", xmpp.registration(Account(self.jid, NEW_PASSWORD)))
@@ -322,6 +327,7 @@ class User:
     def change_in_directory(self):
         directory = self.server.directory
         directory.change(directory.user_dn(self.name), userPassword=[NEW_PASSWORD], pwdLastSet=["2"])
+        self.server.first.run("directory", "sync")
 
     def leave_directory(self):
         self.entry = self.server.directory.entries.pop(self.server.directory.user_dn(self.name))

@@ -120,8 +120,34 @@ def test_a_new_password_keeps_only_the_registration_of_the_device_that_set_it(no
     assert own.register(Account(team.user.jid, "another secret")) == "result"
     own.close()
     team.assert_alerted("own")
-    node.run("user", "passwd", team.user.jid, "--password-stdin", "--end-sessions", stdin="a third secret")
+    node.run("user", "passwd", team.user.jid, "--password-stdin", stdin="a third secret")
     team.assert_alerted()
+
+
+@pytest.mark.parametrize("is_repeated", [True, False])
+def test_a_new_password_removes_a_strangers_registration_for_the_same_resource(node, team, is_repeated):
+    def register(*phones):
+        client = Client(node).open().authenticate(team.user).bind("shared")
+        for phone in phones:
+            assert outcome(client.ask("set", enable(phone))) == "result"
+        return client
+
+    team.phone("removed").close()
+    register("stranger").close()
+    if is_repeated:
+        register("own").close()
+    own = register("own")
+    assert own.register(Account(team.user.jid, "another secret")) == "result"
+    own.close()
+    team.assert_alerted("own")
+
+
+def test_pushes_pause_while_the_account_is_in_blocked_accounts(node, team):
+    team.phone("phone").close()
+    for blocked, alerted in [([team.user.jid], []), ([], ["phone"])]:
+        node.configure(f"auth.blocked_accounts = {blocked}")
+        node.run("reload")
+        team.assert_alerted(*alerted)
 
 
 def test_a_password_reset_removes_all_registrations(node, team):

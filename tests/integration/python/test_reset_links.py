@@ -141,6 +141,7 @@ def test_a_link_is_void_after_a_newer_one_a_new_password_or_its_time(nodes):
     token = reset_link(one, account)
     client = Client(three).open()
     assert present(client, token) == "result"
+    account = Account(account.jid, "set by the operator")
     one.run("user", "passwd", account.jid, "--password-stdin", stdin=account.password)
     assert client.register(Account(account.jid, NEW)) == "item-not-found"
     token = reset_link(one, account, "--valid-for", "1s")

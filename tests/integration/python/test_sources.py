@@ -17,7 +17,7 @@ from harness.endpoint import DOMAIN, Account
 from harness.mucsub import MESSAGES, MUCSUB
 from harness.node import SECRET, Node
 from harness.sources import attempt, available, begin_plain, domains, failing_step, stream_to
-from harness.wait import TIMEOUT_S
+from harness.wait import TIMEOUT_S, until
 from harness.xmpp import (
     FAST,
     PING,
@@ -394,6 +394,9 @@ def test_a_message_or_request_creates_the_account(node):
     sender.chat(f"bea@{WEB}", *texts)
     sender.send(f"<presence type='subscribe' to='cay@{WEB}'/>")
     sender.sync()
+    # Before the login, because the periodic check of sessions also asks the service.
+    until(lambda: f"bea@{WEB}" in node.run("user", "list"), "the account")
+    assert node.service.requests.count(("user_exists", "bea")) == 1
     bea = available(node, f"bea@{WEB}", "pass-word")
     assert [bea.body() for _ in texts] == texts
     cay = available(node, f"cay@{WEB}", "pass-word")
@@ -405,7 +408,7 @@ def test_a_message_or_request_creates_the_account(node):
     assert [outcome(sender.message()), outcome(sender.message())] == ["resource-constraint"] * 2
     sender.sync()
     assert f"nobody@{WEB}" not in node.run("user", "list")
-    assert [node.service.requests.count(("user_exists", user)) for user in ("bea", "nobody")] == [1, 1]
+    assert node.service.requests.count(("user_exists", "nobody")) == 1
     room = f"team@conference.{DOMAIN}"
     sender.send(f"<presence to='{room}/local'><x xmlns='{MUC}'/></presence>")
     sender.next("message", skip=("presence",))

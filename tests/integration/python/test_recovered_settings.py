@@ -186,6 +186,7 @@ def test_a_recovery_from_the_last_release_keeps_its_defaults_and_names_them(tmp_
 
     warnings = Node(tmp_path / "other").execute("restore", tmp_path / "backup").stderr
     assert "invitations.by_users: was true, is now false" in warnings
+    assert "federation.dialback: was true, is now not set" in warnings
 
 
 class Repository:

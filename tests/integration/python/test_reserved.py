@@ -20,7 +20,7 @@ CONFIG = f"""
 xmpp.domains = ["{DOMAIN}", "{STAFF}"]
 xmpp.admins = ["{ROOT.jid}"]
 xmpp.hosts = [{{ domain = "{DOMAIN}", admins = ["{KEEPER.jid}"] }}]
-invitations.enabled = true
+invitations = {{ enabled = true, by_users = true }}
 contact.abuse = ["xmpp:abuse@{DOMAIN}", "xmpp:Reports@{DOMAIN}?message", "xmpp:former@{DOMAIN}"]
 contact.security = ["XMPP:Zo%C3%AB@{DOMAIN}", "mailto:mail@{DOMAIN}"]
 contact.support = ["xmpp:help@{ROOMS}?join", "xmpp:support@{DOMAIN}", "xmpp:desk@{DOMAIN}"]

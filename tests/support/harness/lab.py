@@ -231,6 +231,7 @@ class Lab:
                 registration = {{ enabled = true, unlimited_on_loopback = true }}
                 auth.scram_iterations = 4096
                 archive.enabled = {str(archive).lower()}
+                limits = {{ account_stanzas_per_second = 0, account_bytes_per_second = 0 }}
                 log.filter = "info,althing_server={self.level}"
                 [listen]
                 c2s = ["{address}:5222"]

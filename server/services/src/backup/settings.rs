@@ -40,6 +40,8 @@ const DEFAULTS_EDITION: u32 = 1;
 static FORMER_DEFAULTS: LazyLock<Vec<FormerDefault>> = LazyLock::new(|| {
     let until_0_10 = [
         ("commands.confirm", json!(false)),
+        ("compatibility.api_room_defaults", json!(false)),
+        ("federation.dialback", json!(true)),
         ("invitations.by_users", json!(true)),
         ("limits.account_bytes_per_second", json!(0)),
         ("limits.account_stanzas_per_second", json!(0)),
@@ -105,10 +107,13 @@ impl Settings {
         Some(settings)
     }
 
-    /// The recorded value of a kept key, or else the default that it had then.
+    /// The recorded value of a kept key, or else the default that it had then. Null if it had neither.
     #[must_use]
     pub fn value(&self, key: &str) -> Option<&Value> {
-        self.values.get(key).or_else(|| self.former_defaults().remove(key)).or_else(|| DEFAULTS.get(key))
+        static NOT_SET: Value = Value::Null;
+
+        let recorded = self.values.get(key).or_else(|| self.former_defaults().remove(key));
+        recorded.or_else(|| DEFAULTS.get(key)).or_else(|| is_kept(key).then_some(&NOT_SET))
     }
 
     /// The keys that were left to defaults which have changed since, with their values at the time.
@@ -234,8 +239,8 @@ mod tests {
                 let name = format!("{}.{}", section.name, key.name);
                 assert!(key_class(section.name, key.name).is_some(), "{name} has no class");
                 assert!(
-                    !is_kept(&name) || DEFAULTS.contains_key(&name),
-                    "{name} needs a default to be compared with"
+                    !is_kept(&name) || Settings::default().value(&name).is_some(),
+                    "{name} cannot be compared"
                 );
             }
         }

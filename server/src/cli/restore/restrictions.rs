@@ -34,5 +34,8 @@ pub(super) fn name_differences(recorded: Option<&Settings>, current: Option<&Set
 
 /// The value as the operator would write it.
 fn as_toml(value: &Value) -> String {
+    if value.is_null() {
+        return "not set".to_owned();
+    }
     toml::Value::try_from(value).map_or_else(|_| value.to_string(), |value| value.to_string())
 }

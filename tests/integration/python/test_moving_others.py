@@ -238,6 +238,7 @@ def openfire_rows():
             "ofMessageArchive",
             "messageID fromJID fromJIDResource toJID toJIDResource sentDate body stanza isPMforJID",
             (1, ann, "a", room, "Ann", THEN - 1, "of an earlier room", "", None),
+            (8, ann, "a", ben, None, THEN - 1, "between earlier accounts", None, None),
             (2, ann, "a", room, "Ann", THEN + 2003, "both", logged, None),
             (3, ben, "a", room, "Ben", THEN + 3000, "plugin", "", None),
             (4, ann, "a", ben, None, THEN + 4000, "hello", message("chat", f"{ann}/a", ben, "hello"), None),
@@ -280,6 +281,7 @@ def test_users_of_openfire_find_their_data(empty_server, database):
     server, room, url = empty_server, f"team@groups.{DOMAIN}", database.url("postgres")
     report = server.execute("import", url, code=LEFT_BEHIND).stdout
     assert "groups that are not shown" in report and "destroyed rooms" in report
+    assert "an earlier account with the same name" in report
 
     assert can_log_in(server, "cem", "pässwörd世") and not can_log_in(server, "cem", "an outdated one")
     assert all(can_log_in(server, name) for name in ("dan", "pardoned", r"o\27hara"))

@@ -72,16 +72,28 @@ impl Openfire {
         out.skip_many(count, "messages of deleted accounts are not imported")
     }
 
-    /// `names` are the spellings of the user's name.
-    pub(super) fn read_user_archive(&self, names: &[&str], out: &mut Output<'_>) -> Outcome {
+    /// `names` are the spellings of the user's name. The plugin stores messages by address and keeps those of deleted accounts, so
+    /// messages from before the account was `created` are someone else's.
+    pub(super) fn read_user_archive(
+        &self,
+        names: &[&str],
+        created: Option<Timestamp>,
+        out: &mut Output<'_>,
+    ) -> Outcome {
         if !self.database.has_table(ARCHIVE) {
             return Ok(());
         }
         let start = out.archive_start().as_millis().to_string();
-        names.iter().try_for_each(|name| self.read_user_messages(&self.address(name), &start, out))
+        names.iter().try_for_each(|name| self.read_user_messages(&self.address(name), &start, created, out))
     }
 
-    fn read_user_messages(&self, owner: &str, start: &str, out: &mut Output<'_>) -> Outcome {
+    fn read_user_messages(
+        &self,
+        owner: &str,
+        start: &str,
+        created: Option<Timestamp>,
+        out: &mut Output<'_>,
+    ) -> Outcome {
         let receiver = self.private_receiver();
         let is_to_room = self.room_condition();
         // The indexes are only used if each alternative names a column.
@@ -98,12 +110,17 @@ impl Openfire {
              ORDER BY sentdate, id"
         );
         self.database.each_row(out, ARCHIVE, &query, &[&self.domain, owner, start], |out, row| {
+            let stamp = time(row, "sentdate")?;
+            if created.is_some_and(|created| stamp < created) {
+                return out.skip("messages of an earlier account with the same name are not imported");
+            }
+
             let message = user_message(row, owner)?;
             let is_own_id =
                 |child: &Element| child.is("stanza-id", ns::STANZA_ID) && child.attr("by") == Some(owner);
             // Without an id in the stanza, the plugin gives clients the number of the row.
             let id = row.optional("id").filter(|_| !message.children().any(is_own_id)).map(str::to_owned);
-            out.put(Record::Archived { id, stamp: time(row, "sentdate")?, author: None, message })
+            out.put(Record::Archived { id, stamp, author: None, message })
         })
     }
 

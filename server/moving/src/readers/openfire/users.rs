@@ -74,6 +74,7 @@ impl Openfire {
         let database = &self.database;
         // If this fails, the account gets no password.
         names.iter().try_for_each(|name| self.read_lockout(name, out))?;
+        let mut created = None;
         for &name in names {
             database.each_row(
                 out,
@@ -81,7 +82,7 @@ impl Openfire {
                 "SELECT * FROM ofuser WHERE username = $1",
                 &[name],
                 |out, row| {
-                    let created = time(row, "creationdate").ok().filter(|created| created.as_millis() > 0);
+                    created = time(row, "creationdate").ok().filter(|created| created.as_millis() > 0);
                     out.put_all(created.map(Record::Created))?;
                     passwords.read(database, row, names, out)
                 },
@@ -98,7 +99,7 @@ impl Openfire {
         for read in parts {
             out.each(names, |out, name| read(self, name, out))?;
         }
-        self.read_user_archive(names, out)
+        self.read_user_archive(names, created, out)
     }
 
     /// A lockout can have a start and an end. This server has no such times, so only one that is over leaves the account enabled.

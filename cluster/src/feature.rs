@@ -247,6 +247,9 @@ features! {
     /// The events for offline subscribers of rooms have their own quota.
     RoomEventQuota since 10,
 
+    /// The deletions of accounts are listed by domain, and can be forgotten.
+    DeletedNames since 11,
+
     /// The store tells whether a new password ends sessions, and when a directory's password has last changed.
     PasswordChanges since 11,
 }

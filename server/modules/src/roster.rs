@@ -9,16 +9,14 @@ pub(crate) use removal::on_life_cycle;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use althing_base::config::Config;
 use althing_base::rules::contacts::Groups;
 use althing_engine::core::context::NodeContext;
-use althing_engine::core::effect::{Effect, Later, RosterChanged, SessionChange, UserEvent};
+use althing_engine::core::effect::{Effect, Later, SessionChange};
 use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, View, refusal};
 use althing_engine::routing::nodes::account_events;
 use althing_engine::session::state::SessionState;
-use althing_engine::session::state::roster_pushes::{item_element, missed_pushes, push};
+use althing_engine::session::state::roster_pushes::{event, item_element, missed_pushes};
 use althing_proto::jid::BareJid;
 use althing_proto::roster::{RosterChange, RosterError, RosterItem, SubscriptionKind};
 use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition, StanzaError};
@@ -285,19 +283,6 @@ pub(super) fn notify_then(
 /// Returns the effect that notifies the owner's sessions of a change. They update the subscription and send the push.
 pub(super) fn changed_effects(owner: &BareJid, contact: &BareJid, changed: &Changed) -> Effects {
     vec![Effect::Notify { account: owner.clone(), event: event(contact, changed) }]
-}
-
-/// Returns the event that tells the owner's sessions of a change.
-fn event(contact: &BareJid, changed: &Changed) -> UserEvent {
-    let item = changed.outcome.item.as_ref();
-    let push = changed.outcome.push.then(|| push(contact, item, changed.version));
-    UserEvent::Roster(RosterChanged {
-        version: changed.version,
-        contact: contact.clone(),
-        subscription: item.map(|item| item.subscription).unwrap_or_default(),
-        pending: item.and_then(|item| item.pending_in.clone()).map(Bytes::from),
-        push,
-    })
 }
 
 /// Creates a subscription stanza between bare JIDs, as servers send it (§3).

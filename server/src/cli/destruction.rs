@@ -315,6 +315,7 @@ mod tests {
             "ends a session or a credential, which can be created again",
             "user passwd, user revoke, user remove-push, invite revoke, session kick, room kick, api-key revoke, webhook rotate",
         ),
+        ("removes only the record of a deletion", "user release"),
         ("needs an unused server, or keeps the old data", "restore"),
         ("leaves the events in the log", "webhook skip, plugin skip"),
         ("hands the data over", "drain, cluster replicas, cluster remove, database take-over"),

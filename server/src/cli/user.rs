@@ -13,7 +13,7 @@ use althing_admin::control::protocol::{DataUsage, Reached, Request, USERS};
 use althing_admin::control::users::UserDetails;
 use althing_admin::operations::users::get::{GetUser, User};
 use althing_admin::operations::users::list::{ListUsers, ListedUser};
-use althing_admin::operations::users::{BoundPerson, LinkState, UserBinding, UserHold};
+use althing_admin::operations::users::{BoundPerson, LinkState, ReleaseName, UserBinding, UserHold};
 use althing_admin::operations::values::Limit;
 use althing_base::config::decode_text;
 use althing_base::rules::passwords;
@@ -58,6 +58,8 @@ pub(super) enum UserCommand {
     Delete(super::delete_user::DeleteArgs),
     /// Delete an account, and remove what its user has written in rooms and to other users of this server
     Erase(super::erase::EraseArgs),
+    /// Forget that an account was deleted, so that anyone who may register can choose its name
+    Release(AccountQuery),
     /// Remove one message from a user's archive, and from the other party's archive on this server
     RemoveMessage(super::erase::UserMessageArgs),
     /// Disable an account: close its sessions and block logins until it is enabled again
@@ -182,6 +184,7 @@ pub(super) fn user(command: UserCommand) -> anyhow::Result<()> {
         UserCommand::Show(args) => args.config.with(|access| show(access, &args)),
         UserCommand::Delete(args) => super::delete_user::delete(&args),
         UserCommand::Erase(args) => super::erase::erase(&args),
+        UserCommand::Release(account) => release(&account),
         UserCommand::RemoveMessage(args) => super::erase::remove_user_message(&args),
         UserCommand::ResetLink(args) => super::reset_link::create(args),
         UserCommand::Devices(args) => super::devices::list(&args),
@@ -365,6 +368,12 @@ fn usage_table(data: &[DataUsage]) -> String {
     let total = data.iter().fold((0, 0), |(rows, bytes), of| (rows + of.rows, bytes + of.bytes));
     let rows = data.iter().map(|of| row(&of.data, of.rows, of.bytes));
     table(&["DATA", "ROWS", "BYTES"], rows.chain([row("total", total.0, total.1)]))
+}
+
+fn release(AccountQuery { config, jid, format }: &AccountQuery) -> anyhow::Result<()> {
+    let release = config.with(|access| access.run(&ReleaseName { user: jid.clone() }))?;
+    ensure!(release.changed, "{jid}: no deletion is recorded for this name");
+    format.confirm(&json!({"jid": jid, "result": "released"}), format_args!("{jid}: released"))
 }
 
 fn disable(AccountQuery { config, jid, format }: &AccountQuery) -> anyhow::Result<()> {

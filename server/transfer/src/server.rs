@@ -53,6 +53,11 @@ pub trait Server {
         Ok(true)
     }
 
+    /// Whether all nodes can forget the deletion of an account.
+    fn has_deleted_names(&mut self) -> anyhow::Result<bool> {
+        Ok(true)
+    }
+
     /// Whether all nodes know plug-ins.
     fn has_plugins(&mut self) -> anyhow::Result<bool> {
         Ok(true)

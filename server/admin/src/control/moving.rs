@@ -13,7 +13,7 @@ use althing_modules::rooms;
 use althing_services::missing_keys;
 use althing_storage::{
     Change, Command, DropUploads, ExtendedAction, GetUploads, ImportAction, ImportBindings, ImportData,
-    ImportNodeOptions, ImportProvisioned, Imported, LifeCycle, Query, UpdateImport,
+    ImportNodeOptions, ImportProvisioned, Imported, LifeCycle, Query, SetPastDeletion, UpdateImport,
 };
 #[doc(inline)]
 pub use althing_transfer::{HostSettings, ImportSettings};
@@ -37,7 +37,7 @@ fn check_version(node: &NodeContext, since: u16) -> anyhow::Result<()> {
 pub(super) fn is_for_import(query: &Query) -> bool {
     matches!(query, Query::GetImportState(_) | Query::ListImportMarks(_) | Query::CheckImportMarks(_))
         || matches!(query.name(), "GetBindings" | "FindPerson" | "HaveIdsAgreed" | "IsGroupVisible")
-        || query.name() == "GetAddedNodeOptions"
+        || matches!(query.name(), "GetAddedNodeOptions" | "GetHistoryAtDeletion")
         || matches!(query, Query::GetAccount(_) | Query::ListAccounts(_) | Query::GetGroupMembers(_))
         || matches!(query, Query::ListDeletions(_) | Query::CheckPeer(_) | Query::LoadUngroupedRoster(_))
         || matches!(query, Query::ListPlugins(_) | Query::GetPluginValue(_))
@@ -84,6 +84,10 @@ pub(super) async fn import(node: &Arc<NodeContext>, command: &[u8]) -> anyhow::R
     }
     if let Some(change) = ImportBindings::of(&command) {
         return Ok(Answer::Imported { outcomes: run(node, change.clone()).await? });
+    }
+    if let Some(change) = SetPastDeletion::of(&command) {
+        run(node, change.clone()).await?;
+        return Ok(Answer::Imported { outcomes: Vec::new() });
     }
     let offered = node.stream_config();
     let (outcomes, steps): (_, Vec<_>) = match command {

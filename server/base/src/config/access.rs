@@ -98,6 +98,9 @@ section! {
         /// Account names that only administrators can give out, such as `postmaster`, or `info@example.org` for one domain. In a name,
         /// `*` stands for any text and `?` for one character. Existing accounts are not affected.
         reserved_names: Vec<String> = Vec::new() => Kept, Reload;
+        /// Whether a new user can choose the name of a deleted account, and so get the messages that are still sent to it. For
+        /// development and tests: operators and back ends can always assign such a name.
+        reuse_names: bool = false => Kept, Reload;
     }
 }
 

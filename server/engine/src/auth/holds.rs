@@ -11,7 +11,7 @@ use althing_storage::{
     SuspensionReason,
 };
 
-use super::{life_cycle, sign_on};
+use super::{deleted_names, life_cycle, sign_on};
 use crate::core::context::NodeContext;
 use crate::session::ending::Ended;
 
@@ -96,8 +96,10 @@ pub async fn clear(
     Ok(remaining)
 }
 
-/// Runs `change`, which clears the directory's hold.
-pub async fn link_entry(node: &NodeContext, change: LinkAccount) -> Result<bool, StorageError> {
+/// Runs `change`, which creates a missing account and clears the directory's hold.
+pub async fn link_entry(node: &Arc<NodeContext>, change: LinkAccount) -> Result<bool, StorageError> {
+    deleted_names::prepare_reuse(node, &change.user).await?;
+
     match node.storage.engine.supports(Feature::Holds) {
         true => node.storage.run(LinkEntry(change)).await,
         false => node.storage.run(change).await,

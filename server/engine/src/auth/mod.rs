@@ -1,6 +1,7 @@
 //! Accounts and credentials: creating, changing and checking them. Password hashing does not run on the threads of the sessions.
 
 pub mod anonymous;
+pub mod deleted_names;
 pub mod devices;
 #[doc(hidden)]
 pub mod holds;

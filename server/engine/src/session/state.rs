@@ -104,6 +104,8 @@ pub struct SessionState {
     rooms: rooms::Rooms,
     /// Receivers, contacts and rooms on other servers.
     remote: remote::Remote,
+    /// Whether an earlier account with this name was deleted.
+    pub(super) has_reused_name: bool,
     /// Tells the client's repetitions from its resends.
     pub(crate) sent_messages: sent_messages::SharedSentMessages,
 }
@@ -149,6 +151,7 @@ impl SessionState {
             reception: PendingMessageMode::default(),
             rooms: rooms::Rooms::default(),
             remote: remote::Remote::default(),
+            has_reused_name: false,
             sent_messages: Arc::default(),
         }
     }

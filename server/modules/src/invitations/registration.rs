@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use althing_base::metrics::Registration;
 use althing_cluster::boxed;
+use althing_engine::auth::deleted_names::{self, Applicant};
 use althing_engine::auth::policy::{Ability, allows};
 use althing_engine::auth::{CreateError, derive};
 use althing_engine::core::context::NodeContext;
@@ -18,7 +19,7 @@ use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
 use althing_storage::{
     Account, GetAccount, Invitation, InvitationHash, InvitationPurpose, InvitationRefusal,
-    RegisterDisabledInvitee, RegisterInvitee, ResetLink,
+    RegisterDisabledInvitee, RegisterInvitee, ResetLink, StorageError,
 };
 
 use super::{InvitationError, Token, find_open, id_of, is_reserved, may_give_away, reset, team};
@@ -163,7 +164,25 @@ async fn is_taken(
     Ok(!allows(node, user, Ability::CreateByName)
         || (is_reserved_address(node, user) && !may_be_reserved)
         || node.storage.ask(GetAccount { user: user.clone() }).await?.is_some()
+        || is_retired(node, invitation, user).await?
         || (!is_prescribed && is_reserved(node, user).await?))
+}
+
+/// Whether `user` is the name of a deleted account, which `invitation` cannot pass on. That needs an operator or administrator who has
+/// put the name into the invitation after the deletion.
+pub(super) async fn is_retired(
+    node: &NodeContext,
+    invitation: &Invitation,
+    user: &BareJid,
+) -> Result<bool, StorageError> {
+    let may_assign =
+        invitation.creator.as_ref().is_none_or(|creator| node.is_admin_of(creator, user.domain().as_str()));
+    let applicant = if may_assign && invitation.user.is_some() {
+        Applicant::Assigned(invitation.created)
+    } else {
+        Applicant::Anyone
+    };
+    deleted_names::is_retired(node, user, applicant).await
 }
 
 /// Stores the account, notifies the inviter (XEP-0401 §5.5), and adds the user to the groups.

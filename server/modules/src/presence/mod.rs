@@ -1,13 +1,15 @@
 //! RFC 6121 §3 and §4: presence and subscriptions.
 //!
-//! | file              | content                                                            |
-//! |-------------------|--------------------------------------------------------------------|
-//! | `update.rs`       | initial presence, changes, unavailable presence (§4.2, §4.4, §4.5) |
-//! | `directed.rs`     | presence to one address (§4.6)                                     |
-//! | `probe.rs`        | answers to presence probes (§4.3)                                  |
-//! | `subscription.rs` | subscriptions between two accounts (§3)                            |
+//! | file                 | content                                                            |
+//! |----------------------|--------------------------------------------------------------------|
+//! | `update.rs`          | initial presence, changes, unavailable presence (§4.2, §4.4, §4.5) |
+//! | `directed.rs`        | presence to one address (§4.6)                                     |
+//! | `probe.rs`           | answers to presence probes (§4.3)                                  |
+//! | `subscription.rs`    | subscriptions between two accounts (§3)                            |
+//! | `former_contacts.rs` | subscriptions that remote servers keep for a deleted account       |
 
 mod directed;
+mod former_contacts;
 mod probe;
 pub(crate) mod subscription;
 mod update;
@@ -91,6 +93,15 @@ impl Module for Presence {
             (Pass::Account(account), PresenceType::Error) => subscription::failed(packet, account, view),
             (Pass::Account(account), PresenceType::Probe) => probe::of_account(packet, account, view),
             (Pass::Inbound, PresenceType::Probe) => probe::of_session(packet, view),
+            (Pass::Inbound, PresenceType::Available | PresenceType::Unavailable) => {
+                former_contacts::inbound(packet, presence, view)
+            }
+            // Only an inherited subscription could get this probe a response.
+            (Pass::Outbound, PresenceType::Probe)
+                if packet.stanza.to().is_some_and(|to| former_contacts::may_include(view, to)) =>
+            {
+                Outcome::Done(Vec::new())
+            }
             _ => Outcome::Pass,
         }
     }

@@ -15,6 +15,7 @@ use althing_proto::roster::{
 use althing_proto::stanza::{PresenceType, Stanza, StanzaCondition, StanzaError};
 use althing_storage::{ChangeRoster, GetAccount, GetRosterItem, LoadRoster, StorageError};
 
+use super::former_contacts;
 use crate::pubsub::last_items_for;
 use crate::roster::{changed_effects, notify_then, roster_error, storage_failed, subscription_stanza};
 use crate::{invitations, push};
@@ -37,10 +38,22 @@ pub(super) fn outbound(packet: &Packet, kind: PresenceType, view: &View<'_>) -> 
     {
         return Outcome::refuse(packet, error);
     }
+    let may_inherit = kind == SubscriptionKind::Subscribe && former_contacts::may_include(view, &contact);
     let (node, packet) = (Arc::clone(view.node), packet.clone());
     Outcome::later(async move {
+        let mut cancellation = None;
+        if may_inherit {
+            match former_contacts::cancellation(&node, &owner, &contact).await {
+                Ok(stanza) => cancellation = stanza.map(Effect::Route),
+                Err(error) => return storage_failed(&packet, &error),
+            }
+        }
+
         match send(&node, &owner, &contact, kind, stanza).await {
-            Ok(Ok(effects)) => effects,
+            Ok(Ok(mut effects)) => {
+                effects.splice(0..0, cancellation);
+                effects
+            }
             Ok(Err(error)) => refusal(&packet, roster_error(error)),
             Err(error) => storage_failed(&packet, &error),
         }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
+use althing_engine::auth::deleted_names;
 use althing_engine::auth::policy::{Ability, allows};
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
@@ -46,12 +47,18 @@ pub(crate) fn domain_is_full() -> StanzaError {
     StanzaError::new(StanzaCondition::NotAllowed, text)
 }
 
-/// Checks that the domain of `user` may have another account. Anonymous users do not count.
+/// Checks that the domain of `user` may have another account. Anonymous users do not count. If the name is that of a
+/// deleted account, this also ends the subscriptions that the new one would inherit.
 ///
 /// # Errors
 /// It has reached its limit, or the store does not respond.
 #[doc(hidden)]
-pub async fn permit_account(node: &NodeContext, user: &BareJid) -> Result<AccountPermit, AccountLimitError> {
+pub async fn permit_account(
+    node: &Arc<NodeContext>,
+    user: &BareJid,
+) -> Result<AccountPermit, AccountLimitError> {
+    deleted_names::prepare_reuse(node, user).await?;
+
     let domain = user.domain().as_str();
     let limit = node.config().settings_of(domain).max_accounts;
     if limit == 0 {

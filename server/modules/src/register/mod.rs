@@ -21,6 +21,7 @@ use std::sync::Arc;
 use althing_base::config::Config;
 use althing_base::metrics::Registration;
 use althing_base::runtime::rate_limit::{Limiter, Rate, network};
+use althing_engine::auth::deleted_names::{self, Applicant};
 use althing_engine::auth::policy::{Ability, allows};
 use althing_engine::auth::sources::MANAGED_ELSEWHERE;
 use althing_engine::auth::{CreateError, create_account, derive};
@@ -291,7 +292,8 @@ async fn register(
 /// Plug-ins are not asked about a name that is taken, so it gets the same answer as a reserved one.
 async fn is_taken(node: &NodeContext, user: &BareJid) -> Result<bool, CreateError> {
     Ok(invitations::is_reserved(node, user).await?
-        || node.storage.ask(GetAccount { user: user.clone() }).await?.is_some())
+        || node.storage.ask(GetAccount { user: user.clone() }).await?.is_some()
+        || deleted_names::is_retired(node, user, Applicant::Anyone).await?)
 }
 
 /// Creates an account that cannot log in until somebody enables it.

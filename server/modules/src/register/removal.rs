@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use althing_cluster::boxed;
+use althing_engine::auth::deleted_names;
 use althing_engine::auth::life_cycle::notify_modules;
 use althing_engine::auth::policy::{Ability, allows};
-use althing_engine::auth::sources::record_deletion;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, UserEvent};
 use althing_engine::core::module::AccountChange;
@@ -13,6 +13,8 @@ use althing_engine::routing;
 use althing_engine::session::forgetting;
 use althing_proto::jid::BareJid;
 use althing_storage::{GetAccount, LifeCycle, StorageError, current_cause, with_cause};
+
+use crate::upload::CHECK_USER_PREFIX;
 
 /// Removes an account for an operator or administrator. First its sessions end on all nodes. Then its contacts are notified that
 /// the subscriptions have ended, and the account is deleted with all its data. Returns `false` if there is no such account.
@@ -46,8 +48,12 @@ pub(super) async fn remove(node: &Arc<NodeContext>, user: &BareJid) -> Result<bo
     if node.storage.ask(GetAccount { user: user.clone() }).await?.is_none() {
         return Ok(false);
     }
-    // Before the deletion, because an app reconnects as soon as its session has ended.
-    boxed::future(record_deletion(node, user)).await?;
+
+    // Anonymous logins and health checks have random names, which nobody writes to afterwards.
+    if allows(node, user, Ability::Persist) && !user.as_str().starts_with(CHECK_USER_PREFIX) {
+        // Before the deletion, because an app reconnects as soon as its session has ended.
+        boxed::future(deleted_names::record(node, user)).await?;
+    }
 
     let follow_ups =
         notify_modules(node, AccountChange { user, change: LifeCycle::Deleted, by: None }).await?;

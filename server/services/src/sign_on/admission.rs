@@ -10,6 +10,7 @@ use tracing::{info, warn};
 
 use althing_base::config::OidcSource;
 use althing_cluster::feature::Feature;
+use althing_engine::auth::deleted_names::{self, Applicant};
 use althing_engine::auth::holds::{self, Standing};
 use althing_engine::auth::life_cycle;
 use althing_engine::auth::policy::{Ability, allows, privilege_of};
@@ -127,9 +128,9 @@ async fn find(
     node.storage.ask(FindPerson { domain: source.domain.clone(), person }).await
 }
 
-/// Finds the person's account, and changes nothing.
+/// Finds the person's account, and neither creates nor changes it.
 async fn choose(
-    node: &NodeContext,
+    node: &Arc<NodeContext>,
     source: &OidcSource,
     verified: &Verified,
 ) -> Result<(BareJid, Claim), Obstacle> {
@@ -172,7 +173,7 @@ fn names_of<'a>(source: &OidcSource, verified: &'a Verified) -> Vec<&'a str> {
 
 /// Decides about the account for which provisioning has the person's id. `None` leaves the decision to the name.
 async fn claim_by_id(
-    node: &NodeContext,
+    node: &Arc<NodeContext>,
     source: &OidcSource,
     verified: &Verified,
     user: &BareJid,
@@ -203,7 +204,7 @@ async fn claim_by_id(
 }
 
 async fn claim_by_name(
-    node: &NodeContext,
+    node: &Arc<NodeContext>,
     source: &OidcSource,
     verified: &Verified,
     user: &BareJid,
@@ -259,7 +260,7 @@ fn claim_open(
 
 /// Decides about a name without a binding.
 async fn claim_unbound(
-    node: &NodeContext,
+    node: &Arc<NodeContext>,
     source: &OidcSource,
     verified: &Verified,
     user: &BareJid,
@@ -283,6 +284,17 @@ async fn claim_unbound(
     };
     if !exists && !is_claimable(node, user) {
         return Err(needs_adoption(user, "is a reserved name"));
+    }
+    // A name for which the provider does not vouch may be the person's own choice.
+    if !exists
+        && names_of(source, verified).is_empty()
+        && deleted_names::is_retired(node, user, Applicant::Person(&verified.person)).await?
+    {
+        let cure = format!(
+            "If this person should get the name, run `althing user release {user}`. To let the provider assign such names, set \
+             user_claim in sources.oidc to a claim that users cannot edit."
+        );
+        return Err(refused(user, "is the name of a deleted account", &cure));
     }
     if !exists {
         return permit_account(node, user).await.map(Claim::New).map_err(|error| match error {

@@ -222,10 +222,12 @@ fn configuration(
     // Test suites and load tests send faster than people.
     sections.push(("rooms", section(vec![("messages_per_minute", 0.into())])));
     sections.push(("offline", section(vec![("strangers_per_hour", 0.into())])));
+    // Test suites register and delete the same accounts in every run.
+    let mut registration = vec![("reuse_names", true.into())];
     if args.registration {
-        let keys = vec![("enabled", true.into()), ("unlimited_on_loopback", true.into())];
-        sections.push(("registration", section(keys)));
+        registration.extend([("enabled", true.into()), ("unlimited_on_loopback", true.into())]);
     }
+    sections.push(("registration", section(registration)));
     Ok(sections.into_iter().map(|(name, section)| (name.to_owned(), section)).collect())
 }
 

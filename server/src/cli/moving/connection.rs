@@ -85,6 +85,10 @@ impl Server for Connection {
         knows(self, storage::ListPastRestores.into())
     }
 
+    fn has_deleted_names(&mut self) -> anyhow::Result<bool> {
+        knows(self, storage::GetHistoryAtDeletion { user: BareJid::new("invalid")? }.into())
+    }
+
     fn has_plugins(&mut self) -> anyhow::Result<bool> {
         knows(self, storage::ListPlugins.into())
     }

@@ -144,6 +144,8 @@ added! {
         1561 PinInvitationRooms since AcceptedInvitations;
         1520 NoteTokenLogin since TokenHistory;
         1521 RecordDeletion since TokenHistory;
+        1522 SetPastDeletion since DeletedNames;
+        1523 ForgetDeletions since DeletedNames;
         1740 ReplacePassword since PasswordChanges;
         1741 RotatePassword since PasswordChanges;
         1742 NotePasswordTime since PasswordChanges;
@@ -170,6 +172,8 @@ added! {
         1500 ListPastRestores since PastRestores;
         1560 GetPinnedRooms since AcceptedInvitations;
         1520 GetTokenHistory since TokenHistory;
+        1521 GetHistoryAtDeletion since DeletedNames;
+        1522 ListDeletedNames since DeletedNames;
         1740 GetDirectoryPasswords since PasswordChanges;
         65000 GetSample since LargeMessages, if test;
     }

@@ -47,8 +47,10 @@ pub use keys::{CompleteKeys, GetMissingKeys};
 pub use restores::{ListPastRestores, PastRestore};
 pub use rooms::RoomData;
 pub(crate) use rooms::{end_imported_room, find_imported_message, forget_imported_messages};
-#[doc(hidden)]
-pub use token_history::{GetTokenHistory, NoteTokenLogin, PastDeletion, RecordDeletion, TokenHistory};
+pub use token_history::{
+    ForgetDeletions, GetHistoryAtDeletion, GetTokenHistory, ListDeletedNames, NoteTokenLogin, PastDeletion,
+    RecordDeletion, SetPastDeletion, TokenHistory,
+};
 pub use updates::{
     ImportAction, ImportMark, ImportPlace, ImportUpdate, ListImportMarks, UpdateImport, import_digest,
 };

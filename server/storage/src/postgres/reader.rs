@@ -54,6 +54,7 @@ fn is_shallow(query: &Query) -> bool {
             Some(
                 AddedQuery::GetSignOn(_)
                     | AddedQuery::GetTokenHolder(_)
+                    | AddedQuery::GetTokenHistory(_)
                     | AddedQuery::GetBindings(_)
                     | AddedQuery::GetDeactivation(_)
                     | AddedQuery::GetGroupReports(_)

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 
-use althing_engine::auth::life_cycle;
+use althing_engine::auth::{deleted_names, life_cycle};
 use althing_engine::core::context::NodeContext;
 use althing_services::events;
 use althing_storage::{LifeCycle, ListAccounts, StorageError, StoredDomain, SwapDomain};
 
 use super::{Known, configured, contents, parse_name, swap};
+use crate::operations::parse_address;
 use crate::operations::prelude::*;
 use crate::operations::values::{decode_cursor, encode_cursor};
 
@@ -82,6 +83,9 @@ impl Operation for RemoveDomain {
             return Err(Error::conflict(format!(
                 "{name} has {kinds}: delete them with purge (--purge), or keep them with keep_data (--keep-data)"
             )));
+        }
+        if self.purge {
+            Box::pin(deleted_names::release_domain(call.node, &parse_address(&name)?.into_bare())).await?;
         }
         if kept.is_empty() {
             // The removal records the end of the event log, which has to include all events of the domain.

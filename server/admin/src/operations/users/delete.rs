@@ -19,7 +19,8 @@ const API_WAIT: Duration = Duration::from_secs(10);
 /// The user's sessions end, the contacts are notified, and the data of the account is deleted. The user's messages stay in rooms
 /// and in the archives of others: `erase_user` removes them too. For a large account, deletion continues after the response:
 /// repeat the request until `waiting_for` is null. It is not an error if the user does not exist. Rooms and pubsub nodes that
-/// others can use stay without an owner, unless you call `transfer_ownership` first.
+/// others can use stay without an owner, unless you call `transfer_ownership` first. Nobody can register the name afterwards,
+/// unless you call `release_name`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteUser {
@@ -32,7 +33,7 @@ pub struct DeleteUser {
 pub struct UserDeletion {
     /// False if there was no such user.
     pub changed: bool,
-    /// The step that the deletion is waiting for. Null if the user is gone, and the name can be used again.
+    /// The step that the deletion is waiting for. Null if the user is gone, and `put_user` can assign the name again.
     pub waiting_for: Option<String>,
 }
 

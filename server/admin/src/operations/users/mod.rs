@@ -22,6 +22,7 @@ mod ownership;
 mod purge_messages;
 #[doc(hidden)]
 pub mod put;
+mod release_name;
 mod remove_message;
 mod remove_push;
 mod revoke_devices;
@@ -53,6 +54,7 @@ pub use ownership::{GetOwnership, OwnedItem, Ownership, TransferOwnership};
 pub use purge_messages::{PurgePendingMessages, PurgedMessages};
 pub use put::UserAction;
 pub(super) use put::permit;
+pub use release_name::{NameRelease, ReleaseName};
 pub use remove_message::RemoveUserMessage;
 pub use remove_push::{RemovePush, RemovedPush};
 pub use revoke_devices::{RevokeDevices, RevokedDevices};
@@ -68,6 +70,7 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<list::ListUsers>(),
     Entry::of::<get::GetUser>(),
     Entry::of::<DeleteUser>(),
+    Entry::of::<ReleaseName>(),
     Entry::of::<EraseUser>(),
     Entry::of::<PreviewErasure>(),
     Entry::of::<ExportUser>(),

@@ -38,7 +38,7 @@ use althing_storage::{
 
 use super::holds::{self, Standing};
 use super::policy::{Ability, allows, has_guest_name};
-use super::{PasswordCheck, life_cycle, login_bar, sign_on, source_grant};
+use super::{PasswordCheck, deleted_names, life_cycle, login_bar, sign_on, source_grant};
 use crate::core::context::NodeContext;
 use crate::routing::new_accounts::Lookup;
 use holder::Holder;
@@ -46,8 +46,6 @@ use holder::Holder;
 #[doc(hidden)]
 pub use althing_sources::oidc;
 pub use althing_sources::{Entry, Reader, Step, StepResult, user_attributes};
-#[doc(hidden)]
-pub use old_tokens::record_deletion;
 
 /// Lookups of recipients that one source gets at the same time. Strangers can cause them, so logins have their own limit.
 const LOOKUPS_AT_ONCE: usize = 4;
@@ -227,11 +225,6 @@ impl Source {
         self.issuer_for(Some(secret)).is_some()
     }
 
-    /// `secret`, if it is a token that alone decides that its user exists.
-    fn token_that_creates<'a>(&self, secret: &'a Secret) -> Option<&'a Secret> {
-        (!self.has_lookups()).then_some(secret)
-    }
-
     /// The issuer, if it has to check `secret`. Beside another source it gets what has the form of a token, so that a token
     /// never counts as a wrong password there.
     fn issuer_for(&self, secret: Option<&Secret>) -> Option<&Issuer> {
@@ -356,7 +349,8 @@ impl Source {
         }
     }
 
-    /// As [`Source::admit`]. A token must also be from the account's holder, and a directory's password earns a device token.
+    /// As [`Source::admit`]. A token must also be from the account's holder and newer than the name's last deletion, and a
+    /// directory's password earns a device token.
     async fn admit_login(
         &self,
         node: &Arc<NodeContext>,
@@ -364,14 +358,18 @@ impl Source {
         secret: &Secret,
         found: Found,
     ) -> Result<PasswordCheck, StorageError> {
-        let token = self.token_that_creates(secret);
-        let mut check = self.admit(node, user, found.entry.clone(), token).await?;
+        if self.takes_as_token(secret) && old_tokens::predates_deletion(node, user, secret).await? {
+            info!(jid = %user, "account deleted after its token was issued, login refused");
+            return Ok(PasswordCheck::new(PasswordVerdict::Barred(AccountRestriction::Disabled), true));
+        }
+
+        let mut check = self.admit(node, user, found.entry.clone()).await?;
         // A new password ends the old one's sessions now, so that the next synchronization does not end this one with them.
         if check.verdict == PasswordVerdict::Right
             && self.is_directory()
             && boxed::future(password_changes::note(node, &[(user, found.password_time)])).await? > 0
         {
-            check = boxed::future(self.admit(node, user, found.entry, token)).await?;
+            check = boxed::future(self.admit(node, user, found.entry)).await?;
         }
         if check.verdict != PasswordVerdict::Right || !node.storage.engine.supports(Feature::SignOn) {
             return Ok(check);
@@ -390,9 +388,7 @@ impl Source {
             Holder::Other => false,
         };
         if is_holder {
-            if let Some(token) = token {
-                old_tokens::note_login(node, user, token).await?;
-            }
+            old_tokens::note_login(node, user, secret).await?;
             let grant = check.grant.map(|grant| source_grant(grant, None));
             return Ok(PasswordCheck { grant, ..check });
         }
@@ -405,14 +401,12 @@ impl Source {
         self.is_directory() && node.storage.has_directories()
     }
 
-    /// The verdict for a user whom the source has accepted, and who has the entry with this id. Creates a missing account,
-    /// unless `token` is older than its deletion.
+    /// The verdict for a user whom the source has accepted, and who has the entry with this id. Creates a missing account.
     async fn admit(
         &self,
         node: &Arc<NodeContext>,
         user: &BareJid,
         entry: Vec<u8>,
-        token: Option<&Secret>,
     ) -> Result<PasswordCheck, StorageError> {
         let mut had_left = false;
         if self.has_links(node) {
@@ -435,12 +429,6 @@ impl Source {
         }
         let mut access = node.storage.ask(GetAccess { user: user.clone() }).await?;
         if access.is_none() {
-            if let Some(token) = token
-                && old_tokens::predates_deletion(node, user, token).await?
-            {
-                info!(jid = %user, "account deleted after its token was issued, login refused");
-                return Ok(PasswordCheck::new(PasswordVerdict::Barred(AccountRestriction::Disabled), true));
-            }
             create_account(node, user).await?;
             access = node.storage.ask(GetAccess { user: user.clone() }).await?;
         }
@@ -455,7 +443,9 @@ impl Source {
 }
 
 /// Creates an account without keys, unless another node has just done so.
-async fn create_account(node: &NodeContext, user: &BareJid) -> Result<(), StorageError> {
+async fn create_account(node: &Arc<NodeContext>, user: &BareJid) -> Result<(), StorageError> {
+    deleted_names::prepare_reuse(node, user).await?;
+
     let account = Account { credentials: Credentials::default(), created: node.now() };
     if node.storage.run(CreateAccount { user: user.clone(), account }).await? {
         info!(jid = %user, "account created for a user from an account source");
@@ -483,7 +473,7 @@ pub async fn provide(node: &Arc<NodeContext>, user: &BareJid) -> Lookup {
         Err(step) if step.result == StepResult::Refused => return Lookup::Missing,
         Err(_) => return Lookup::Unavailable,
     };
-    match boxed::future(source.admit(node, user, entry, None)).await {
+    match boxed::future(source.admit(node, user, entry)).await {
         Ok(_) => Lookup::Exists,
         Err(error) => {
             warn!(%error, "cannot create the account of a user from an account source");
@@ -535,10 +525,7 @@ pub async fn explain_login(
         }
     }
     let state = holds::read_one(node, user).await?;
-    if state.is_none()
-        && let Some(token) = source.as_ref().and_then(|source| source.token_that_creates(&password))
-        && old_tokens::predates_deletion(node, user, token).await?
-    {
+    if is_token && old_tokens::predates_deletion(node, user, &password).await? {
         steps.push(Step::refused("account", "it was deleted after this token was issued", old_tokens::CURE));
         return Ok(steps);
     }

@@ -1,4 +1,4 @@
-//! Keeps a token from creating an account again that was deleted after the token was issued.
+//! Refuses a token that was issued before its account was deleted, so that it neither creates the account again nor opens the next one.
 //!
 //! Back ends for ejabberd often omit `iat` (RFC 7519 §4.1.6). Such a token's time of issue is estimated from its expiry and from the
 //! lifetime of the tokens that the account has used. The estimate is never later than a login with that token.
@@ -9,19 +9,15 @@ use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_proto::sasl::oauth::unverified_claims;
-use althing_proto::stanza_id::StanzaId;
 use althing_storage::{
-    GetTokenHistory, GetTokenHolder, NoteTokenLogin, PastDeletion, Person, RecordDeletion, StorageError,
-    TokenHistory,
+    GetAccount, GetHistoryAtDeletion, GetTokenHistory, NoteTokenLogin, Person, StorageError, TokenHistory,
 };
 
-use super::{AccountSources, holder};
-use crate::auth::policy::{Ability, allows};
+use super::holder;
 use crate::core::context::NodeContext;
 
 /// The advice for a token that [`predates_deletion`].
-pub(super) const CURE: &str =
-    "A new token creates it again. If new tokens are refused too, add `iat` to them.";
+pub(super) const CURE: &str = "The user needs a new token. If new tokens are refused too, add `iat` to them, or run `althing user release USER`.";
 
 /// A deletion that is dated further ahead was recorded by a wrong clock, and would lock its name until then.
 const MAX_CLOCK_LEAD_MS: u64 = 3_600_000;
@@ -47,29 +43,6 @@ impl Times {
 /// A NumericDate (RFC 7519 §2), which may have a fraction.
 fn milliseconds(claims: &Map<String, Value>, name: &str) -> Option<u64> {
     claims.get(name)?.as_f64().map(|seconds| (seconds * 1000.0) as u64)
-}
-
-fn digest(person: &Person) -> StanzaId {
-    StanzaId::derived(b"token holder", &[person.issuer.as_bytes(), person.id.as_bytes()])
-}
-
-/// Records that the account of `user` is about to be deleted, if a token could create it again.
-///
-/// # Errors
-/// The error of the store.
-pub async fn record_deletion(node: &NodeContext, user: &BareJid) -> Result<(), StorageError> {
-    let source = node.state::<AccountSources>().find(user.domain().as_str());
-    let tokens_create_accounts = source.is_some_and(|source| !source.has_lookups());
-    if !tokens_create_accounts
-        || !allows(node, user, Ability::Persist)
-        || !node.storage.engine.supports(Feature::TokenHistory)
-    {
-        return Ok(());
-    }
-
-    let holder = node.storage.ask(GetTokenHolder { user: user.clone() }).await?;
-    let deletion = PastDeletion { time: node.now(), holder: holder.as_ref().map(digest) };
-    node.storage.run(RecordDeletion { user: user.clone(), deletion }).await
 }
 
 /// Records a login whose token could later pass as new: it has no time of issue, or one in the future.
@@ -109,12 +82,34 @@ pub(super) async fn predates_deletion(
     }
 
     let history = node.storage.ask(GetTokenHistory { user: user.clone() }).await?;
-    let person = holder::person_of(node, user, token).as_ref().map(digest);
-    Ok(is_old(history, Times::of(token), person, node.now().as_millis()))
+    if history.deletion.is_none() {
+        return Ok(false);
+    }
+
+    let history = as_of_deletion(node, user, history).await?;
+    let person = holder::person_of(node, user, token);
+    Ok(is_old(history, Times::of(token), person.as_ref(), node.now().as_millis()))
+}
+
+/// Removes the logins of the next account from `history`, because they would make its own tokens look old.
+async fn as_of_deletion(
+    node: &NodeContext,
+    user: &BareJid,
+    history: TokenHistory,
+) -> Result<TokenHistory, StorageError> {
+    if node.storage.engine.supports(Feature::DeletedNames)
+        && let Some(earlier) = node.storage.ask(GetHistoryAtDeletion { user: user.clone() }).await?
+    {
+        return Ok(earlier);
+    }
+
+    // The deletion is from before protocol version 11, so a time of issue can be from either account.
+    let has_account = node.storage.ask(GetAccount { user: user.clone() }).await?.is_some();
+    Ok(if has_account { TokenHistory { future_issue_ms: 0, ..history } } else { history })
 }
 
 /// PURE: whether a token with these times, for this person, is older than the last deletion.
-fn is_old(history: TokenHistory, times: Times, person: Option<StanzaId>, now_ms: u64) -> bool {
+fn is_old(history: TokenHistory, times: Times, person: Option<&Person>, now_ms: u64) -> bool {
     let Some(deletion) = history.deletion else { return false };
     let deleted = deletion.time.as_millis();
     if deleted > now_ms.saturating_add(MAX_CLOCK_LEAD_MS) {
@@ -122,7 +117,7 @@ fn is_old(history: TokenHistory, times: Times, person: Option<StanzaId>, now_ms:
     }
 
     // An operator deletes an account to pass its name on, and the new holder may have a token already.
-    if deletion.holder.zip(person).is_some_and(|(holder, person)| holder != person) {
+    if person.is_some_and(|person| deletion.was_of(person) == Some(false)) {
         return false;
     }
 
@@ -137,18 +132,19 @@ fn is_old(history: TokenHistory, times: Times, person: Option<StanzaId>, now_ms:
 #[cfg(test)]
 mod tests {
     use althing_proto::time::Timestamp;
+    use althing_storage::PastDeletion;
 
     use super::*;
 
     const HOUR: u64 = 3_600_000;
     const DELETED: u64 = 100 * HOUR;
 
-    fn person(id: &str) -> Option<StanzaId> {
-        Some(digest(&Person { issuer: "issuer".to_owned(), id: id.to_owned() }))
+    fn person(id: &str) -> Person {
+        Person { issuer: "issuer".to_owned(), id: id.to_owned() }
     }
 
-    fn history(holder: Option<StanzaId>) -> TokenHistory {
-        let deletion = PastDeletion { time: Timestamp::from_millis(DELETED), holder };
+    fn history(holder: Option<&Person>) -> TokenHistory {
+        let deletion = PastDeletion::new(Timestamp::from_millis(DELETED), holder);
         TokenHistory { lifetime_ms: HOUR, future_issue_ms: 0, deletion: Some(deletion) }
     }
 
@@ -169,8 +165,9 @@ mod tests {
     #[test]
     fn the_next_holder_of_a_name_may_use_an_earlier_token() {
         let times = Times { issued: Some(DELETED - 1), expires: DELETED + HOUR };
-        assert!(is_old(history(person("1")), times, person("1"), DELETED));
-        assert!(!is_old(history(person("1")), times, person("2"), DELETED));
+        let history = history(Some(&person("1")));
+        assert!(is_old(history, times, Some(&person("1")), DELETED));
+        assert!(!is_old(history, times, Some(&person("2")), DELETED));
     }
 
     #[test]

@@ -19,8 +19,8 @@ use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::stream::management::{self, Count};
 use althing_proto::stream::{Enable, SessionFeatures};
 use althing_storage::{
-    Denial, GetAccess, GetApiKey, GetLastNumber, GetTokenDevice, LoadOwnRoster, Login, LoginData,
-    StorageError,
+    Denial, GetAccess, GetApiKey, GetLastNumber, GetTokenDevice, GetTokenHistory, LoadOwnRoster, Login,
+    LoginData, StorageError,
 };
 
 use super::account::with_groups;
@@ -168,8 +168,11 @@ impl Session {
             let (last, own) =
                 (GetLastNumber { user: account.clone() }, Vec::from_iter(is_known.then_some(own)));
             let access = GetAccess { user: account.clone() };
-            let ((login, last), ((device, key), (mut own, access))) =
-                node.storage.ask(((login, last), ((device, key), (own, access)))).await?;
+            let has_history = node.storage.engine.supports(Feature::TokenHistory);
+            let history = Vec::from_iter(has_history.then(|| GetTokenHistory { user: account.clone() }));
+            let (((login, last), history), ((device, key), (mut own, access))) =
+                node.storage.ask((((login, last), history), ((device, key), (own, access)))).await?;
+            let has_reused_name = history.iter().any(|history| history.deletion.is_some());
             let shared = with_groups(&node, &account, own.pop().flatten()).await?;
             let is_revoked =
                 device.into_iter().any(|status| status.is_none_or(|status| status.device.is_none()))
@@ -183,11 +186,17 @@ impl Session {
                 Some(Ok(())) if recheck::is_blocked(&node, &account) => Some(recheck::blocked()),
                 Some(Ok(())) => crate::session::sign_on::suspension(&node, &account).await?,
             };
-            Ok::<_, StorageError>((login, shared, last, refusal))
+            Ok::<_, StorageError>((login, shared, last, has_reused_name, refusal))
         };
         self.wait(load, |session, loaded| match loaded {
             Ok((.., Some(error))) => session.refuse_start(error),
-            Ok((LoginData { mut roster, documents, privacy, archive, .. }, shared, last, None)) => {
+            Ok((
+                LoginData { mut roster, documents, privacy, archive, .. },
+                shared,
+                last,
+                has_reused_name,
+                None,
+            )) => {
                 let (jid, index) = (session.state.jid().clone(), session.state.index());
                 let shown = published_presence::from_document(documents.into_iter().flatten().next());
                 if let Some((own, groups)) = &shared {
@@ -201,6 +210,7 @@ impl Session {
                     state.set_groups(own, groups);
                 }
                 state.online = Some(OnlineAccounts(Arc::clone(&session.node.routes)));
+                state.has_reused_name = has_reused_name;
                 state.set_rights(session.state.rights());
                 state.sent_messages = Arc::clone(&session.state.sent_messages);
                 state.set_carbons(session.state.wants_carbons());

@@ -113,6 +113,12 @@ impl Remote {
         self.rooms.get(room).map(|room| &room.occupant)
     }
 
+    /// Whether the client sees any address of `account` as available.
+    #[must_use]
+    pub fn has_seen(&self, account: &BareJid) -> bool {
+        !self.seen_of(account).is_empty()
+    }
+
     /// The addresses of `account` that the client sees as available.
     pub(super) fn seen_of(&self, account: &BareJid) -> Vec<Jid> {
         self.seen.of_account(account)

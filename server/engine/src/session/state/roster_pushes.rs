@@ -1,6 +1,8 @@
 //! PURE: roster pushes (RFC 6121 §2.1.6). A session sends each change to its client once and in order. If one is missing, it
 //! reads the changes from the store.
 
+use bytes::Bytes;
+
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::ns;
 use althing_proto::roster::RosterItem;
@@ -8,10 +10,24 @@ use althing_proto::stanza::{IqType, Stanza};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
-use althing_storage::RosterUpdates;
+use althing_storage::{Changed, RosterUpdates};
 
-use crate::core::effect::{Effect, SessionChange};
+use crate::core::effect::{Effect, RosterChanged, SessionChange, UserEvent};
 use crate::core::pipeline::Effects;
+
+/// Returns the event that tells the owner's sessions of a change.
+#[must_use]
+pub fn event(contact: &BareJid, changed: &Changed) -> UserEvent {
+    let item = changed.outcome.item.as_ref();
+    let push = changed.outcome.push.then(|| push(contact, item, changed.version));
+    UserEvent::Roster(RosterChanged {
+        version: changed.version,
+        contact: contact.clone(),
+        subscription: item.map(|item| item.subscription).unwrap_or_default(),
+        pending: item.and_then(|item| item.pending_in.clone()).map(Bytes::from),
+        push,
+    })
+}
 
 /// The roster version that the client of a session has.
 #[derive(Debug, Clone)]

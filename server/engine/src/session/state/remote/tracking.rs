@@ -24,6 +24,16 @@ impl SessionState {
         &self.remote
     }
 
+    /// Whether presence from `peer` could be due to a subscription of an earlier account with this name.
+    #[must_use]
+    pub fn may_inherit_subscription(&self, peer: &Jid) -> bool {
+        if !self.has_reused_name {
+            return false;
+        }
+        let peer = peer.to_bare();
+        !self.subscription(&peer).is_to() && self.remote.occupant_in(&peer).is_none()
+    }
+
     /// Restores the state of the previous actor.
     pub fn set_remote(&mut self, remote: Remote) {
         self.remote = remote;

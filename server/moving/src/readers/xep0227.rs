@@ -584,10 +584,15 @@ fn old_ejabberd_keys(values: &str) -> Outcome<Record> {
 
 /// An item that groups have changed contains the user's own version, if there is one. The imported groups add the rest again.
 fn read_contact(item: &Element, out: &mut Output<'_>) -> Outcome {
-    // Every group grants this subscription, so one of the two users has ended it.
-    if item.has_child("without-groups", ALTHING) && !matches!(item.attr("subscription"), Some("to" | "both"))
-    {
-        out.put(Record::PresenceWithdrawnBy(attribute(item, "jid")?))?;
+    // Exports of 0.9.0 and earlier have no `<presence-withdrawn/>`. A subscription `to` proves nothing, since visible groups grant it.
+    if item.has_child("without-groups", ALTHING) {
+        let subscription = item.attr("subscription").unwrap_or("none");
+        if matches!(subscription, "none" | "from") {
+            out.put(Record::PresenceWithdrawnBy(attribute(item, "jid")?))?;
+        }
+        if subscription == "none" {
+            out.put(Record::PresenceWithdrawnFrom(attribute(item, "jid")?))?;
+        }
     }
 
     match item

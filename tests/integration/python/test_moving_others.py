@@ -363,8 +363,16 @@ def test_circles_of_snikket_become_groups_and_keep_their_rooms(server, tmp_path)
 
     write(folder, {f"{DOMAIN}/account_roles/kid.dat": 'return { ["_default"] = "prosody:restricted"; };'})
     write(folder, {f"chat%2e{DOMAIN}/config/x2.dat": 'return { ["_data"] = { ["persistent"] = true; }; };'})
+    write(folder, {f"groups%2e{DOMAIN}/config/general.dat": 'return { ["_data"] = { ["persistent"] = true; }; };'})
     report = server.execute("import", folder, code=LEFT_BEHIND).stdout
-    assert f"{jid('kid')} can do what all users can" in report and f"no rooms at chat.{DOMAIN}" in report
+    assert f"{jid('kid')} was a limited user" in report and f"no rooms at chat.{DOMAIN}" in report
+    assert not can_log_in(server, "kid")
+    User(server, "uncle").enter(f"general@groups.{DOMAIN}").wait_for("{*}error/{*}registration-required")
+
+    # The operator's decision outlasts the next import.
+    server.run("user", "enable", jid("kid"))
+    server.execute("import", folder, code=LEFT_BEHIND)
+    assert can_log_in(server, "kid")
 
 
 def tigase_files():

@@ -130,7 +130,8 @@ def test_only_a_different_password_ends_sessions(node, api, setters, way):
 
 def test_the_same_password_from_a_client_ends_nothing(node, api):
     account = create(api)
-    assert open_sessions(node, account).register(account) == "result"
+    laptop = open_sessions(node, account)
+    assert laptop.register(account) == "result"
     assert count_sessions(api, account) == 2
 
 

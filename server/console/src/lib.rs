@@ -11,6 +11,7 @@ mod login;
 mod pages;
 mod permissions;
 mod portal;
+mod refusal;
 mod router;
 mod session;
 mod syntax;

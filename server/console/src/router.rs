@@ -13,9 +13,11 @@ use tracing::{Instrument as _, info_span};
 
 use althing_admin::api::read_body;
 use althing_admin::operations::{Error, ErrorKind};
+use althing_engine::auth::password_forms::is_navigation;
 use althing_engine::core::context::NodeContext;
 
 use crate::pages::SECTIONS;
+use crate::refusal::Refusal;
 use crate::syntax::{Fields, is_same_origin, text, url};
 use crate::visit::{Answer, Reply, Visit};
 use crate::{Console, assets, layout, login, permissions, portal, session, ui};
@@ -114,12 +116,16 @@ async fn dispatch(
     };
     // The browser knows its scheme, also behind a proxy.
     let is_https = text(headers, "origin").is_some_and(|origin| origin.starts_with("https://"));
+    let needs_redirect = is_change && is_navigation(headers) && !fields.get("password").is_empty();
+    let refused = if is_change { None } else { Refusal::read(&node, head.uri.query()).map(|it| it.error()) };
+
     if path == login::PATH && !is_change {
-        return Ok(page(StatusCode::OK, login::page(&node, fields.get("link"), None)));
+        return Ok(page(StatusCode::OK, login::page(&node, fields.get("link"), refused.as_ref())));
     }
     if path == login::PATH {
         return Ok(match login::log_in(&node, client, &fields).await {
             Ok(secret) => with(redirect(HOME), header::SET_COOKIE, &session::cookie(&secret, is_https)),
+            Err(error) if needs_redirect => Refusal::redirect(&node, login::PATH, &error, ""),
             Err(error) => page(status_of(&error), login::page(&node, "", Some(&error))),
         });
     }
@@ -127,7 +133,8 @@ async fn dispatch(
         return Ok(redirect(login::PATH));
     };
     if is_change && !session.has_token(fields.get("token")) {
-        return Err(Error::new(ErrorKind::Forbidden, "this form is out of date: reload the page"));
+        let error = Error::new(ErrorKind::Forbidden, "this form is out of date: reload the page");
+        return if needs_redirect { Ok(Refusal::redirect(&node, HOME, &error, "")) } else { Err(error) };
     }
     let visit = Visit { console, node, session, path: HOME, fields, hides_forms: false };
     if is_change && path == login::LOGOUT_PATH {
@@ -141,6 +148,14 @@ async fn dispatch(
         return Ok(show(&visit, "", Err(Error::not_found("the console has no such page"))));
     };
     let visit = Visit { path: route.path, ..visit };
+    let respond = |answer: Answer| match answer {
+        Err(error) if needs_redirect => Refusal::redirect(&visit.node, route.path, &error, ""),
+        answer => show(&visit, section.path, answer),
+    };
+    if let Some(error) = refused {
+        return Ok(respond(Err(error)));
+    }
+
     if route.path == HOME && !visit.may(section.needs) {
         let is_moderator = visit.may("close_report") && !visit.may("put_user");
         return Ok(redirect(if is_moderator { "/console/moderation" } else { "/console/users" }));
@@ -154,14 +169,14 @@ async fn dispatch(
             true => "this session is read-only",
             false => "your role does not permit this; ask a server administrator",
         };
-        return Ok(show(&visit, section.path, Err(Error::new(ErrorKind::Forbidden, detail))));
+        return Ok(respond(Err(Error::new(ErrorKind::Forbidden, detail))));
     }
     // In a task, so that a browser that goes away does not end a form between two of its operations.
     let task =
         (route.handler)(visit.clone()).instrument(info_span!("request", by = %visit.session.login.name));
     let answer =
         tokio::spawn(task).await.unwrap_or_else(|_| Err(Error::unavailable("the request was interrupted")));
-    Ok(show(&visit, section.path, answer))
+    Ok(respond(answer))
 }
 
 fn show(visit: &Visit, section: &str, answer: Answer) -> Response<Bytes> {

@@ -24,6 +24,7 @@ use crate::router::redirect;
 use crate::syntax::url;
 
 pub(super) const PATH: &str = "/account";
+pub(super) const LOGIN_PATH: &str = "/account/login";
 pub(super) const LOGOUT_PATH: &str = "/account/logout";
 const COOKIE: &str = "account";
 
@@ -100,7 +101,13 @@ pub(super) fn begin_session(
     Ok(redirect(PATH))
 }
 
-pub(super) async fn show(exchange: &Exchange) -> Answer {
+pub(super) async fn show(exchange: &mut Exchange) -> Answer {
+    if let Some(refusal) = exchange.refusal.take() {
+        exchange.fields.0.insert(0, ("user".to_owned(), refusal.user.clone()));
+        return Ok(views::login(exchange, Some(&refusal.error())));
+    }
+
+    let exchange = &*exchange;
     // The web chat's link names its user, who may not be the last visitor on a shared computer.
     let is_wanted = |session: &Session| ["", session.user.as_str()].contains(&exchange.fields.get("user"));
     let Some(session) = find_session(exchange).await?.filter(is_wanted) else {
@@ -127,7 +134,8 @@ pub(super) async fn log_in(exchange: &mut Exchange) -> Answer {
         }
         begin_session(exchange, &user, grant, false)
     };
-    Ok(answer.await.unwrap_or_else(|error| views::login(exchange, Some(&error))))
+    let answer = answer.await;
+    Ok(answer.unwrap_or_else(|error| exchange.refuse(&error, || views::login(exchange, Some(&error)))))
 }
 
 /// Ends the session and any unfinished single sign-on. It needs no token, because the web chat calls it too.

@@ -1,4 +1,4 @@
-//! Encrypted cookies that expire. All nodes have the key, so a login needs no state on the node that began it.
+//! Cookies whose values are [sealed], so a login needs no state on the node that began it.
 //!
 //! They are `SameSite=Lax`, because the browser returns from the provider's site. With HTTPS, the prefix `__Host-` prevents a
 //! neighbouring host from planting its own login (RFC 9700 §4.7).
@@ -6,17 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hyper::HeaderMap;
 use hyper::header::{HeaderValue, SET_COOKIE};
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::hmac;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use althing_admin::operations::Error;
-use althing_engine::auth::signing_key;
+use althing_engine::auth::sealed;
 use althing_engine::core::context::NodeContext;
 
 use super::unavailable;
@@ -48,7 +44,8 @@ impl Cookies {
 
     /// Returns `None` if the cookie is missing, ambiguous, altered or expired.
     pub(super) fn get<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
-        serde_json::from_slice(&self.open(name)?).ok()
+        let [text] = self.received.all(name)[..] else { return None };
+        sealed::open(&self.node, name, text)
     }
 
     pub(super) fn set(
@@ -57,7 +54,7 @@ impl Cookies {
         value: &impl Serialize,
         lifetime: Duration,
     ) -> Result<(), Error> {
-        let sealed = self.seal(name, &serde_json::to_vec(value).map_err(unavailable)?, lifetime);
+        let sealed = sealed::seal(&self.node, name, value, lifetime);
         self.change(name, &sealed.ok_or_else(|| unavailable("the node has no cookie key yet"))?, lifetime);
         Ok(())
     }
@@ -97,30 +94,5 @@ impl Cookies {
         let secure = if self.is_https { "; Secure" } else { "" };
         self.changes
             .push(format!("{prefix}{name}={value}; Path=/; Max-Age={age}; HttpOnly; SameSite=Lax{secure}"));
-    }
-
-    /// Each name has its own key, so one cookie cannot stand in for another.
-    fn key(&self, name: &str) -> Option<LessSafeKey> {
-        let key = hmac::sign(&signing_key(&self.node, "cookies")?, name.as_bytes());
-        UnboundKey::new(&CHACHA20_POLY1305, key.as_ref()).ok().map(LessSafeKey::new)
-    }
-
-    fn seal(&self, name: &str, value: &[u8], lifetime: Duration) -> Option<String> {
-        let nonce = self.node.random::<NONCE_LEN>()?;
-        let mut bytes = [&self.node.now().after(lifetime).as_millis().to_be_bytes(), value].concat();
-        self.key(name)?
-            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes)
-            .ok()?;
-        Some(URL_SAFE_NO_PAD.encode([nonce.as_slice(), &bytes].concat()))
-    }
-
-    fn open(&self, name: &str) -> Option<Vec<u8>> {
-        let [text] = self.received.all(name)[..] else { return None };
-        let mut bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
-        let (nonce, sealed) = bytes.split_first_chunk_mut()?;
-        let plain =
-            self.key(name)?.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), sealed).ok()?;
-        let (expires, value) = plain.split_first_chunk()?;
-        (u64::from_be_bytes(*expires) > self.node.now().as_millis()).then(|| value.to_vec())
     }
 }

@@ -25,11 +25,13 @@ use althing_admin::operations::{Error, ErrorKind};
 use althing_base::runtime::rate_limit::{Limiter, Rate, network};
 use althing_base::runtime::shares::Shares;
 use althing_base::runtime::web_body::{WebBody, whole};
+use althing_engine::auth::password_forms::is_navigation;
 use althing_engine::core::context::NodeContext;
 use althing_modules::invitations::language::Language;
 use althing_net::web::portal::{PortalHandler, Transport, domain_of};
 use althing_services::deployment::console_origin;
 
+use crate::refusal::Refusal;
 use crate::router::{HEADERS, HOME, page, status_of, with};
 use crate::syntax::{Fields, is_same_origin, text};
 use crate::{Console, assets, ui};
@@ -74,6 +76,10 @@ struct Exchange {
     cookies: Cookies,
     /// Where an error page leads.
     back: String,
+    /// For a form with a password: the page to which a refusal redirects the browser.
+    form_page: Option<String>,
+    /// The refusal that such a page is to show.
+    refusal: Option<Refusal>,
     /// Replaces the body of the response.
     download: Option<WebBody>,
 }
@@ -108,7 +114,8 @@ pub(crate) async fn respond(
     let task = tokio::task::spawn_local(async move {
         let answer = timeout(RESPONSE_TIMEOUT, Box::pin(exchange.dispatch(request))).await;
         let answer = answer.unwrap_or_else(|_| Err(unavailable("the request timed out")));
-        let mut response = answer.unwrap_or_else(|error| views::failure(&exchange, &error));
+        let mut response =
+            answer.unwrap_or_else(|error| exchange.refuse(&error, || views::failure(&exchange, &error)));
         exchange.cookies.write(response.headers_mut());
         (response, exchange.download)
     });
@@ -147,6 +154,8 @@ impl Exchange {
             fields: Fields::parse(request.uri().query().unwrap_or_default().as_bytes()),
             cookies: Cookies::new(Arc::clone(&node), request.headers(), transport == Transport::Tls),
             back: if is_console { HOME } else { account::PATH }.to_owned(),
+            form_page: password_form_page(request),
+            refusal: Refusal::read(&node, request.uri().query()),
             download: None,
             console,
             node,
@@ -159,6 +168,14 @@ impl Exchange {
     /// The part of the path before `/sso`.
     fn prefix(&self) -> &'static str {
         if self.is_console { HOME } else { "" }
+    }
+
+    /// The response to an error: `page`, unless the browser would keep a password in its history.
+    fn refuse(&self, error: &Error, page: impl FnOnce() -> Response<Bytes>) -> Response<Bytes> {
+        match &self.form_page {
+            Some(form_page) => Refusal::redirect(&self.node, form_page, error, self.fields.get("user")),
+            None => page(),
+        }
     }
 
     async fn dispatch(&mut self, request: Request<Incoming>) -> Answer {
@@ -199,16 +216,34 @@ impl Exchange {
         match (head.method.as_str(), path) {
             ("GET", "/sso/login") => Box::pin(sign_on::begin(self)).await,
             ("GET", _) if path.starts_with("/sso/callback") => Box::pin(sign_on::finish(self, path)).await,
-            ("POST", "/sso/link") => Box::pin(sign_on::link(self)).await,
+            ("GET", sign_on::LINK_PATH) => sign_on::show_link_result(self, head.uri.query()),
+            ("POST", sign_on::LINK_PATH) => Box::pin(sign_on::link(self)).await,
             ("POST", "/sso/ticket") => sign_on::take_ticket(self),
             ("GET" | "HEAD", "/account") => Box::pin(account::show(self)).await,
-            ("POST", "/account/login") => Box::pin(account::log_in(self)).await,
+            ("POST", account::LOGIN_PATH) => Box::pin(account::log_in(self)).await,
             ("POST", account::LOGOUT_PATH) => Ok(Box::pin(account::log_out(self)).await),
             ("POST", "/account/revoke") => Box::pin(account::revoke(self)).await,
             ("POST", "/account/passwords") => Box::pin(account::create_password(self)).await,
             ("POST", "/account/export") => Box::pin(export::start(self)).await,
             _ => Err(Error::not_found("There is no such page.")),
         }
+    }
+}
+
+/// If a browser is sending a form with a password: the page that has this form.
+fn password_form_page(request: &Request<Incoming>) -> Option<String> {
+    if request.method() != Method::POST || !is_navigation(request.headers()) {
+        return None;
+    }
+    let path = request.uri().path().trim_end_matches('/');
+    match path.strip_prefix(HOME).unwrap_or(path) {
+        sign_on::LINK_PATH => Some(path.to_owned()),
+        // The query can name the domain.
+        account::LOGIN_PATH => Some(match request.uri().query() {
+            Some(query) => format!("{}?{query}", account::PATH),
+            None => account::PATH.to_owned(),
+        }),
+        _ => None,
     }
 }
 

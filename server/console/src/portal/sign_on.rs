@@ -19,6 +19,7 @@ use althing_admin::operations::server::check_sign_on::{TrialLogin, callback_path
 use althing_base::runtime::rate_limit::network;
 use althing_base::runtime::shares::{Holder, Shares};
 use althing_cluster::feature::Feature;
+use althing_engine::auth::password_forms::{read_result, result_url};
 use althing_engine::auth::sign_on::tickets;
 use althing_engine::auth::sources::oidc::{Attempt, Callback, Provider, Verified};
 use althing_engine::auth::sources::provider_of;
@@ -44,6 +45,9 @@ const MAX_AUTHENTICATION_AGE: Duration = Duration::from_secs(5 * 60);
 const MAX_CHECK_ID_BYTES: usize = 80;
 
 const ATTEMPT_COOKIES: &str = "sso-";
+pub(super) const LINK_PATH: &str = "/sso/link";
+/// The name under which the next page after a successful [`link`] is sealed.
+const LINKED: &str = "linked account";
 const LINK_COOKIE: &str = "link";
 const TICKET_COOKIE: &str = "ticket";
 
@@ -254,13 +258,33 @@ pub(super) async fn link(exchange: &mut Exchange) -> Answer {
     exchange.back = target.page(&exchange.domain);
     let grant = match password::verify(exchange, &user).await {
         Ok(grant) => grant,
-        Err(error) => return Ok(views::link(exchange, &user, &token, Some(&error))),
+        Err(error) => {
+            return Ok(exchange.refuse(&error, || views::link(exchange, &user, &token, Some(&error))));
+        }
     };
     let linked = sign_on::link(&exchange.node, &user, person, grant.identity).await.map_err(unavailable)?;
     exchange.cookies.remove(LINK_COOKIE);
     linked.map_err(|step| advise(&step))?;
+
     // `form-action 'self'` would block a redirect that leads from this form to the provider.
-    Ok(views::forward(exchange, &target.login_url(&exchange.domain)))
+    let next = target.login_url(&exchange.domain);
+    Ok(match &exchange.form_page {
+        Some(page) => redirect(&result_url(&exchange.node, LINKED, page, &next)),
+        None => views::forward(exchange, &next),
+    })
+}
+
+/// The page to which [`link`] redirects a browser.
+pub(super) fn show_link_result(exchange: &mut Exchange, query: Option<&str>) -> Answer {
+    if let Some(next) = read_result::<String>(&exchange.node, LINKED, query) {
+        return Ok(views::forward(exchange, &next));
+    }
+
+    let error = exchange.refusal.take().map(|refusal| refusal.error());
+    match exchange.cookies.get::<PendingLink>(LINK_COOKIE) {
+        Some(pending) => Ok(views::link(exchange, &pending.user, &pending.token, error.as_ref())),
+        None => Err(error.unwrap_or_else(|| expire(exchange))),
+    }
 }
 
 /// The browser learns nothing, because anyone can make up a check's id.

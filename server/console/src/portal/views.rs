@@ -15,8 +15,8 @@ use althing_proto::sasl::{DeviceId, Secret};
 use althing_proto::time::Timestamp;
 
 use super::Exchange;
-use super::account::{LOGOUT_PATH, PATH, Session, named_user};
-use super::sign_on::Target;
+use super::account::{LOGIN_PATH, LOGOUT_PATH, PATH, Session, named_user};
+use super::sign_on::{LINK_PATH, Target};
 use crate::router::{HOME, page, status_of};
 use crate::syntax::url;
 use crate::ui::{self, Tone};
@@ -128,7 +128,7 @@ pub(super) fn link(
 ) -> Response<Bytes> {
     let form = html! {
         p { (exchange.text_with("The account {user} already exists. Enter its chat password once to use it with single sign-on.", "user", html! { strong { (user) } })) }
-        form method="post" action={ (exchange.prefix()) "/sso/link" } {
+        form method="post" action={ (exchange.prefix()) (LINK_PATH) } {
             (hidden("token", token)) (password_field(exchange))
             button type="submit" { (exchange.text("Link account")) }
         }
@@ -141,8 +141,8 @@ pub(super) fn login(exchange: &Exchange, error: Option<&Error>) -> Response<Byte
     let domain =
         named_user(exchange).map_or_else(|| exchange.domain.clone(), |user| user.domain().to_string());
     let action = match exchange.fields.get("domain") {
-        "" => "/account/login".to_owned(),
-        _ => url("/account/login", &[("domain", &domain)]),
+        "" => LOGIN_PATH.to_owned(),
+        _ => url(LOGIN_PATH, &[("domain", &domain)]),
     };
     let form = html! {
         (notice(exchange))

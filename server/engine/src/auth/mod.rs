@@ -9,7 +9,9 @@ pub mod key_sessions;
 pub mod life_cycle;
 pub mod login_tokens;
 #[doc(hidden)]
+pub mod password_forms;
 pub mod policy;
+pub mod sealed;
 #[doc(hidden)]
 pub mod sign_on;
 pub mod slowdown;
@@ -252,7 +254,15 @@ fn source_grant(grant: AccessGrant, basis: Option<TokenBasis>) -> AccessGrant {
 /// Derives keys on the blocking pool, because PBKDF2 takes milliseconds. As many derivations run at the same time as there are
 /// cores.
 pub async fn derive(node: &Arc<NodeContext>, password: Secret) -> Result<Credentials, CreateError> {
-    let salt = node.random::<16>().ok_or(CreateError::Unavailable)?;
+    derive_with_salt(node, password, node.random().ok_or(CreateError::Unavailable)?).await
+}
+
+/// As [`derive`]. The salt must be unpredictable, and never have been stored for the account.
+pub async fn derive_with_salt(
+    node: &Arc<NodeContext>,
+    password: Secret,
+    salt: [u8; 16],
+) -> Result<Credentials, CreateError> {
     let iterations = node.config().auth.scram_iterations;
     let derived = on_blocking_pool(node, move || Credentials::derive(password.expose(), iterations, salt));
     Ok(derived.await.ok_or(CreateError::Unavailable)??)

@@ -1,41 +1,37 @@
 //! Answers requests for `/invite/TOKEN`. `GET` and `HEAD` change nothing, so the link preview of a chat app does not use the
-//! invitation. `POST` creates the account or resets its password, for clients without XEP-0445.
+//! invitation. `POST` creates the account or resets its password, for clients without XEP-0445. A browser is then
+//! [redirected](althing_engine::auth::password_forms) to the result.
 
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderName, HeaderValue};
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use maud::Markup;
 use ring::digest;
-use tokio::time::timeout;
+use serde::{Deserialize, Serialize};
 
-use althing_base::metrics::Registration;
-use althing_base::rules::passwords;
+use althing_engine::auth::password_forms::{is_navigation, read_result, result_url};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::mode::{Mode, Modes};
-use althing_engine::routing::filters::plugins::Decision;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_storage::InvitationRefusal;
 
-use super::chat_login::{self, ChatLogin};
+use super::chat_login::{self, ChatLogin, Handover};
+use super::form::{self, Form, Outcome};
 use super::language::Language;
 use super::offer::Offer;
-use super::page::{self, Entered, Frame, LandingPage, MAX_NAME_CHARS, Notice, Platform, ResetPage};
-use super::registration::{Permit, Preauth, counted_as, find_permit, register};
+use super::page::{self, Entered, Frame, LandingPage, Notice, Platform, ResetPage};
+use super::registration::{Permit, find_permit};
 use super::texts::Text;
-use super::{InvitationError, Links, Token, accept, is_enabled_on, reset, team};
-use crate::register::new_address;
+use super::{InvitationError, Links, Token, accept, is_enabled_on, team};
 
-/// Maximum size of a submitted form in bytes. The longest name and password fit, with each byte encoded as three.
-const MAX_FORM_BYTES: usize = 8 * 1024;
+/// The name under which a [`Redirected`] is sealed.
+const FORM_NAME: &str = "invitation form";
 
 /// The page loads nothing and runs no script. Only its own style applies.
 static POLICY: LazyLock<String> = LazyLock::new(|| {
@@ -46,15 +42,51 @@ static POLICY: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
+/// The result of a form, in the URL to which the browser is sent.
+#[derive(Serialize, Deserialize)]
+struct Redirected {
+    outcome: Outcome,
+    handover: Option<Handover>,
+}
+
+/// What the page says about the last attempt, above the form.
+enum Problem<'a> {
+    Text(Text),
+    Veto(Option<&'a str>),
+}
+
+/// One request for the page of a link.
+struct Visit<'a> {
+    node: &'a Arc<NodeContext>,
+    frame: Frame<'a>,
+    platform: Platform,
+    /// `None` if the path has none.
+    token: Option<Token>,
+}
+
 /// Answers a request from `peer` whose path begins with `/invite`.
 pub async fn answer(node: &Arc<NodeContext>, peer: IpAddr, request: Request<Incoming>) -> Response<String> {
     let accepted = request.headers().get_all(header::ACCEPT_LANGUAGE);
     let language = Language::preferred(accepted.iter().filter_map(|line| line.to_str().ok()));
     let server = requested_domain(&node.config().xmpp.domains, &request);
     let mode = server.as_deref().map_or(Mode::Private, |domain| Modes::of(node).get(domain));
-    let frame = Frame { language, server: server.as_deref(), has_web_chat: node.config().web.chat, mode };
-    let mut response =
-        respond(node, peer, frame, request).await.unwrap_or_else(|error| refusal(frame, &error));
+    let agent = request.headers().get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
+    let visit = Visit {
+        node,
+        frame: Frame { language, server: server.as_deref(), has_web_chat: node.config().web.chat, mode },
+        platform: Platform::of(agent.unwrap_or_default()),
+        token: Token::in_link(request.uri().path()),
+    };
+
+    let result = match *request.method() {
+        Method::POST => Box::pin(visit.receive_form(peer, request)).await,
+        Method::GET | Method::HEAD => match read_result(node, FORM_NAME, request.uri().query()) {
+            Some(redirected) => Box::pin(visit.show_redirected(redirected, request.headers())).await,
+            None => Box::pin(visit.show_link(None)).await,
+        },
+        _ => Box::pin(visit.refuse_method()).await,
+    };
+    let mut response = result.unwrap_or_else(|error| visit.show_notice(notice_of(&error)));
     set(&mut response, header::CONTENT_LANGUAGE, language.tag());
     response
 }
@@ -71,64 +103,189 @@ fn requested_domain(domains: &[String], request: &Request<Incoming>) -> Option<S
     domains.iter().find(is_host).cloned()
 }
 
-async fn respond(
-    node: &Arc<NodeContext>,
-    peer: IpAddr,
-    frame: Frame<'_>,
-    request: Request<Incoming>,
-) -> Result<Response<String>, InvitationError> {
-    let token = Token::in_link(request.uri().path()).ok_or(InvitationRefusal::Unknown)?;
-    let (permit, preauth) = find_permit(node, &token).await?;
-    let frame = Frame { server: Some(permit.domain()), mode: Modes::of(node).get(permit.domain()), ..frame };
-    let is_read = request.method() == Method::GET || request.method() == Method::HEAD;
-    if !is_read && (request.method() != Method::POST || !permit.sets_password()) {
-        let mut response = html(StatusCode::METHOD_NOT_ALLOWED, frame.notice(Notice::BadRequest));
-        set(
-            &mut response,
-            header::ALLOW,
-            if permit.sets_password() { "GET, HEAD, POST" } else { "GET, HEAD" },
-        );
-        return Ok(response);
+impl Visit<'_> {
+    fn token(&self) -> Result<&Token, InvitationRefusal> {
+        self.token.as_ref().ok_or(InvitationRefusal::Unknown)
     }
-    let agent = request.headers().get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
-    let platform = Platform::of(agent.unwrap_or_default());
-    let form = match is_read {
-        true => None,
-        false => match Form::read(node, request).await {
-            None => return Ok(html(StatusCode::BAD_REQUEST, frame.notice(Notice::BadRequest))),
-            form => form,
-        },
-    };
-    match &permit {
-        Permit::Invitation(invitation) => {
-            let links = Links::new(&node.config(), invitation, &token);
-            let is_shared = team::find(node, invitation.hash).await?.is_some_and(|team| team.max_uses > 1);
-            let offer = Box::pin(Offer::read(node, invitation)).await?;
-            let is_acceptable = accept::is_supported(node) && invitation.user.is_none() && !offer.is_empty();
-            let page = LandingPage {
-                frame,
-                invitation,
-                offer: &offer,
-                acceptable_token: is_acceptable.then_some(&token),
-                is_shared,
-                links: &links,
-                platform,
-            };
-            match form {
-                Some(form) => create_account(node, peer, preauth, &page, &form).await,
-                None => Ok(opened(page.page(), Some(&links.uri))),
+
+    fn frame_of<'a>(&'a self, domain: &'a str) -> Frame<'a> {
+        Frame { server: Some(domain), mode: Modes::of(self.node).get(domain), ..self.frame }
+    }
+
+    async fn refuse_method(&self) -> Result<Response<String>, InvitationError> {
+        let (permit, _) = find_permit(self.node, self.token()?).await?;
+        let mut response = self.show_notice(Notice::NoForm);
+        if permit.sets_password() {
+            set(&mut response, header::ALLOW, "GET, HEAD, POST");
+        }
+        Ok(response)
+    }
+
+    async fn receive_form(
+        &self,
+        peer: IpAddr,
+        request: Request<Incoming>,
+    ) -> Result<Response<String>, InvitationError> {
+        let needs_redirect = is_navigation(request.headers());
+        let (outcome, login) = match self.submit(peer, request).await {
+            Ok(submitted) => submitted,
+            Err(error) => (Outcome::Failed(notice_of(&error)), None),
+        };
+
+        let mut response = if needs_redirect {
+            self.redirect(outcome, login.as_ref())
+        } else {
+            self.show_outcome(&outcome, login.as_ref().map(|login| login.device_id.as_str())).await?
+        };
+        if let Some(login) = login {
+            add_cookie(&mut response, login.cookie.expose());
+        }
+        Ok(response)
+    }
+
+    /// Returns the result of the form, and the login for the web chat that an accepted form gets if the chat is on.
+    async fn submit(
+        &self,
+        peer: IpAddr,
+        request: Request<Incoming>,
+    ) -> Result<(Outcome, Option<ChatLogin>), InvitationError> {
+        let token = self.token()?;
+        let Some(form) = Form::read(self.node, request).await else {
+            return Ok((Outcome::Failed(Notice::BadRequest), None));
+        };
+        let outcome = form.submit(self.node, peer, token).await?;
+
+        let mut login = None;
+        if let Some(user) = outcome.ready_account()
+            && self.frame.has_web_chat
+            && form.is_from_own_page
+        {
+            let password = Secret::new(form.field("password"));
+            login = Box::pin(chat_login::issue(self.node, user, password, form.is_remembered())).await;
+        }
+        Ok((outcome, login))
+    }
+
+    fn redirect(&self, outcome: Outcome, login: Option<&ChatLogin>) -> Response<String> {
+        let mut response = html(StatusCode::SEE_OTHER, Markup::default());
+        let handover = login.and_then(|login| Handover::new(self.node, login));
+        if let Some(handover) = &handover {
+            add_cookie(&mut response, &handover.cookie());
+        }
+
+        // The URL is relative, because a reverse proxy may have changed the path.
+        let location = result_url(self.node, FORM_NAME, "", &Redirected { outcome, handover });
+        set(&mut response, header::LOCATION, &location);
+        response
+    }
+
+    async fn show_redirected(
+        &self,
+        Redirected { outcome, handover }: Redirected,
+        headers: &HeaderMap,
+    ) -> Result<Response<String>, InvitationError> {
+        let device_id = handover.and_then(|handover| handover.claim(headers));
+        let mut response = self.show_outcome(&outcome, device_id.as_deref()).await?;
+        if device_id.is_some() {
+            add_cookie(&mut response, &Handover::removal_cookie());
+        }
+        Ok(response)
+    }
+
+    async fn show_outcome(
+        &self,
+        outcome: &Outcome,
+        device_id: Option<&str>,
+    ) -> Result<Response<String>, InvitationError> {
+        let page = match outcome {
+            Outcome::Created(user) => {
+                self.frame_of(domain_of(user)).account_created(self.platform, user, device_id)
+            }
+            Outcome::AwaitsApproval(user) => self.frame_of(domain_of(user)).awaits_approval(user),
+            Outcome::PasswordSet(user) => self.frame_of(domain_of(user)).password_set(user, device_id),
+            Outcome::Refused(entered, text) => {
+                return Box::pin(self.show_link(Some((entered, Problem::Text(*text))))).await;
+            }
+            Outcome::Vetoed(entered, reason) => {
+                return Box::pin(self.show_link(Some((entered, Problem::Veto(reason.as_deref()))))).await;
+            }
+            Outcome::Failed(notice) => return Ok(self.show_notice(*notice)),
+        };
+        Ok(html(StatusCode::OK, page))
+    }
+
+    /// The page that the link opens, or its form again after a refused attempt.
+    async fn show_link(
+        &self,
+        attempt: Option<(&Entered, Problem<'_>)>,
+    ) -> Result<Response<String>, InvitationError> {
+        let node = self.node;
+        let token = self.token()?;
+        let (permit, _) = find_permit(node, token).await?;
+        let frame = self.frame_of(permit.domain());
+        let form_id = &form::new_id(node)?;
+
+        match &permit {
+            Permit::Invitation(invitation) => {
+                let links = Links::new(&node.config(), invitation, token);
+                let is_shared =
+                    team::find(node, invitation.hash).await?.is_some_and(|team| team.max_uses > 1);
+                let offer = Box::pin(Offer::read(node, invitation)).await?;
+                let is_acceptable =
+                    accept::is_supported(node) && invitation.user.is_none() && !offer.is_empty();
+                let page = LandingPage {
+                    frame,
+                    invitation,
+                    offer: &offer,
+                    acceptable_token: is_acceptable.then_some(token),
+                    is_shared,
+                    links: &links,
+                    platform: self.platform,
+                    form_id,
+                };
+                Ok(match attempt {
+                    None => opened(page.page(), Some(&links.uri)),
+                    Some((entered, Problem::Text(text))) => {
+                        html(status_of(text), page.form_again(entered, text))
+                    }
+                    Some((entered, Problem::Veto(reason))) => {
+                        html(StatusCode::UNPROCESSABLE_ENTITY, page.form_after_veto(entered, reason))
+                    }
+                })
+            }
+            Permit::Reset(link) => {
+                let links = Links::of_reset(&node.config(), &link.user, token);
+                let is_for_clients = is_enabled_on(node, link.user.domain().as_str());
+                let page =
+                    ResetPage { frame, link, uri: is_for_clients.then_some(links.uri.as_str()), form_id };
+                Ok(match attempt {
+                    Some((entered, Problem::Text(text))) => {
+                        html(status_of(text), page.form(Some(text), entered.is_remembered))
+                    }
+                    _ => opened(page.form(None, self.platform.is_phone()), page.uri),
+                })
             }
         }
-        Permit::Reset(link) => {
-            let links = Links::of_reset(&node.config(), &link.user, &token);
-            let is_for_clients = is_enabled_on(node, link.user.domain().as_str());
-            let page = ResetPage { frame, link, uri: is_for_clients.then_some(links.uri.as_str()) };
-            match form {
-                Some(form) => reset_password(node, peer, preauth, &page, &form).await,
-                None => Ok(opened(page.form(None, platform.is_phone()), page.uri)),
-            }
-        }
     }
+
+    fn show_notice(&self, notice: Notice) -> Response<String> {
+        let status = match notice {
+            Notice::Unknown => StatusCode::NOT_FOUND,
+            Notice::Expired | Notice::Used => StatusCode::GONE,
+            Notice::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            Notice::BadRequest => StatusCode::BAD_REQUEST,
+            Notice::NoForm => StatusCode::METHOD_NOT_ALLOWED,
+        };
+        let mut response = html(status, self.frame.notice(notice));
+        if matches!(notice, Notice::NoForm) {
+            set(&mut response, header::ALLOW, "GET, HEAD");
+        }
+        response
+    }
+}
+
+fn domain_of(user: &BareJid) -> &str {
+    user.domain().as_str()
 }
 
 /// The page that a link opens.
@@ -141,155 +298,23 @@ fn opened(page: Markup, uri: Option<&str>) -> Response<String> {
     response
 }
 
-/// A submitted form.
-struct Form {
-    body: Bytes,
-    is_from_own_page: bool,
+fn status_of(problem: Text) -> StatusCode {
+    if matches!(problem, Text::NameTaken) { StatusCode::CONFLICT } else { StatusCode::UNPROCESSABLE_ENTITY }
 }
 
-impl Form {
-    /// `None` if the body is too large, or does not arrive in time.
-    async fn read(node: &NodeContext, request: Request<Incoming>) -> Option<Self> {
-        let body_timeout = Duration::from_secs(node.config().limits.login_timeout_s);
-        let is_from_own_page = chat_login::is_from_own_page(request.headers());
-        let body = timeout(body_timeout, Limited::new(request.into_body(), MAX_FORM_BYTES).collect()).await;
-        Some(Form { body: body.ok()?.ok()?.to_bytes(), is_from_own_page })
-    }
-
-    fn field(&self, wanted: &str) -> String {
-        let found = form_urlencoded::parse(&self.body).find(|(name, _)| name == wanted);
-        found.map(|(_, value)| value.into_owned()).unwrap_or_default()
-    }
-
-    fn is_remembered(&self) -> bool {
-        !self.field("remember").is_empty()
-    }
-
-    /// The name as one line, without characters that XML forbids or that reverse the text around it.
-    fn display_name(&self) -> Option<String> {
-        let is_separator = |c: char| {
-            let is_direction = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-            c.is_control() || c.is_whitespace() || is_direction || matches!(c, '\u{fffe}' | '\u{ffff}')
-        };
-        let typed: String = self.field("name").chars().take(MAX_NAME_CHARS).collect();
-        let words: Vec<&str> = typed.split(is_separator).filter(|word| !word.is_empty()).collect();
-        (!words.is_empty()).then(|| words.join(" "))
-    }
-
-    /// The password, or what is wrong with it.
-    fn password(&self) -> Result<Secret, Text> {
-        let (password, repeated) = (self.field("password"), self.field("repeated"));
-        // A mistyped password would use up the link. A program that sends the form need not repeat it.
-        if !repeated.is_empty() && repeated != password {
-            return Err(Text::PasswordsDiffer);
-        }
-        passwords::check_length(&password).or(Err(Text::PasswordTooShort))?;
-        Ok(Secret::new(password))
-    }
-}
-
-/// Creates the account, or shows the form again with what is wrong.
-async fn create_account(
-    node: &Arc<NodeContext>,
-    peer: IpAddr,
-    preauth: Preauth,
-    page: &LandingPage<'_>,
-    form: &Form,
-) -> Result<Response<String>, InvitationError> {
-    let (typed, domain) = (form.field("username"), &page.invitation.domain);
-    // Keyboards of phones add a space after a word, and some people type the whole address.
-    let name = typed.trim();
-    let name = name.strip_suffix(&format!("@{domain}")).unwrap_or(name);
-    let entered =
-        Entered { user_name: name, display_name: form.display_name(), is_remembered: form.is_remembered() };
-    let again = |problem| html(StatusCode::UNPROCESSABLE_ENTITY, page.form_again(&entered, problem));
-    let (user, password) = match (new_address(name, domain.domain()).or(Err(Text::BadName)), form.password())
-    {
-        (Ok(user), Ok(password)) => (user, password),
-        (Err(problem), _) | (_, Err(problem)) => {
-            node.metrics.registration(Registration::Refused);
-            return Ok(again(problem));
-        }
-    };
-    let registered = register(node, preauth, &user, password, form.display_name(), peer).await;
-    node.metrics.registration(match &registered {
-        Ok(Decision::Refuse(_)) => Registration::Refused,
-        Ok(_) => Registration::Created,
-        Err(error) => counted_as(error),
-    });
-    match registered {
-        Ok(Decision::Allow) => {
-            let login = issue_login(node, &user, form).await;
-            Ok(accepted(page.account_created(&user, login.as_ref()), login.as_ref()))
-        }
-        Ok(Decision::AllowDisabled) => Ok(html(StatusCode::OK, page.awaits_approval(&user))),
-        Ok(Decision::Refuse(error)) => {
-            Ok(html(StatusCode::UNPROCESSABLE_ENTITY, page.form_after_veto(&entered, error.text.as_deref())))
-        }
-        Err(InvitationError::Refused(InvitationRefusal::NameTaken)) => {
-            Ok(html(StatusCode::CONFLICT, page.form_again(&entered, Text::NameTaken)))
-        }
-        Err(InvitationError::Refused(InvitationRefusal::OtherName)) => Ok(again(Text::OtherName)),
-        Err(InvitationError::Password(_)) => Ok(again(Text::BadPassword)),
-        Err(error) => Err(error),
-    }
-}
-
-/// Sets the password, or shows the form again with what is wrong.
-async fn reset_password(
-    node: &Arc<NodeContext>,
-    peer: IpAddr,
-    preauth: Preauth,
-    page: &ResetPage<'_>,
-    form: &Form,
-) -> Result<Response<String>, InvitationError> {
-    let again =
-        |problem| html(StatusCode::UNPROCESSABLE_ENTITY, page.form(Some(problem), form.is_remembered()));
-    let password = match form.password() {
-        Ok(password) => password,
-        Err(problem) => return Ok(again(problem)),
-    };
-    match reset::set_password(node, preauth, &page.link.user, password, peer).await {
-        Ok(()) => {
-            let login = issue_login(node, &page.link.user, form).await;
-            Ok(accepted(page.password_set(login.as_ref()), login.as_ref()))
-        }
-        Err(InvitationError::Password(_)) => Ok(again(Text::BadPassword)),
-        Err(error) => Err(error),
-    }
-}
-
-/// The login for the web chat that an accepted form gets, if the chat is on.
-async fn issue_login(node: &Arc<NodeContext>, user: &BareJid, form: &Form) -> Option<ChatLogin> {
-    if !node.config().web.chat || !form.is_from_own_page {
-        return None;
-    }
-    let password = Secret::new(form.field("password"));
-    Box::pin(chat_login::issue(node, user, password, form.is_remembered())).await
-}
-
-/// The response to an accepted form.
-fn accepted(page: Markup, login: Option<&ChatLogin>) -> Response<String> {
-    let mut response = html(StatusCode::OK, page);
-    if let Some(login) = login {
-        set(&mut response, header::SET_COOKIE, login.cookie.expose());
-    }
-    response
-}
-
-fn refusal(frame: Frame<'_>, error: &InvitationError) -> Response<String> {
-    let (status, notice) = match error {
-        InvitationError::Refused(InvitationRefusal::Expired) => (StatusCode::GONE, Notice::Expired),
-        InvitationError::Refused(InvitationRefusal::Used) => (StatusCode::GONE, Notice::Used),
+/// What the visitor is told. A failure of the server is only logged.
+fn notice_of(error: &InvitationError) -> Notice {
+    match error {
+        InvitationError::Refused(InvitationRefusal::Expired) => Notice::Expired,
+        InvitationError::Refused(InvitationRefusal::Used) => Notice::Used,
         InvitationError::Refused(_) | InvitationError::Password(_) | InvitationError::HasSource => {
-            (StatusCode::NOT_FOUND, Notice::Unknown)
+            Notice::Unknown
         }
         InvitationError::Storage(_) | InvitationError::Unavailable => {
             tracing::warn!(%error, "cannot process an invitation: the invitation page shows an error");
-            (StatusCode::SERVICE_UNAVAILABLE, Notice::Unavailable)
+            Notice::Unavailable
         }
-    };
-    html(status, frame.notice(notice))
+    }
 }
 
 /// The URL contains the token, so it must not reach caches, search engines or the sites that the page links to.
@@ -316,5 +341,11 @@ fn html(status: StatusCode, page: Markup) -> Response<String> {
 fn set(response: &mut Response<String>, name: HeaderName, value: &str) {
     if let Ok(value) = HeaderValue::from_str(value) {
         response.headers_mut().insert(name, value);
+    }
+}
+
+fn add_cookie(response: &mut Response<String>, cookie: &str) {
+    if let Ok(value) = HeaderValue::from_str(cookie) {
+        response.headers_mut().append(header::SET_COOKIE, value);
     }
 }

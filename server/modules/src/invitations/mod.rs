@@ -10,7 +10,8 @@
 //! | `offer.rs`        | the contact, groups and rooms that an invitation still offers    |
 //! | `accept.rs`       | gives these to a user who already has an account                 |
 //! | `reset.rs`        | links that reset the password of an existing account             |
-//! | `http.rs`         | answers requests for the page of an invitation, and its form     |
+//! | `http.rs`         | answers requests for the page of an invitation                   |
+//! | `form.rs`         | processes the form of this page                                  |
 //! | `chat_login.rs`   | logs the browser in to the web chat after the form               |
 //! | `page.rs`         | the HTML of this page; `page.css` is its style                   |
 //! | `language.rs`     | chooses the language of the page; `texts.rs` has its texts       |
@@ -19,6 +20,7 @@
 pub mod accept;
 mod chat_login;
 mod http;
+mod form;
 #[doc(hidden)]
 pub mod language;
 mod link;

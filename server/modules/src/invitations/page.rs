@@ -3,6 +3,7 @@
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use qrcode::QrCode;
 use qrcode::render::svg;
+use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
 use althing_base::rules::passwords::MIN_PASSWORD_CHARS;
@@ -11,7 +12,6 @@ use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{Invitation, InvitationPurpose, ResetLink};
 
-use super::chat_login::ChatLogin;
 use super::language::Language;
 use super::offer::Offer;
 use super::texts::Text;
@@ -109,20 +109,23 @@ pub(super) struct Frame<'a> {
 }
 
 /// The values that the registration form keeps when it is refused.
-pub(super) struct Entered<'a> {
-    pub(super) user_name: &'a str,
+#[derive(Serialize, Deserialize)]
+pub(super) struct Entered {
+    pub(super) user_name: String,
     pub(super) display_name: Option<String>,
     pub(super) is_remembered: bool,
 }
 
 /// Why the visitor gets no form.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) enum Notice {
     Unknown,
     Expired,
     Used,
     Unavailable,
     BadRequest,
+    /// The link does not accept the request's method.
+    NoForm,
 }
 
 impl Frame<'_> {
@@ -133,9 +136,83 @@ impl Frame<'_> {
             Notice::Expired => (Text::Expired, Text::ExpiredAdvice),
             Notice::Used => (Text::Used, Text::UsedAdvice),
             Notice::Unavailable => (Text::Unavailable, Text::UnavailableAdvice),
-            Notice::BadRequest => (Text::BadRequest, Text::BadRequestAdvice),
+            Notice::BadRequest | Notice::NoForm => (Text::BadRequest, Text::BadRequestAdvice),
         };
         self.document(&self.text(title), &self.text(advice), &self.web_chat_offer("/chat/"))
+    }
+
+    /// The page after the form has created an account that is disabled.
+    pub(super) fn awaits_approval(self, user: &BareJid) -> Markup {
+        let content = html! {
+            section {
+                h2 { (self.text(Text::YourAddress)) }
+                p class="address" { (user.as_str()) }
+                p { (self.text(Text::WriteDown)) }
+            }
+        };
+        self.document(&self.text(Text::AwaitsApproval), &self.text(Text::LogInAfterApproval), &content)
+    }
+
+    /// The page after the form has created the account.
+    pub(super) fn account_created(
+        self,
+        platform: Platform,
+        user: &BareJid,
+        device_id: Option<&str>,
+    ) -> Markup {
+        let web_chat = self.web_chat_offer(&login_link(user, device_id));
+        let content = html! {
+            @if self.leads_with_web_chat() { (web_chat) }
+            (self.install_step(platform))
+            section {
+                h2 { span class="step" { "2" } (self.text(Text::LogIn)) }
+                p { (self.text(Text::UseExistingAccount)) }
+                p class="address" { (user.as_str()) }
+            }
+            @if !self.leads_with_web_chat() { (web_chat) }
+        };
+        self.document(&self.text(Text::AccountReady), &self.text(Text::WriteDown), &content)
+    }
+
+    /// The page after the form has set the password.
+    pub(super) fn password_set(self, user: &BareJid, device_id: Option<&str>) -> Markup {
+        let content = html! {
+            (self.web_chat_offer(&login_link(user, device_id)))
+            section {
+                h2 { (self.text(Text::YourAddress)) }
+                p class="address" { (user.as_str()) }
+            }
+        };
+        self.document(&self.text(Text::PasswordChanged), &self.text(Text::EnterNewPassword), &content)
+    }
+
+    fn install_step(self, platform: Platform) -> Markup {
+        let (own, others): (Vec<&App>, Vec<&App>) =
+            APPS.iter().partition(|app| app.platforms.contains(&platform));
+        let list = html! { a href="https://xmpp.org/software/" { (self.text(Text::XmppApp)) } };
+        html! {
+            section {
+                h2 { span class="step" { "1" } (self.text(Text::InstallApp)) }
+                @for app in own { (self.offer(app)) }
+                @if self.mode == Mode::Team { p class="hint" { (self.text(Text::TurnOffEncryption)) } }
+                details {
+                    summary { (self.text(Text::OtherDevices)) }
+                    @for app in others { (self.offer(app)) }
+                    p class="hint" { (self.text_with(Text::OtherApps, "link", list)) }
+                }
+            }
+        }
+    }
+
+    fn offer(self, app: &App) -> Markup {
+        html! {
+            div class="app" {
+                p { (self.text_about(app.caption, "app", app.name)) }
+                div class="sources" {
+                    @for source in app.sources { a class="button" href=(source.url) { (source.name) } }
+                }
+            }
+        }
     }
 
     fn leads_with_web_chat(self) -> bool {
@@ -255,6 +332,8 @@ pub(super) struct LandingPage<'a> {
     pub(super) is_shared: bool,
     pub(super) links: &'a Links,
     pub(super) platform: Platform,
+    /// See [`form`](super::form).
+    pub(super) form_id: &'a str,
 }
 
 impl LandingPage<'_> {
@@ -303,14 +382,14 @@ impl LandingPage<'_> {
         };
         let content = html! {
             @if frame.leads_with_web_chat() && is_for_contact {
-                (chat_with_inviter) (scan) (self.install_step()) (self.accept_step())
+                (chat_with_inviter) (scan) (frame.install_step(self.platform)) (self.accept_step())
             } @else if frame.leads_with_web_chat() {
                 (scan) (self.sign_up_step())
             } @else if self.platform == Platform::Desktop && !is_for_contact {
                 // Gajim and Dino have no XEP-0445, so the link would do nothing there.
                 (scan) (self.sign_up_step())
             } @else {
-                (scan) (self.install_step()) (self.accept_step()) (chat_with_inviter)
+                (scan) (frame.install_step(self.platform)) (self.accept_step()) (chat_with_inviter)
             }
             (frame.footer(if self.is_shared { Text::SharedUntil } else { Text::WorksUntil }, *expires))
         };
@@ -355,53 +434,23 @@ impl LandingPage<'_> {
     }
 
     /// The form alone, with the submitted values and what is wrong.
-    pub(super) fn form_again(&self, entered: &Entered<'_>, problem: Text) -> Markup {
+    pub(super) fn form_again(&self, entered: &Entered, problem: Text) -> Markup {
         self.form_below(entered, &self.frame.problem(problem))
     }
 
     /// The form after a plug-in has refused the registration, with its reason.
-    pub(super) fn form_after_veto(&self, entered: &Entered<'_>, reason: Option<&str>) -> Markup {
+    pub(super) fn form_after_veto(&self, entered: &Entered, reason: Option<&str>) -> Markup {
         self.form_below(
             entered,
             &html! { @if let Some(reason) = reason { p class="problem" role="alert" { (reason) } } },
         )
     }
 
-    fn form_below(&self, entered: &Entered<'_>, problem: &Markup) -> Markup {
+    fn form_below(&self, entered: &Entered, problem: &Markup) -> Markup {
         let frame = self.frame;
         let lead = frame.text_about(Text::NotCreated, "domain", self.invitation.domain.as_str());
         let content = html! { section { (problem) (self.form(entered)) } };
         frame.document(&frame.text(Text::TryAgain), &lead, &content)
-    }
-
-    /// The page after the form has created an account that is disabled.
-    pub(super) fn awaits_approval(&self, user: &BareJid) -> Markup {
-        let frame = self.frame;
-        let content = html! {
-            section {
-                h2 { (frame.text(Text::YourAddress)) }
-                p class="address" { (user.as_str()) }
-                p { (frame.text(Text::WriteDown)) }
-            }
-        };
-        frame.document(&frame.text(Text::AwaitsApproval), &frame.text(Text::LogInAfterApproval), &content)
-    }
-
-    /// The page after the form has created the account.
-    pub(super) fn account_created(&self, user: &BareJid, login: Option<&ChatLogin>) -> Markup {
-        let frame = self.frame;
-        let web_chat = frame.web_chat_offer(&login_link(user, login));
-        let content = html! {
-            @if frame.leads_with_web_chat() { (web_chat) }
-            (self.install_step())
-            section {
-                h2 { span class="step" { "2" } (frame.text(Text::LogIn)) }
-                p { (frame.text(Text::UseExistingAccount)) }
-                p class="address" { (user.as_str()) }
-            }
-            @if !frame.leads_with_web_chat() { (web_chat) }
-        };
-        frame.document(&frame.text(Text::AccountReady), &frame.text(Text::WriteDown), &content)
     }
 
     fn accept_step(&self) -> Markup {
@@ -437,51 +486,27 @@ impl LandingPage<'_> {
         }
     }
 
-    fn install_step(&self) -> Markup {
-        let frame = self.frame;
-        let (own, others): (Vec<&App>, Vec<&App>) =
-            APPS.iter().partition(|app| app.platforms.contains(&self.platform));
-        let list = html! { a href="https://xmpp.org/software/" { (frame.text(Text::XmppApp)) } };
-        html! {
-            section {
-                h2 { span class="step" { "1" } (frame.text(Text::InstallApp)) }
-                @for app in own { (self.offer(app)) }
-                @if frame.mode == Mode::Team { p class="hint" { (frame.text(Text::TurnOffEncryption)) } }
-                details {
-                    summary { (frame.text(Text::OtherDevices)) }
-                    @for app in others { (self.offer(app)) }
-                    p class="hint" { (frame.text_with(Text::OtherApps, "link", list)) }
-                }
-            }
-        }
-    }
-
-    fn offer(&self, app: &App) -> Markup {
-        html! {
-            div class="app" {
-                p { (self.frame.text_about(app.caption, "app", app.name)) }
-                div class="sources" {
-                    @for source in app.sources { a class="button" href=(source.url) { (source.name) } }
-                }
-            }
-        }
-    }
-
     /// Unlike a computer, a phone is rarely shared, so it stays logged in by default.
     fn empty_form(&self) -> Markup {
-        self.form(&Entered { user_name: "", display_name: None, is_remembered: self.platform.is_phone() })
+        self.form(&Entered {
+            user_name: String::new(),
+            display_name: None,
+            is_remembered: self.platform.is_phone(),
+        })
     }
 
-    fn form(&self, entered: &Entered<'_>) -> Markup {
+    fn form(&self, entered: &Entered) -> Markup {
         let (frame, domain) = (self.frame, html! { (self.invitation.domain.as_str()) });
         let prescribed = self.invitation.user.as_ref().and_then(|user| user.node()).map(|name| name.as_str());
         html! {
             form method="post" {
+                input type="hidden" name="form" value=(self.form_id);
+                input type="hidden" name="domain" value=(self.invitation.domain.as_str());
                 label for="name" { (frame.text(Text::YourName)) }
                 input id="name" name="name" value=[entered.display_name.as_deref()] maxlength=(MAX_NAME_CHARS)
                     autocomplete="name" dir="auto";
                 label for="username" { (frame.text(Text::UserName)) }
-                input id="username" name="username" value=(prescribed.unwrap_or(entered.user_name))
+                input id="username" name="username" value=(prescribed.unwrap_or(&entered.user_name))
                     readonly[prescribed.is_some()] required
                     autocomplete="username" autocapitalize="none" spellcheck="false";
                 p class="hint" { (frame.text_with(Text::AddressHint, "domain", domain)) }
@@ -498,6 +523,8 @@ pub(super) struct ResetPage<'a> {
     pub(super) link: &'a ResetLink,
     /// The `xmpp:` URI, if clients can use it.
     pub(super) uri: Option<&'a str>,
+    /// See [`form`](super::form).
+    pub(super) form_id: &'a str,
 }
 
 impl ResetPage<'_> {
@@ -508,6 +535,8 @@ impl ResetPage<'_> {
             section {
                 @if let Some(problem) = problem { (frame.problem(problem)) }
                 form method="post" {
+                    input type="hidden" name="form" value=(self.form_id);
+                    input type="hidden" name="account" value=(self.link.user.as_str());
                     // A password manager stores the new password under this name.
                     label for="username" { (frame.text(Text::YourAddress)) }
                     input id="username" value=(self.link.user.as_str()) readonly autocomplete="username";
@@ -520,19 +549,6 @@ impl ResetPage<'_> {
         };
         frame.document(&frame.text(Text::ChoosePassword), &frame.text(Text::DevicesLogOut), &content)
     }
-
-    /// The page after the form has set the password.
-    pub(super) fn password_set(&self, login: Option<&ChatLogin>) -> Markup {
-        let frame = self.frame;
-        let content = html! {
-            (frame.web_chat_offer(&login_link(&self.link.user, login)))
-            section {
-                h2 { (frame.text(Text::YourAddress)) }
-                p class="address" { (self.link.user.as_str()) }
-            }
-        };
-        frame.document(&frame.text(Text::PasswordChanged), &frame.text(Text::EnterNewPassword), &content)
-    }
 }
 
 /// A link to the web chat. `parameter` tells the chat whose address this is.
@@ -541,11 +557,11 @@ fn chat_link(parameter: &str, address: &BareJid) -> String {
     format!("/chat/#{parameter}={address}")
 }
 
-/// The link with which `user` enters the web chat. It completes the cookie of `login`.
-fn login_link(user: &BareJid, login: Option<&ChatLogin>) -> String {
+/// The link with which `user` enters the web chat. It completes the cookie of a login with the id of its device.
+fn login_link(user: &BareJid, device_id: Option<&str>) -> String {
     let link = chat_link("user", user);
-    match login {
-        Some(login) => format!("{link}&device={}", login.device_id),
+    match device_id {
+        Some(id) => format!("{link}&device={id}"),
         None => link,
     }
 }

@@ -7,7 +7,7 @@ use althing_base::metrics::Registration;
 use althing_cluster::boxed;
 use althing_engine::auth::deleted_names::{self, Applicant};
 use althing_engine::auth::policy::{Ability, allows};
-use althing_engine::auth::{CreateError, derive};
+use althing_engine::auth::{CreateError, derive_with_salt};
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing;
 use althing_engine::routing::filters::plugins::{Action, Decision, decide};
@@ -35,6 +35,8 @@ pub struct Preauth {
     pub(super) presented: Timestamp,
     /// Whether it resets a password, and creates no account.
     pub(crate) is_reset: bool,
+    /// The salt of the new password, if it has to identify a [form](super::form). Otherwise it is random.
+    pub(super) salt: Option<[u8; 16]>,
 }
 
 /// What an open token permits.
@@ -76,7 +78,7 @@ pub(super) async fn find_permit(
         return Err(InvitationRefusal::Unknown.into());
     }
     let is_reset = matches!(permit, Permit::Reset(_));
-    Ok((permit, Preauth { hash, presented, is_reset }))
+    Ok((permit, Preauth { hash, presented, is_reset, salt: None }))
 }
 
 /// §4: checks that `token` permits a registration on `domain`.
@@ -103,7 +105,7 @@ pub(crate) async fn register(
     display_name: Option<String>,
     peer: IpAddr,
 ) -> Result<Decision, InvitationError> {
-    let Preauth { hash, presented, is_reset } = preauth;
+    let Preauth { hash, presented, is_reset, salt } = preauth;
     if is_reset {
         return reset::set_password(node, preauth, user, password, peer).await.map(|()| Decision::Allow);
     }
@@ -125,7 +127,7 @@ pub(crate) async fn register(
         Err(AccountLimitError::Storage(error)) => return Err(error.into()),
     };
     let is_disabled = matches!(decision, Decision::AllowDisabled);
-    let account = Account { credentials: derive_keys(node, password).await?, created: node.now() };
+    let account = Account { credentials: derive_keys(node, password, salt).await?, created: node.now() };
     let change =
         RegisterInvitee { hash, presented, user: user.clone(), account, limits: node.roster_limits() };
     let node = Arc::clone(node);
@@ -145,8 +147,10 @@ pub(crate) async fn register(
 pub(super) async fn derive_keys(
     node: &Arc<NodeContext>,
     password: Secret,
+    salt: Option<[u8; 16]>,
 ) -> Result<Credentials, InvitationError> {
-    derive(node, password).await.map_err(|error| match error {
+    let salt = salt.or_else(|| node.random()).ok_or(InvitationError::Unavailable)?;
+    derive_with_salt(node, password, salt).await.map_err(|error| match error {
         CreateError::Password(error) => InvitationError::Password(error),
         _ => InvitationError::Unavailable,
     })

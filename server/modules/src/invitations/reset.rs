@@ -63,7 +63,7 @@ pub(super) async fn find_open(
 /// Sets the password of `user`, and uses the link if this succeeds.
 pub(super) async fn set_password(
     node: &Arc<NodeContext>,
-    Preauth { hash, presented, .. }: Preauth,
+    Preauth { hash, presented, salt, .. }: Preauth,
     user: &BareJid,
     password: Secret,
     peer: IpAddr,
@@ -71,7 +71,7 @@ pub(super) async fn set_password(
     if find_open(node, hash, presented).await?.user != *user {
         return Err(InvitationRefusal::OtherName.into());
     }
-    let change = UseResetLink { hash, presented, credentials: derive_keys(node, password).await? };
+    let change = UseResetLink { hash, presented, credentials: derive_keys(node, password, salt).await? };
     let (node, user) = (Arc::clone(node), user.clone());
     // The task continues if a browser closes its connection.
     let task = boxed::spawn(async move { commit(&node, change, &user, peer).await });

@@ -8,7 +8,7 @@ use super::language::Language;
 macro_rules! texts {
     ($($name:ident: $english:literal,)*) => {
         /// A text of a page.
-        #[derive(Debug, Clone, Copy)]
+        #[derive(Debug, Clone, Copy, serde::Serialize, serde::Deserialize)]
         pub(super) enum Text { $($name,)* }
 
         impl Text {

@@ -292,7 +292,8 @@ export interface Conversation {
   moderate(message: MessageRef): Promise<void>;
   /**
    * Adds a member, who then has the group in `conversations()` and gets its messages. An invitation is sent too, for
-   * other clients. Needs full access, and an owner or admin.
+   * other clients. Needs full access, and an owner or admin. Rejects with `item-not-found` if an address of this server
+   * has no account.
    */
   addMember(id: string): Promise<void>;
   /** Needs full access, and an owner or admin. */

@@ -277,7 +277,9 @@ export class Group {
 
   /** @param {string} user @param {"owner" | "member" | "none"} affiliation */
   async affiliate(user, affiliation) {
+    // Otherwise a mistyped name would be a member, and so would whoever gets that name later.
+    const condition = affiliation !== "none" && xml`<existing-accounts xmlns="${NS.members}"/>`;
     await this.#request("set", xml`<query xmlns="${NS.muc}#admin">
-      <item jid="${user}" affiliation="${affiliation}"/></query>`);
+      <item jid="${user}" affiliation="${affiliation}"/>${condition}</query>`);
   }
 }

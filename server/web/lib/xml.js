@@ -29,6 +29,7 @@ export const NS = {
   json: "urn:xmpp:json:0",
   mam: "urn:xmpp:mam:2",
   markers: "urn:xmpp:chat-markers:0",
+  members: "urn:althing:members:0",
   moderation: "urn:xmpp:message-moderate:1",
   muc: "http://jabber.org/protocol/muc",
   mucUser: "http://jabber.org/protocol/muc#user",

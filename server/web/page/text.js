@@ -27,6 +27,7 @@ const errors = () => new Map(Object.entries({
   "the message has waited for more than a day": t("The message has waited for more than a day."),
   "the text is too long": t("The text is too long."),
   "the upload was interrupted": t("The upload was interrupted."),
+  "this account does not exist": t("This account does not exist."),
   "this group has no archive, so it needs another client": t("This group has no archive, so it needs another client."),
   "too many messages are waiting to be sent": t("Too many messages are waiting to be sent."),
 }));

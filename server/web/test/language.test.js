@@ -55,7 +55,8 @@ for (const file of list("../page/languages/", ".json")) {
 test("the texts of the server and the library that the page translates still exist", () => {
   const server = read("../../modules/src/push/news.rs") + read("../../modules/src/push/content.rs");
   for (const text of Object.keys(pushTexts())) assert.ok(server.includes(`"${text}"`), text);
-  const errors = scriptsIn("../lib/") + read("../../modules/src/rooms/room/forwarding.rs");
+  const errors = scriptsIn("../lib/") + read("../../modules/src/rooms/room/forwarding.rs") +
+    read("../../modules/src/rooms/room/queries.rs");
   for (const text of literals(read("../page/text.js"), /("[a-z]+ .*"): t\(/g)) assert.ok(errors.includes(text), text);
 });
 

@@ -13,13 +13,16 @@ use althing_base::config::Config;
 use althing_base::metrics::{AdmissionStage, ChatStage};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
-use althing_proto::stanza::{Kind, MessageType, Stanza, StanzaCondition, StanzaError};
+use althing_proto::stanza::{IqType, Kind, MessageType, Stanza, StanzaCondition, StanzaError};
 
 use super::rooms::subscription_requests::as_invitation;
 use super::{Next, bounce};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::why::Reason;
+
+/// The namespace of the element with which the browser library asks for [`required_accounts`].
+const EXISTING_ACCOUNTS: &str = "urn:althing:members:0";
 
 /// Maximum number of users whose lookup is remembered.
 const MAX_REMEMBERED: usize = 20_000;
@@ -123,14 +126,30 @@ pub fn unavailable() -> StanzaError {
     )
 }
 
+/// The users whom a request makes members of a room, if it asks that each local one has an account. Otherwise a mistyped name would
+/// be a member, and so would whoever gets that name later.
+#[must_use]
+pub fn required_accounts(stanza: &Stanza) -> Vec<BareJid> {
+    if stanza.kind() != Kind::Iq(IqType::Set) {
+        return Vec::new();
+    }
+    match stanza.element().get_child("query", ns::MUC_ADMIN) {
+        Some(query) if query.has_child("existing-accounts", EXISTING_ACCOUNTS) => {
+            let addresses = query.children().filter_map(|item| Jid::new(item.attr("jid")?).ok());
+            addresses.take(MAX_INVITEES).map(Jid::into_bare).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
 /// The users who need an account for a stanza: the recipient of a stored message, the users whom a message invites to a room
-/// (XEP-0045 §7.8.2), or the user whom a request subscribes to one (MucSub).
+/// (XEP-0045 §7.8.2), the user whom a request subscribes to one (MucSub), or its [`required_accounts`].
 fn named_users(config: &Config, stanza: &Stanza, is_stored: bool) -> Vec<BareJid> {
     if let Some(invitation) = as_invitation(config, stanza) {
         return invitation.to().map(Jid::to_bare).into_iter().collect();
     }
     if !matches!(stanza.kind(), Kind::Message(kind) if kind != MessageType::Error) {
-        return Vec::new();
+        return required_accounts(stanza);
     }
 
     let invitations = stanza.element().get_child("x", ns::MUC_USER).into_iter().flat_map(|x| x.children());

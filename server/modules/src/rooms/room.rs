@@ -202,6 +202,8 @@ pub(super) struct Found {
     pub(super) excluded_bots: Vec<BareJid>,
     /// The disconnected clients that give way to its sender, who is joining at a limit.
     pub(super) evicted: Vec<Jid>,
+    /// Whether it asks that its [`appointees`] have accounts, and a local one has none.
+    pub(super) lacks_required_account: bool,
     /// The room's commands, if the stanza [needs them](needs_commands).
     pub(super) commands: Commands,
     /// Whether its [`subscribed_user`] has an account.

@@ -13,6 +13,7 @@ use althing_engine::core::why::{Event, Reason};
 use althing_engine::routing::block_lists;
 use althing_engine::routing::components::to_component;
 use althing_engine::routing::deliver::Receiver;
+use althing_engine::routing::new_accounts::required_accounts;
 use althing_engine::session::{eviction, sleepers};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{Kind, StanzaCondition};
@@ -67,6 +68,7 @@ pub(super) async fn find(
     Ok(Found {
         retracted,
         excluded_bots,
+        lacks_required_account: lacks_required_account(node, incoming).await?,
         blockers,
         invitees: HashMap::from_iter(invitees.into_iter().zip(receivers)),
         ..Found::default()
@@ -101,6 +103,15 @@ async fn find_blockers(
         }
     }
     Ok(blockers)
+}
+
+async fn lacks_required_account(node: &NodeContext, incoming: &Incoming<'_>) -> Result<bool, StorageError> {
+    for user in required_accounts(incoming.stanza) {
+        if node.serves(user.domain().as_str()) && !has_account(node, &user).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Chooses the disconnected clients that give way to the client that is `joining`.

@@ -6,7 +6,7 @@ use althing_proto::disco::{Identity, Info, Item};
 use althing_proto::form::{Field, Form};
 use althing_proto::muc::Status;
 use althing_proto::ns;
-use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition};
+use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::vcard::Photo;
 use althing_proto::xml::Element;
 use althing_storage::{ConversationMessage, RoomChange};
@@ -141,6 +141,12 @@ impl Room {
         match payload.ns().as_str() {
             ns::MUC_ADMIN => {
                 refuse_excluded_bots(incoming)?;
+                if incoming.found.lacks_required_account {
+                    return Err(StanzaError::new(
+                        StanzaCondition::ItemNotFound,
+                        "this account does not exist",
+                    ));
+                }
                 self.change_rights(&incoming.sender, payload)
             }
             ns::MUC_OWNER => {

@@ -20,6 +20,14 @@ export class LoginRefused extends ChatError {}
 export const isSuspension = (error) => error instanceof ChatError &&
   error.code === "policy-violation" && error.message.startsWith("your access is suspended");
 
+/**
+ * Whether the server has ended a session because its login was revoked. Only the text distinguishes this from a
+ * disabled account. A refused login never says so, because a token is also unknown after a restore.
+ * @param {unknown} error
+ */
+export const isRevocation = (error) => error instanceof ChatError &&
+  error.code === "not-authorized" && error.message === "the login of this device was revoked";
+
 // The first match counts, because browsers also name their ancestors.
 const BROWSERS = {
   Edge: /Edg\w*\//, Opera: /OPR\//, Firefox: /Firefox|FxiOS/, Chrome: /Chrome|CriOS/, Safari: /Safari/,

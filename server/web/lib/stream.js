@@ -1,6 +1,6 @@
 // The stream across connections: failover, resumption and acknowledgements (XEP-0198), and requests.
 
-import { LOGIN_TIMEOUT_MS, Login, LoginRefused, isSuspension } from "./login.js";
+import { LOGIN_TIMEOUT_MS, Login, LoginRefused, isRevocation, isSuspension } from "./login.js";
 import { Socket } from "./socket.js";
 import {
   ChatError, Deferred, backOff, bareOf, domainOf, hasCode, nameOf, parseAddress, randomId, toChatError, utf8, within,
@@ -145,8 +145,10 @@ export class Stream {
         if (this.state === "online") ending = error;
         const hasNoToken = hasConnected && !(error instanceof ChatError);
         const needsUser = error instanceof LoginRefused || isSuspension(error);
+        const isRevoked = isRevocation(ending) && error instanceof LoginRefused && !isSuspension(error);
+        if (isRevoked) this.close(toChatError(ending));
         // The first login tries each URL, and has a spare attempt for an expired token.
-        if (needsUser || (!hasConnected && failures >= this.#urls.length)) this.close(toChatError(error));
+        else if (needsUser || (!hasConnected && failures >= this.#urls.length)) this.close(toChatError(error));
         // A back end gets no token for a disabled or deleted account, so the server never has a login to refuse.
         else if (hasNoToken && hasCode(ending, "not-authorized")) this.close(toChatError(ending));
         else if (hasNoToken) this.#handler.onError(error);

@@ -3,6 +3,7 @@
 import { form, show, whileOpen } from "./dialogs.js";
 import { avatar, button, fill, h, iconButton, link, update } from "./dom.js";
 import { t } from "./language.js";
+import { withTokenLock } from "./storage.js";
 import { codeOf, explain } from "./text.js";
 
 /** @import { App } from "./element.js" */
@@ -81,7 +82,7 @@ function changePassword(app) {
     if ([...password.value].length < MIN_PASSWORD_LENGTH) {
       throw new Error(t("Use at least {minimum} characters.", { minimum: MIN_PASSWORD_LENGTH }));
     }
-    await app.chat.changePassword(password.value, current.value).catch((error) => {
+    await withTokenLock(() => app.chat.changePassword(password.value, current.value)).catch((error) => {
       throw codeOf(error) === "not-authorized" ? new Error(t("The current password is wrong.")) : error;
     });
     dialog.close();

@@ -10,9 +10,9 @@ const LOGOUT_KEY = "althing-chat-logout";
 /** The keys of the page and the library. */
 const OWN_KEY = /^althing(:|-chat-)/;
 /** The library saves a device's id and token under this prefix and the user's address. */
-const LOGIN_PREFIX = "althing:";
+export const LOGIN_PREFIX = "althing:";
 /** See outbox.js. */
-const OUTBOX_PREFIX = "althing-chat-drafts:";
+export const OUTBOX_PREFIX = "althing-chat-drafts:";
 /** A Web Lock that each tab shares while it has unsent messages, because no other tab can read its storage. */
 export const UNSENT_LOCK = "althing-chat-unsent";
 

@@ -1,7 +1,7 @@
 // The page at /chat/: login, logout, the window title and the browser's history.
 
 import { connect } from "../althing.js";
-import { LoginRefused, isSuspension, revokeDevice } from "../lib/login.js";
+import { LoginRefused, isRevocation, isSuspension, revokeDevice } from "../lib/login.js";
 import { ChatError, Deferred, backOff } from "../lib/util.js";
 import { attention, reportPresence } from "./attention.js";
 import { renderBell } from "./bell.js";
@@ -107,6 +107,18 @@ function leaveChat(logins) {
   for (const login of logins) void revoke(login);
 }
 
+/**
+ * The device may be lost, so it keeps nothing of the login.
+ * After an expiry, a suspension or a restore, the drafts wait for their user.
+ * @param {string} user @param {LoginStorage} storage
+ */
+async function leaveRevoked(user, storage) {
+  history.replaceState(null, "", location.pathname);
+  showLogin("", sessionEnded());
+  const hasNotifications = storage.isOnDevice && storage.user === user;
+  if ((await storage.eraseRevoked(user)) && hasNotifications) await endNotifications();
+}
+
 /** Retries while the page is open. The token is only in memory by now. @param {SavedLogin} login */
 async function revoke(login) {
   for (let failures = 0; ; failures += 1) {
@@ -202,7 +214,8 @@ function showChat(chat, storage) {
   chat.on("state", (state) => {
     if (state !== "closed" || signal.aborted) return;
     session.abort();
-    if (chat.error) showLogin(chat.user, sessionEnded());
+    if (isRevocation(chat.error)) leaveRevoked(chat.user, storage).catch(console.error);
+    else if (chat.error) showLogin(chat.user, sessionEnded());
     else showLogin();
   });
 

@@ -1,4 +1,5 @@
 // Logging out on a shared computer, in Chromium: from the web chat and from the account page, with and without a network.
+// A revocation erases a login too.
 // Usage: node logout.mjs ALTHING NODE_AS_JSON
 
 import assert from "node:assert/strict";
@@ -196,4 +197,61 @@ async function beforeTheChatConnects() {
   await expectLoggedOut(page);
 }
 
-await team.run("logout", [fromTheChat, absentTab, unsentInAnotherTab, fromTheAccountPage, withoutNetwork, beforeTheChatConnects]);
+const runUserCommand = (...words) => execFileSync(althing, ["user", ...words, "--config", node.config]);
+const hasDraft = (page) => page.evaluate(() => JSON.stringify(localStorage).includes("a draft"));
+
+async function openWithDraft(visit) {
+  const page = await openChat(visit, true);
+  await open(page, "Ben");
+  await input(page).fill("a draft");
+  assert.ok(await hasDraft(page));
+  return page;
+}
+
+async function afterARevocation() {
+  const visit = await arrive();
+  const page = await openWithDraft(visit);
+  runUserCommand("revoke", visit.user, "--all");
+
+  await page.getByText("Your session has ended").waitFor();
+  assert.equal(await page.getByLabel("User name").inputValue(), "");
+  await until("an empty storage", async () => (await storedKeys(page)).length === 0);
+  await visit.device.close();
+}
+
+async function notWhileDisabled() {
+  const visit = await arrive();
+  const page = await openWithDraft(visit);
+  runUserCommand("disable", visit.user);
+  await page.getByText("Your session has ended").waitFor();
+
+  runUserCommand("enable", visit.user);
+  await page.getByLabel("Stay logged in").check();
+  await team.logIn(page, visit.user);
+  assert.ok(await hasDraft(page));
+  await visit.device.close();
+}
+
+/** The change revokes the token that both tabs share. */
+async function notAfterAPasswordChangeInAnotherTab() {
+  const visit = await arrive();
+  const other = await openWithDraft(visit);
+  const page = await visit.device.newPage();
+  await page.goto(team.url);
+  await page.getByTitle("Your profile").click();
+  await button(page, "Change password").click();
+  await page.getByLabel("Current password").fill(PASSWORD);
+  for (const label of ["New password", "Repeat the password"]) await page.getByLabel(label).fill("a newer password");
+  await page.getByLabel("Repeat the password").press("Enter");
+  await page.getByText("Your password has been changed").waitFor();
+
+  await other.reload();
+  await other.getByRole("navigation").waitFor();
+  assert.ok(await hasDraft(other));
+  await visit.device.close();
+}
+
+await team.run("logout", [
+  fromTheChat, absentTab, unsentInAnotherTab, fromTheAccountPage, withoutNetwork, beforeTheChatConnects,
+  afterARevocation, notWhileDisabled, notAfterAPasswordChangeInAnotherTab,
+]);

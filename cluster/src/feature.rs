@@ -252,6 +252,9 @@ features! {
 
     /// The store tells whether a new password ends sessions, and when a directory's password has last changed.
     PasswordChanges since 11,
+
+    /// An invitation ends with its API key, and loses the groups and rooms that remove somebody.
+    BoundInvitations since 11,
 }
 
 impl Feature {

@@ -15,6 +15,7 @@ use super::backup::{Progress, note};
 use super::connection::Connection;
 use super::console::{Format, print_json_lines, print_next};
 use super::destruction::{Losses, Outcome, Pass, Safeguards};
+use super::invite::AdmittingLinks;
 use super::table::{Table, table};
 use super::{CommonOptions, NodeOptions, OTHER_ANSWER};
 
@@ -163,6 +164,8 @@ fn set_members(args: MemberArgs, is_member: bool) -> anyhow::Result<()> {
     let (mut node, mut failed) = (node_options.open()?, 0);
     // Reports a missing group once.
     members(&mut node, group)?;
+    let links = (!is_member).then(|| AdmittingLinks::find(&mut node, group.name));
+
     for jid in users {
         let request = GroupRequest::SetMember { group: group.key(), jid: jid.clone(), is_member };
         let (changed, skipped) = match ask(&mut node, request) {
@@ -191,6 +194,10 @@ fn set_members(args: MemberArgs, is_member: bool) -> anyhow::Result<()> {
             ));
             failed += 1;
         }
+    }
+
+    if let Some(links) = links {
+        links.report_voided(&mut node);
     }
     ensure!(failed == 0, "the change is incomplete for {failed} of {} users", users.len());
     Ok(())

@@ -15,6 +15,8 @@ use althing_admin::operations::values::Limit;
 use althing_modules::invitations::{Token, id_of};
 
 use super::CommonOptions;
+use super::backup::note;
+use super::connection::Connection;
 use super::console::{print_json_lines, print_line};
 use super::table::table;
 
@@ -156,10 +158,56 @@ pub(super) fn qr_code(text: &str) -> Option<String> {
     Some(image.dark_color(Dense1x2::Light).light_color(Dense1x2::Dark).build() + "\n")
 }
 
+fn list_all(node: &mut Connection) -> anyhow::Result<Vec<Invitation>> {
+    node.list(&ListInvitations { domain: None, after: None, limit: Limit::default() })
+}
+
+/// The open invitations that admit to a group or room before a removal, to tell the operator which of them it has voided.
+pub(super) struct AdmittingLinks {
+    /// The name of the group, or the address of the room.
+    target: String,
+    ids: Vec<String>,
+}
+
+impl AdmittingLinks {
+    /// Finds none if the invitations cannot be listed, because that must not prevent the removal.
+    pub(super) fn find(node: &mut Connection, target: &str) -> Self {
+        let ids = Self::read_ids(node, target).unwrap_or_default();
+        AdmittingLinks { target: target.to_owned(), ids }
+    }
+
+    fn read_ids(node: &mut Connection, target: &str) -> anyhow::Result<Vec<String>> {
+        let mut found = list_all(node)?;
+        found.retain(|invitation| invitation.state == "open");
+        found.retain(|invitation| {
+            invitation.groups.iter().chain(&invitation.rooms).any(|part| part == target)
+        });
+        Ok(found.into_iter().map(|invitation| invitation.id).collect())
+    }
+
+    /// Names the invitations that no longer admit to the group or room.
+    pub(super) fn report_voided(self, node: &mut Connection) {
+        let AdmittingLinks { target, mut ids } = self;
+        if ids.is_empty() {
+            return;
+        }
+        let Ok(remaining) = Self::read_ids(node, &target) else { return };
+
+        ids.retain(|id| !remaining.contains(id));
+        if !ids.is_empty() {
+            note(format_args!(
+                "These invitation links no longer admit anyone to {target}: {}. For those who have not joined yet, \
+                 create a new link with `althing invite`.",
+                ids.join(", ")
+            ));
+        }
+    }
+}
+
 fn list(common: &CommonOptions, all: bool, domain: Option<&str>) -> anyhow::Result<()> {
     let mut node = common.open()?;
     let domain = super::domain::find(&mut node, domain)?.map(|only| only.domain);
-    let mut found = node.list(&ListInvitations { domain: None, after: None, limit: Limit::default() })?;
+    let mut found = list_all(&mut node)?;
     found.retain(|invitation| all || invitation.state == "open");
     found.retain(|invitation| domain.as_ref().is_none_or(|only| invitation.domain == *only));
     found.sort_by(|one, other| one.created.cmp(&other.created));

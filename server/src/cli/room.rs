@@ -17,6 +17,7 @@ use super::CommonOptions;
 use super::connection::Connection;
 use super::console::print_next;
 use super::destruction::{Losses, Outcome, Pass, Safeguards};
+use super::invite::AdmittingLinks;
 use super::table::{Table, table};
 use super::user::read_password;
 
@@ -271,8 +272,9 @@ fn outcome<'a>(room: &'a BareJid, change: &Change, pass: Pass, losses: Losses) -
 fn apply_guarded(target: &Target, change: &Change, safeguards: Safeguards) -> anyhow::Result<()> {
     let Target { room, common } = target;
     let ends_storage = [PERSISTENT, ARCHIVED].iter().any(|name| new_flag(change, name) == Some(false));
-    let restricts_access = new_flag(change, MEMBERS_ONLY) == Some(true)
-        || matches!(change, Change::Affiliate { affiliation: Affiliation::None | Affiliation::Outcast, .. });
+    let is_removal =
+        matches!(change, Change::Affiliate { affiliation: Affiliation::None | Affiliation::Outcast, .. });
+    let restricts_access = is_removal || new_flag(change, MEMBERS_ONLY) == Some(true);
     let perform = |pass: Pass| -> anyhow::Result<_> {
         let mut node = common.open()?;
         let mut losses = Losses::default();
@@ -283,7 +285,11 @@ fn apply_guarded(target: &Target, change: &Change, safeguards: Safeguards) -> an
             Pass::Real => {
                 // Scripts change many affiliations, and reading a large room for each would be slow.
                 let details = ends_storage.then(|| read_details(&mut node, room));
+                let links = is_removal.then(|| AdmittingLinks::find(&mut node, room.as_str()));
                 node.change(Request::RoomChange { room: room.clone(), change: change.clone() })?;
+                if let Some(links) = links {
+                    links.report_voided(&mut node);
+                }
                 details.and_then(|details| losses.tolerate("the room's data", details))
             }
         };

@@ -195,9 +195,9 @@ def test_only_an_administrator_of_the_account_creates_its_reset_link(node):
 @pytest.mark.slow
 def test_accepting_again_takes_no_place_and_lifts_no_ban(node, api):
     guarded, room = create_room(node, "guarded"), create_room(node, "open")
-    invitation = invite(node, "--max-uses", "5", "--contact", ADMIN.jid, "--room", f"{guarded},{room}")
     erin = node.add_user("erin")
     node.run("room", "affiliate", guarded, erin.jid, "outcast")
+    invitation = invite(node, "--max-uses", "5", "--contact", ADMIN.jid, "--room", f"{guarded},{room}")
     client = log_in(node, erin)
     for _ in range(2):
         response = accept(client, invitation["url"])

@@ -180,8 +180,8 @@ def test_a_link_that_could_not_work_is_refused(node, api):
 def test_bans_and_later_changes_are_respected(node, api):
     guarded, destroyed, kept = (create_room(api, name) for name in ("guarded", "destroyed", "kept"))
     troll = f"troll@{DOMAIN}"
-    invitation = invite(node, "--max-uses", "5", "--room", f"{guarded},{destroyed},{kept}")
     api.put(f"/v1/rooms/{guarded}/members/{troll}", {"affiliation": "outcast"})
+    invitation = invite(node, "--max-uses", "5", "--room", f"{guarded},{destroyed},{kept}")
     api.delete(f"/v1/rooms/{destroyed}")
     assert register(node, invitation, "troll") == "result"
     assert members(api, guarded) == {troll: "outcast"}

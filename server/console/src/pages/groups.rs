@@ -132,7 +132,9 @@ async fn act(visit: Visit) -> Answer {
             _ => "Member added, but some contacts are missing because a contact list is full.",
         },
         "remove" => {
-            visit.run(RemoveGroupMember { group, user, domain }).await?;
+            if visit.run(RemoveGroupMember { group, user, domain }).await?.changed {
+                return Ok(super::invitations::after_removal(visit, &here, "Member removed."));
+            }
             "Member removed."
         }
         "delete" => match visit.run(DeleteGroup { group, domain }).await?.waiting_for {

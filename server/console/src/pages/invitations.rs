@@ -4,6 +4,7 @@ use althing_admin::operations::invitations::Invitation;
 use althing_admin::operations::invitations::create::CreateInvitation;
 use althing_admin::operations::invitations::list::ListInvitations;
 use althing_admin::operations::invitations::revoke::RevokeInvitation;
+use althing_modules::invitations::{is_enabled, standing};
 
 use super::parts::{
     domain_field, hint, listing, more, post_form, shared_link, shown_once, text_time, unknown_action,
@@ -17,6 +18,17 @@ pub(super) const SECTION: Section = Section {
     needs: "list_invitations",
     routes: &[get!("/console/invitations", show), post!("/console/invitations", act)],
 };
+
+/// Leads back to a group or room from which somebody was removed, and says what that means for its invitations.
+pub(super) fn after_removal(visit: &Visit, location: &str, notice: &str) -> Reply {
+    if is_enabled(&visit.node) && standing::is_supported(&visit.node) {
+        return Reply::done(
+            location,
+            format!("{notice} Older invitation links no longer admit anyone here."),
+        );
+    }
+    Reply::done(location, notice)
+}
 
 async fn show(visit: Visit) -> Answer {
     let visit = &visit;

@@ -10,7 +10,7 @@ use althing_proto::jid;
 use super::parts::{
     Names, choice, hint, listing, more, post_form, shown_once, unknown_action, user_link, word,
 };
-use super::{room_options, why};
+use super::{invitations, room_options, why};
 use crate::confirmation::{self, CONFIRMED, Consequence};
 use crate::prelude::*;
 
@@ -208,17 +208,24 @@ pub(super) async fn act(visit: Visit) -> Answer {
             if let Some(question) = review_affiliation(visit, Some(affiliation), &here).await? {
                 return Ok(question);
             }
+            let old = affiliation_of(visit, &room, &user).await?;
             // A member who is promoted knows the room already.
-            let invite =
-                matches!(affiliation_of(visit, &room, &user).await?, None | Some(RoomAffiliation::Outcast));
+            let invite = matches!(old, None | Some(RoomAffiliation::Outcast));
             visit.run(PutRoomMember { room, user, affiliation, nick: None, reason, invite }).await?;
+            if affiliation == RoomAffiliation::Outcast && old != Some(affiliation) {
+                return Ok(invitations::after_removal(visit, &here, "Affiliation updated."));
+            }
             "Affiliation updated."
         }
         "remove" => {
             if let Some(question) = review_affiliation(visit, None, &here).await? {
                 return Ok(question);
             }
+            let old = affiliation_of(visit, &room, &user).await?;
             visit.run(RemoveRoomMember { room, user, reason }).await?;
+            if old.is_some_and(|old| old != RoomAffiliation::Outcast) {
+                return Ok(invitations::after_removal(visit, &here, "Entry removed."));
+            }
             "Entry removed."
         }
         "options" => {

@@ -8,13 +8,11 @@ use althing_proto::muc::Affiliation;
 use althing_proto::roster::Subscription;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_storage::{
-    AcceptInvitation, ContactFields, GetGroupMembers, GetRosterItem, GroupName, InvitationHash,
-    InvitationRefusal, StorageError,
+    AcceptInvitation, ContactFields, GetRosterItem, GroupName, Invitation, InvitationRefusal, StorageError,
 };
 
 use super::offer::Offer;
-use super::{InvitationError, Token, find_open, id_of, stanza_error, team};
-use crate::groups;
+use super::{InvitationError, Token, find_open, id_of, standing, stanza_error, team};
 use crate::rooms::operator::RoomError;
 use crate::roster::contacts::{self, Sides};
 
@@ -24,7 +22,7 @@ pub enum AcceptError {
     /// The user's account is on another domain than this one.
     #[error("the invitation is for the users of {0}")]
     OtherDomain(BareJid),
-    /// The invitation reserves a name, or has no contact, group or room.
+    /// The invitation reserves a name, or has no contact, and no group or room to which it still admits.
     #[error("the invitation only creates a new account")]
     OnlyForNewAccount,
     /// The invitation is not open, or the server has failed.
@@ -61,7 +59,7 @@ pub fn is_supported(node: &NodeContext) -> bool {
 
 /// An open invitation that a user can accept.
 pub struct Acceptable {
-    hash: InvitationHash,
+    invitation: Invitation,
     user: BareJid,
     /// Its parts. The user is never its contact.
     pub offer: Offer,
@@ -98,7 +96,7 @@ impl Acceptable {
         if offer.contact.as_ref() == Some(&user) {
             offer.contact = None;
         }
-        Ok(Acceptable { hash, user, offer })
+        Ok(Acceptable { invitation, user, offer })
     }
 
     /// Uses the invitation, and gives the user its parts.
@@ -108,9 +106,10 @@ impl Acceptable {
     pub async fn accept(&self, node: &Arc<NodeContext>) -> Result<Accepted, AcceptError> {
         // A second click must not take the place of another invitee.
         if self.adds_anything(node).await? {
-            let change = AcceptInvitation { hash: self.hash, user: self.user.clone(), now: node.now() };
+            let hash = self.invitation.hash;
+            let change = AcceptInvitation { hash, user: self.user.clone(), now: node.now() };
             node.storage.run(change).await??;
-            tracing::info!(jid = %self.user, invitation = id_of(&self.hash), "invitation accepted by an existing user");
+            tracing::info!(jid = %self.user, invitation = id_of(&hash), "invitation accepted by an existing user");
         }
 
         let accepted = self.grant(node).await;
@@ -134,8 +133,7 @@ impl Acceptable {
         }
 
         for group in &self.offer.groups {
-            let members = node.storage.ask(GetGroupMembers { name: group.clone() }).await?;
-            if !members.unwrap_or_default().iter().any(|member| member.user == self.user) {
+            if !standing::is_in_group(node, group, &self.user).await? {
                 return Ok(true);
             }
         }
@@ -163,7 +161,9 @@ impl Acceptable {
         }
 
         for group in &self.offer.groups {
-            if let Err(error) = Box::pin(groups::add_member(node, group, &self.user, false)).await {
+            if let Err(error) =
+                Box::pin(standing::join_group(node, &self.invitation, group, &self.user)).await
+            {
                 let name = GroupName::from_key(group).name;
                 accepted.problems.push(format!("the group {name} was not joined: {error}"));
             }

@@ -8,6 +8,7 @@
 //! | `subscription.rs` | approves the subscription request of an invitee (XEP-0379)       |
 //! | `team.rs`         | links that serve several people, or add them to rooms            |
 //! | `offer.rs`        | the contact, groups and rooms that an invitation still offers    |
+//! | `standing.rs`     | voids them after a removal, or the revocation of an API key      |
 //! | `accept.rs`       | gives these to a user who already has an account                 |
 //! | `reset.rs`        | links that reset the password of an existing account             |
 //! | `http.rs`         | answers requests for the page of an invitation                   |
@@ -19,8 +20,8 @@
 #[doc(hidden)]
 pub mod accept;
 mod chat_login;
-mod http;
 mod form;
+mod http;
 #[doc(hidden)]
 pub mod language;
 mod link;
@@ -28,6 +29,7 @@ mod offer;
 mod page;
 pub(super) mod registration;
 mod reset;
+pub mod standing;
 pub(super) mod subscription;
 #[doc(hidden)]
 pub mod team;
@@ -40,8 +42,8 @@ use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    CreateInvitation, CreateTeamInvitation, DeleteInvitation, GetInvitation, Invitation, InvitationHash,
-    InvitationPurpose, InvitationRefusal, InvitationTeam, IsNameReserved, ListInvitations,
+    BindInvitation, CreateInvitation, CreateTeamInvitation, DeleteInvitation, GetInvitation, Invitation,
+    InvitationHash, InvitationPurpose, InvitationRefusal, InvitationTeam, IsNameReserved, ListInvitations,
     PinInvitationRooms, StorageError,
 };
 
@@ -113,6 +115,8 @@ pub struct Draft {
     pub groups: Vec<String>,
     /// How long it is valid, instead of `invitations.valid_days`.
     pub valid_for: Option<Duration>,
+    /// The id of the API key that creates it. The invitation is valid only until that key is revoked.
+    pub key: Option<u64>,
 }
 
 /// A new invitation. Its links cannot be computed later, because the token is not stored.
@@ -173,7 +177,7 @@ pub async fn create_with_team(
     draft: Draft,
     team: Option<InvitationTeam>,
 ) -> Result<Created, InvitationError> {
-    let Draft { mut purpose, domain, creator, contact, user, groups, valid_for } = draft;
+    let Draft { mut purpose, domain, creator, contact, user, groups, valid_for, key } = draft;
     if node.config().has_external_accounts(domain.as_str()) {
         if purpose == InvitationPurpose::Account {
             return Err(InvitationError::HasSource);
@@ -201,15 +205,24 @@ pub async fn create_with_team(
     };
     let limit = (!has_authority).then_some(settings.per_user);
     let creation = CreateInvitation { invitation: Box::new(invitation.clone()), limit };
+    let mut rooms = Vec::new();
     if let Some(team) = team {
-        let rooms = team::identify_rooms(node, &team.rooms).await?;
+        rooms = team::identify_rooms(node, &team.rooms).await?;
         node.storage.run(CreateTeamInvitation { creation, team }).await??;
-        // The token has not been handed out yet, so these two changes need not be atomic.
-        if !rooms.is_empty() {
-            node.storage.run(PinInvitationRooms { hash: invitation.hash, rooms }).await?;
-        }
     } else {
         node.storage.run(creation).await??;
+    }
+
+    // The token has not been handed out yet, so these changes need not be atomic with the creation.
+    let hash = invitation.hash;
+    if !rooms.is_empty() {
+        let ids = rooms.iter().map(|room| room.id).collect();
+        node.storage.run(PinInvitationRooms { hash, rooms: ids }).await?;
+    }
+    let needs_binding = key.is_some() || !rooms.is_empty() || !invitation.groups.is_empty();
+    if needs_binding && standing::is_supported(node) {
+        let room_removals = rooms.iter().map(|room| room.last_removal).collect();
+        node.storage.run(BindInvitation { hash, key, room_removals }).await?;
     }
 
     let links = Links::new(&node.config(), &invitation, &token);
@@ -284,6 +297,7 @@ mod tests {
                 user: None,
                 groups: Vec::new(),
                 valid_for: Some(DAY * days),
+                key: None,
             };
             create(&node, draft).await.unwrap();
         }

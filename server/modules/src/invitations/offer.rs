@@ -2,12 +2,13 @@
 
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
-use althing_storage::{GetGroupMembers, GroupName, Invitation, StorageError};
+use althing_storage::{GroupName, Invitation, StorageError};
 
+use super::standing;
 use super::team::{self, InvitedRoom, JoinError};
 use crate::rooms::operator::RoomError;
 
-/// The parts of an invitation, without the groups and rooms that have ended.
+/// The parts of an invitation, without the groups and rooms that have ended or have removed somebody since.
 #[doc(hidden)]
 pub struct Offer {
     /// The user whose contact the invitee becomes.
@@ -24,12 +25,14 @@ pub(super) struct OfferedRoom {
 }
 
 impl Offer {
-    pub(super) async fn read(node: &NodeContext, invitation: &Invitation) -> Result<Self, StorageError> {
+    /// Reads what `invitation` offers now.
+    ///
+    /// # Errors
+    /// The store does not respond.
+    pub async fn read(node: &NodeContext, invitation: &Invitation) -> Result<Self, StorageError> {
         let mut groups = Vec::new();
-        for key in &invitation.groups {
-            if node.storage.ask(GetGroupMembers { name: key.clone() }).await?.is_some() {
-                groups.push(key.clone());
-            }
+        if !invitation.groups.is_empty() {
+            groups = standing::read(node, invitation).await?.groups;
         }
 
         let mut rooms = Vec::new();
@@ -59,6 +62,12 @@ impl Offer {
     #[must_use]
     pub fn group_names(&self) -> Vec<&str> {
         self.groups.iter().map(|key| GroupName::from_key(key).name).collect()
+    }
+
+    /// The addresses of the rooms.
+    #[must_use]
+    pub fn room_addresses(&self) -> Vec<&str> {
+        self.rooms.iter().map(|offered| offered.room.address.as_str()).collect()
     }
 
     /// The names of the rooms.

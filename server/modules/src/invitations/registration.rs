@@ -22,11 +22,11 @@ use althing_storage::{
     RegisterDisabledInvitee, RegisterInvitee, ResetLink, StorageError,
 };
 
-use super::{InvitationError, Token, find_open, id_of, is_reserved, may_give_away, reset, team};
+use super::{InvitationError, Token, find_open, id_of, is_reserved, may_give_away, reset, standing, team};
 use crate::register::account_limit::{AccountLimitError, domain_is_full, permit_account};
 use crate::reserved::is_reserved_address;
 use crate::roster::changed_effects;
-use crate::{groups, vcard};
+use crate::vcard;
 
 /// A token that a client has presented, and that was open then.
 #[derive(Debug, Clone, Copy)]
@@ -222,7 +222,7 @@ async fn commit(
     }
     for roster_group in &invitation.groups {
         // The account exists, so the registration has succeeded. `althing group add` completes the rest.
-        if let Err(error) = groups::add_member(node, roster_group, &user, false).await {
+        if let Err(error) = Box::pin(standing::join_group(node, invitation, roster_group, &user)).await {
             tracing::warn!(
                 jid = %user,
                 roster_group,

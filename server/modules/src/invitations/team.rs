@@ -13,7 +13,7 @@ use althing_storage::{
     GetInvitationTeams, GetPinnedRooms, Invitation, InvitationHash, InvitationTeam, StorageError,
 };
 
-use super::InvitationError;
+use super::{InvitationError, standing};
 use crate::pubsub::account_bookmarks::{AccountBookmarks, BookmarkFields};
 use crate::pubsub::profile::PublishError;
 use crate::rooms::operator::{self, Change, Incarnation, RoomError, Update};
@@ -26,6 +26,8 @@ const CREATION_TIME_TOLERANCE: Duration = Duration::from_secs(60);
 pub(super) enum JoinError {
     #[error("the invitation's room has ended, and another room has its address")]
     Replaced,
+    #[error("the room has removed or banned somebody since the invitation was created")]
+    Outranked,
     #[error("the address is banned from the room")]
     Banned,
     #[error(transparent)]
@@ -67,24 +69,24 @@ pub(super) fn supports_acceptance(node: &NodeContext) -> bool {
     node.storage.engine.supports(ProtocolFeature::AcceptedInvitations)
 }
 
-/// The ids of the rooms that have these addresses now. Empty while a node could not store them.
+/// The rooms that have these addresses now. Empty while a node could not store their ids.
 pub(super) async fn identify_rooms(
     node: &NodeContext,
     rooms: &[BareJid],
-) -> Result<Vec<StanzaId>, InvitationError> {
-    let mut ids = Vec::new();
+) -> Result<Vec<Incarnation>, InvitationError> {
+    let mut found = Vec::new();
     if !supports_acceptance(node) {
-        return Ok(ids);
+        return Ok(found);
     }
     for room in rooms {
         match operator::incarnation(node, room).await {
-            Ok(incarnation) => ids.push(incarnation.id),
+            Ok(incarnation) => found.push(incarnation),
             Err(RoomError::Storage(error)) => return Err(error.into()),
             // The room has ended since the caller checked it, and a retry says so.
             Err(_) => return Err(InvitationError::Unavailable),
         }
     }
-    Ok(ids)
+    Ok(found)
 }
 
 /// The rooms of an invitation, whether or not they still exist.
@@ -94,14 +96,17 @@ pub(super) async fn rooms_of(
 ) -> Result<Vec<InvitedRoom>, StorageError> {
     let addresses = find(node, invitation.hash).await?.map(|team| team.rooms).unwrap_or_default();
     let mut ids = Vec::new();
+    let mut removals = Vec::new();
     if !addresses.is_empty() && supports_acceptance(node) {
         ids = node.storage.ask(GetPinnedRooms { hash: invitation.hash }).await?;
+        removals = standing::read(node, invitation).await?.room_removals;
     }
 
     let unpinned = Identity::CreatedBy(invitation.created.after(CREATION_TIME_TOLERANCE));
     let rooms = addresses.into_iter().enumerate().map(|(index, address)| InvitedRoom {
         address,
         identity: ids.get(index).copied().map_or(unpinned, Identity::Pinned),
+        last_removal: removals.get(index).copied().flatten(),
     });
     Ok(rooms.collect())
 }
@@ -141,14 +146,19 @@ impl Identity {
 pub(super) struct InvitedRoom {
     pub(super) address: BareJid,
     identity: Identity,
+    /// The room's last removal before the invitation was created.
+    last_removal: Option<Timestamp>,
 }
 
 impl InvitedRoom {
-    /// The room's current name, which can be empty. It is an error if the room has ended.
+    /// The room's current name, which can be empty. It is an error if the invitation no longer admits to the room.
     pub(super) async fn read_name(&self, node: &NodeContext) -> Result<String, JoinError> {
         let current = operator::incarnation(node, &self.address).await?;
         if !self.identity.matches(&current) {
             return Err(JoinError::Replaced);
+        }
+        if current.last_removal != self.last_removal {
+            return Err(JoinError::Outranked);
         }
         Ok(current.name)
     }
@@ -167,11 +177,12 @@ impl InvitedRoom {
 
     /// Makes `user` a member, with a bookmark.
     pub(super) async fn join(&self, node: &Arc<NodeContext>, user: &BareJid) -> Result<(), JoinError> {
+        // In this order, a member who keeps accepting the invitation cannot undo a concurrent removal.
+        let affiliation = self.affiliation_of(node, user).await?;
         // With a bookmark of a destroyed room, the user's client would create it again.
         let name = self.read_name(node).await?;
 
         // An affiliation can be older than the account. The invitation neither lifts a ban nor demotes anybody.
-        let affiliation = self.affiliation_of(node, user).await?;
         if affiliation == Affiliation::Outcast {
             return Err(JoinError::Banned);
         }
@@ -198,7 +209,12 @@ mod tests {
         let identity = Identity::CreatedBy(Timestamp::from_millis(100));
         for (created, is_same) in [(100, true), (101, false)] {
             let created = Timestamp::from_millis(created);
-            let room = Incarnation { id: StanzaId::from_bytes([1; 16]), created, name: String::new() };
+            let room = Incarnation {
+                id: StanzaId::from_bytes([1; 16]),
+                created,
+                name: String::new(),
+                last_removal: None,
+            };
             assert_eq!(identity.matches(&room), is_same);
         }
     }

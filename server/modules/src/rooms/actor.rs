@@ -389,6 +389,7 @@ impl Actor<'_> {
             stores_nick_rules: self.node.storage.engine.supports(ProtocolFeature::RoomNickRules),
             stores_private_archives: self.node.storage.engine.supports(ProtocolFeature::PrivateRoomArchives),
             stores_occupant_rules: self.node.storage.engine.supports(ProtocolFeature::RoomOccupantRules),
+            stores_removals: self.node.storage.engine.supports(ProtocolFeature::BoundInvitations),
             stores_followers: self.node.storage.has_push_ledgers(),
             stores_subscriptions: subscriptions::are_supported(self.node),
             max_message_bytes: self.node.storage.max_message_bytes(),

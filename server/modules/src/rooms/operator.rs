@@ -574,6 +574,8 @@ pub(crate) struct Incarnation {
     pub(crate) created: Timestamp,
     /// The room's name, which can be empty.
     pub(crate) name: String,
+    /// See [`Settings::last_removal`].
+    pub(crate) last_removal: Option<Timestamp>,
 }
 
 /// Identifies the room that has this address now.
@@ -581,7 +583,7 @@ pub(crate) async fn incarnation(node: &NodeContext, room: &BareJid) -> Result<In
     let (head, settings) = read_existing(node, room).await?;
     let id = StanzaId::derived(&settings.secret, &[b"incarnation"]);
     let created = settings.created.unwrap_or_else(|| head.created());
-    Ok(Incarnation { id, created, name: settings.options.name })
+    Ok(Incarnation { id, created, name: settings.options.name, last_removal: settings.last_removal })
 }
 
 async fn read_existing(node: &NodeContext, room: &BareJid) -> Result<(RoomHead, Settings), RoomError> {

@@ -162,6 +162,8 @@ pub(super) struct Facts {
     pub(super) stores_private_archives: bool,
     /// Whether all nodes know the rules for occupants among the options.
     pub(super) stores_occupant_rules: bool,
+    /// Whether all nodes keep the time of the last removal in the settings.
+    pub(super) stores_removals: bool,
     /// The size of the largest message that the store accepts, in bytes.
     pub(super) max_message_bytes: usize,
 }
@@ -200,10 +202,10 @@ pub(super) struct Found {
     pub(super) invitees: HashMap<Jid, Result<Jid, StanzaCondition>>,
     /// The bots among its [`invitees`] and [`appointees`] that cannot become members, because the group encrypts.
     pub(super) excluded_bots: Vec<BareJid>,
-    /// The disconnected clients that give way to its sender, who is joining at a limit.
-    pub(super) evicted: Vec<Jid>,
     /// Whether it asks that its [`appointees`] have accounts, and a local one has none.
     pub(super) lacks_required_account: bool,
+    /// The disconnected clients that give way to its sender, who is joining at a limit.
+    pub(super) evicted: Vec<Jid>,
     /// The room's commands, if the stanza [needs them](needs_commands).
     pub(super) commands: Commands,
     /// Whether its [`subscribed_user`] has an account.

@@ -19,10 +19,11 @@ use althing_engine::session::member_lists::MemberLists;
 use althing_engine::session::state::online::OnlineAccounts;
 use althing_proto::jid::BareJid;
 use althing_storage::{
-    ChangeGroupMember, ChangeGroupMembers, CreateDomainGroup, CreateGroup, DeleteGroup, GetGroupMembers,
-    Group, GroupMember, GroupMemberOutcome, GroupName, GroupRostersUpdated, IsGroupVisible, ListGroups,
-    MAX_CHANGED_MEMBERS, MAX_GROUP_MEMBERS, MAX_GROUP_NAME_BYTES, MAX_GROUPS_OF_USER, MemberList,
-    SetGroupVisible, StorageError, SummarizeAccounts, UpdateGroupRosters, current_cause, with_cause,
+    ChangeGroupMember, ChangeGroupMembers, CreateDomainGroup, CreateGroup, CreateMarkedGroup, DeleteGroup,
+    ExpelGroupMembers, GetGroupMembers, Group, GroupMember, GroupMemberOutcome, GroupName,
+    GroupRostersUpdated, IsGroupVisible, ListGroups, MAX_CHANGED_MEMBERS, MAX_GROUP_MEMBERS,
+    MAX_GROUP_NAME_BYTES, MAX_GROUPS_OF_USER, MemberList, SetGroupVisible, StorageError, SummarizeAccounts,
+    UpdateGroupRosters, current_cause, with_cause,
 };
 
 use super::event;
@@ -127,6 +128,11 @@ fn check_member(group: &str, user: &BareJid) -> Result<(), GroupError> {
 /// Creates an empty group. Returns `false` if it exists.
 pub async fn create_group(node: &NodeContext, group: &str) -> Result<bool, GroupError> {
     check_key(group)?;
+    if node.storage.engine.supports(ProtocolFeature::BoundInvitations) {
+        let mark = u64::from_be_bytes(node.random().ok_or(StorageError::Busy)?);
+        return Ok(node.storage.run(CreateMarkedGroup { name: group.to_owned(), mark }).await?);
+    }
+
     let group = GroupName::from_key(group);
     let name = group.name.to_owned();
     Ok(match group.domain {
@@ -170,7 +176,7 @@ pub(crate) async fn add_member(
 }
 
 /// Adds or removes a member, and notifies the sessions on all nodes. The change continues if the caller stops waiting for it. After
-/// an error, a repetition completes it.
+/// an error, a repetition completes it. After a removal, older invitations no longer admit to the group.
 pub async fn change_member(
     node: &Arc<NodeContext>,
     group: &str,
@@ -323,6 +329,8 @@ struct Update {
     node: Arc<NodeContext>,
     name: String,
     deadline: Option<Instant>,
+    /// Whether a removal voids the group in older invitations.
+    voids_invitations: bool,
     /// The result for each user so far.
     outcomes: Vec<GroupMemberOutcome>,
     skipped: u32,
@@ -333,7 +341,8 @@ struct Update {
 impl Update {
     fn new(node: &Arc<NodeContext>, name: &str, deadline: Option<Instant>) -> Self {
         let (node, name) = (Arc::clone(node), name.to_owned());
-        Update { node, name, deadline, outcomes: Vec::new(), skipped: 0, version: None }
+        let voids_invitations = node.storage.engine.supports(ProtocolFeature::BoundInvitations);
+        Update { node, name, deadline, voids_invitations, outcomes: Vec::new(), skipped: 0, version: None }
     }
 
     /// Makes each user a member or not, in a task of its own. With `may_be_repeated`, the sessions are also notified if nothing has
@@ -380,7 +389,11 @@ impl Update {
 
     /// Returns the users who have stored items to update.
     async fn change_derived(&mut self, change: ChangeGroupMembers) -> Result<Vec<BareJid>, StorageError> {
-        let changed = self.node.storage.run(change.clone()).await?;
+        let changed = if self.voids_invitations && !change.is_member {
+            self.node.storage.run(ExpelGroupMembers(change.clone())).await?
+        } else {
+            self.node.storage.run(change.clone()).await?
+        };
         let update = |list: &mut MemberList| {
             list.version = changed.after;
             for (user, outcome) in change.users.into_iter().zip(&changed.outcomes) {
@@ -542,7 +555,9 @@ pub(crate) async fn leave_all(node: &Arc<NodeContext>, user: &BareJid) -> Result
     }
     let summary = node.storage.ask(question).await?.pop().flatten();
     for group in summary.map(|summary| summary.groups).unwrap_or_default() {
-        change_member(node, &group, user, false).await?;
+        // Otherwise any invitee could close the team's link, by deleting the new account.
+        let update = Update { voids_invitations: false, ..Update::new(node, &group, None) };
+        update.run(vec![(user.clone(), false)], true).await?;
     }
     Ok(())
 }

@@ -142,6 +142,9 @@ added! {
         1440 CreateTeamInvitation since TeamInvitations;
         1560 AcceptInvitation since AcceptedInvitations;
         1561 PinInvitationRooms since AcceptedInvitations;
+        1562 BindInvitation since BoundInvitations;
+        1563 CreateMarkedGroup since BoundInvitations;
+        1564 ExpelGroupMembers since BoundInvitations;
         1520 NoteTokenLogin since TokenHistory;
         1521 RecordDeletion since TokenHistory;
         1522 SetPastDeletion since DeletedNames;
@@ -171,6 +174,7 @@ added! {
         1440 GetInvitationTeams since TeamInvitations;
         1500 ListPastRestores since PastRestores;
         1560 GetPinnedRooms since AcceptedInvitations;
+        1562 GetInvitationStanding since BoundInvitations;
         1520 GetTokenHistory since TokenHistory;
         1521 GetHistoryAtDeletion since DeletedNames;
         1522 ListDeletedNames since DeletedNames;

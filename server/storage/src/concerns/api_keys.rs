@@ -20,6 +20,16 @@ pub(super) fn api_key_row(id: u64) -> Vec<u8> {
     [&[KEYS.kind()], id.to_be_bytes().as_slice()].concat()
 }
 
+/// Whether the key with this id was removed or retired, which voids the links that it has created.
+pub(super) fn is_key_revoked(
+    id: u64,
+    get: impl Fn(&[u8]) -> Result<Option<bytes::Bytes>, Fault>,
+) -> Result<bool, Fault> {
+    let row = api_key_row(id);
+    let key = get(&row)?.map(|value| decode::<ApiKey>(&row, &value)).transpose()?;
+    Ok(key.is_none_or(|key| key.is_retired()))
+}
+
 /// A key of the HTTP API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiKey {

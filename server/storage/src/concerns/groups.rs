@@ -7,6 +7,7 @@
 //! stores an item for each pair of members.
 
 mod derived;
+mod mark;
 mod name;
 mod ungrouped;
 mod visible;
@@ -22,11 +23,14 @@ use crate::keyspace::{Keyspace, RowContent, push_user};
 use crate::outcomes::{Changed, GroupMemberOutcome, GroupRostersUpdated};
 
 pub use derived::*;
+pub use mark::{CreateMarkedGroup, ExpelGroupMembers};
+pub(crate) use mark::{group_mark, group_mark_key};
 pub use name::GroupName;
 pub use ungrouped::{LoadUngroupedRoster, UngroupedRoster};
 pub use visible::*;
 
 /// `%` 0 name: the [`Group`]. `%` 1 name NUL user: the [`GroupMember`]. `%` 2 name: the version of a derived group.
+/// `%` 3 name: its [mark].
 const GROUPS: Keyspace = Keyspace::of_nobody(b'%', RowContent::Data);
 /// `&` user 0 name: the name of a group of the user. `&` user 1 contact: the [`Grant`]. `&` user 2: the names of its derived groups.
 pub(crate) const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'&', RowContent::Data);
@@ -230,6 +234,7 @@ impl Apply for DeleteGroup {
         SetGroupVisible { name: self.name.clone(), is_visible: false, nonce: 0 }.apply(rows)?;
         rows.take(key)?;
         rows.take(version_key(&self.name))?;
+        rows.take(group_mark_key(&self.name))?;
         Ok(true)
     }
 }
@@ -713,7 +718,10 @@ mod tests {
     fn golden_bytes_of_derived_groups() {
         let (name, user) = (|| "g".to_owned(), || jid("j@d"));
         let change = ChangeGroupMembers { name: name(), users: vec![user()], is_member: true, nonce: 7 };
+        let expulsion = ExpelGroupMembers(ChangeGroupMembers { is_member: false, ..change.clone() });
         assert_golden!(Command, [("0226016701036a40640107", Command::from(change))]);
+        assert_golden!(Command, [("061c016701036a40640007", Command::from(expulsion))]);
+        assert_golden!(Command, [("061b016707", Command::from(CreateMarkedGroup { name: name(), mark: 7 }))]);
         let queries: [(&str, Query); 2] = [
             ("0226036a4064", LoadOwnRoster { owner: user() }.into()),
             ("02270167", GetMemberList { name: name() }.into()),

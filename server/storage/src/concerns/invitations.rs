@@ -3,6 +3,8 @@
 //! One change marks an invitation as used, creates the account and changes the rosters. So an invitation is never used
 //! more often than it permits, whatever the nodes do, and a refused attempt does not use it.
 
+mod binding;
+
 use althing_proto::roster::Direction::{self, Inbound, Outbound};
 use althing_proto::roster::SubscriptionKind::{self, Subscribe, Subscribed};
 use althing_proto::roster::{RosterChange, Subscription, SubscriptionEvent};
@@ -16,8 +18,11 @@ use crate::concern::within;
 use crate::keyspace::{Keyspace, RowContent, push_user};
 use crate::outcomes::{Changed, InvitationRefusal};
 
+pub use binding::{BindInvitation, GetInvitationStanding, InvitationStanding};
+use binding::{binding_key, has_revoked_key};
+
 /// `#` `i` hash: the [`Invitation`]. `#` `t` hash: its [`InvitationTeam`], if it has one. `#` `n` user: the [`Reservation`] of a name.
-/// `#` `r` hash: the ids of its rooms, from [`PinInvitationRooms`].
+/// `#` `r` hash: the ids of its rooms, from [`PinInvitationRooms`]. `#` `b` hash: the row of [`BindInvitation`].
 const INVITATIONS: Keyspace = Keyspace::of_ids(b'#', RowContent::CheckedAccess);
 /// `$` inviter hash: the time until which the invitation counts towards the limit of the inviter, if it does.
 const BY_INVITER: Keyspace = Keyspace::of_users(b'$', RowContent::CheckedAccess);
@@ -167,6 +172,17 @@ struct Reservation {
     expires: Timestamp,
 }
 
+impl Reservation {
+    /// Whether it still keeps others from the name at `now`.
+    fn holds(
+        &self,
+        now: Timestamp,
+        get: impl Fn(&[u8]) -> Result<Option<bytes::Bytes>, Fault>,
+    ) -> Result<bool, Fault> {
+        Ok(self.expires > now && !has_revoked_key(&self.hash, get)?)
+    }
+}
+
 fn invitation_key(hash: &[u8]) -> Vec<u8> {
     [&INVITATION_PREFIX[..], hash].concat()
 }
@@ -189,7 +205,7 @@ fn inviter_key(inviter: &BareJid, hash: &InvitationHash) -> Vec<u8> {
     [BY_INVITER.of(inviter), hash.to_vec()].concat()
 }
 
-/// The invitation with this hash, unless its inviter is disabled or being deleted.
+/// The invitation with this hash, unless its inviter is disabled or being deleted, or it is unused and its API key is revoked.
 fn find(
     hash: &InvitationHash,
     get: impl Fn(&[u8]) -> Result<Option<bytes::Bytes>, Fault>,
@@ -202,13 +218,22 @@ fn find(
     {
         return Ok(None);
     }
+    if invitation.used_by.is_none() && has_revoked_key(hash, get)? {
+        return Ok(None);
+    }
     Ok(Some(invitation))
 }
 
 /// Whether an account, or another invitation than that with `hash`, has the name of `user`.
 fn is_taken(rows: &Tx<'_, '_>, user: &BareJid, hash: &InvitationHash, now: Timestamp) -> Result<bool, Fault> {
     let reservation: Option<Reservation> = rows.read(&reservation_key(user))?;
-    Ok(rows.has_account(user)? || reservation.is_some_and(|other| other.hash != *hash && other.expires > now))
+    if rows.has_account(user)? {
+        return Ok(true);
+    }
+    match reservation {
+        Some(other) if other.hash != *hash => other.holds(now, |key| rows.get(key)),
+        _ => Ok(false),
+    }
 }
 
 /// Ends the reservation of the invitation, if it has one.
@@ -243,7 +268,9 @@ fn delete(rows: &mut Tx<'_, '_>, hash: &[u8]) -> Result<bool, Fault> {
     if let Some(inviter) = invitation.inviter() {
         rows.remove(inviter_key(inviter, &invitation.hash));
     }
-    for optional_key in [team_key(&invitation.hash), pinned_rooms_key(&invitation.hash)] {
+    for optional_key in
+        [team_key(&invitation.hash), pinned_rooms_key(&invitation.hash), binding_key(&invitation.hash)]
+    {
         if rows.get(&optional_key)?.is_some() {
             rows.remove(optional_key);
         }
@@ -507,7 +534,7 @@ impl Apply for DeleteInvitation {
     }
 }
 
-/// An invitation, even if it was used or has expired. `None` if its inviter is disabled.
+/// An invitation, even if it was used or has expired. `None` if its inviter is disabled, or its API key revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetInvitation {
     /// The hash of the token.
@@ -603,7 +630,7 @@ impl Lookup for IsNameReserved {
 
     fn read(&self, rows: &Rows) -> Result<bool, Fault> {
         let reservation: Option<Reservation> = rows.read(&reservation_key(&self.user))?;
-        Ok(reservation.is_some_and(|reservation| reservation.expires > self.now))
+        reservation.map_or(Ok(false), |reservation| reservation.holds(self.now, |key| rows.get(key)))
     }
 }
 
@@ -886,6 +913,10 @@ mod tests {
         let pin = Command::from(PinInvitationRooms { hash, rooms: Vec::new() });
         assert_golden!(Command, [(hex("0619 HASH 00"), pin)]);
         assert_golden!(Query, [(hex("0618 HASH"), Query::from(GetPinnedRooms { hash }))]);
+        let binding =
+            Command::from(BindInvitation { hash, key: Some(7), room_removals: vec![None, Some(at(4))] });
+        assert_golden!(Command, [(hex("061a HASH 0107 02 00 0104"), binding)]);
+        assert_golden!(Query, [(hex("061a HASH"), Query::from(GetInvitationStanding { hash }))]);
         let queries: [(&str, Query); 3] = [
             (hex("0136 HASH"), GetInvitation { hash }.into()),
             (

@@ -6,7 +6,7 @@
 use althing_proto::sasl::{Credentials, PasswordStamp};
 
 use super::accounts::{ACCOUNTS, Account, DISABLED, SetCredentials};
-use super::api_keys::{ApiKey, api_key_row};
+use super::api_keys::is_key_revoked;
 use super::invitations::InvitationHash;
 use crate::LifeCycle;
 use crate::concern::prelude::*;
@@ -75,12 +75,10 @@ fn find(
     let Some(value) = get(&key)? else { return Ok(None) };
     let link: ResetLink = decode(&key, &value)?;
     let key = issuer_key(hash);
-    if let Some(id) = get(&key)? {
-        let key = api_key_row(decode(&key, &id)?);
-        let issuer = get(&key)?.map(|value| decode::<ApiKey>(&key, &value)).transpose()?;
-        if issuer.is_none_or(|issuer| issuer.is_retired()) {
-            return Ok(None);
-        }
+    if let Some(id) = get(&key)?
+        && is_key_revoked(decode(&key, &id)?, &get)?
+    {
+        return Ok(None);
     }
     let key = ACCOUNTS.of(&link.user);
     let (account, disabled) = (get(&key)?, get(&DISABLED.of(&link.user))?);

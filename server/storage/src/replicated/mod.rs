@@ -65,6 +65,7 @@
 //! - `DiscardUnusedAccounts` finds its restore. `ChangeBackupHistory` writes the same record, or requests one more backup.
 //! - `CreateInvitation` writes the same invitation again. `RegisterInvitee` and `ApproveInvitee` find that it is used, or
 //!   that the account exists. `CreateTeamInvitation` finds its row, and `PinInvitationRooms` writes the same one.
+//!   `BindInvitation` records the current marks again. `CreateMarkedGroup` and `ExpelGroupMembers` have the effect of the changes that they extend.
 //!   `AcceptInvitation` counts another use, if one is left.
 //! - `PutResetLink` and `PutKeyResetLink` write the same link again. `UseResetLink` finds that it is used.
 //! - `MakeStreamSecret` finds the secret.

@@ -96,6 +96,7 @@ fn draft(asker: &Jid, purpose: InvitationPurpose) -> Draft {
         user: None,
         groups: Vec::new(),
         valid_for: None,
+        key: None,
     }
 }
 

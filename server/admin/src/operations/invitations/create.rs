@@ -30,7 +30,8 @@ const MAX_ROOMS: usize = 20;
 /// Create an invitation
 ///
 /// The link lets one person, or up to `max_uses` people, create an account and choose a password. It is returned only in this
-/// response. Requires `invitations.enabled`.
+/// response. Requires `invitations.enabled`. Revoking the API key voids the link. Removing or banning somebody from one of its
+/// groups or rooms voids that part of it.
 #[doc(hidden)]
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -231,6 +232,7 @@ impl CreateInvitation {
             user,
             groups,
             valid_for: valid_s.map(Duration::from_secs),
+            key: call.caller.key(),
         })
     }
 }

@@ -2,16 +2,18 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use futures_util::future::try_join_all;
 
-use althing_modules::invitations::team;
-use althing_storage::InvitationHash;
+use althing_modules::invitations::{Offer, standing, team};
+use althing_storage::{InvitationHash, InvitationTeam};
 
 use super::{Invitation, is_visible, need_release};
 use crate::operations::prelude::*;
 
 /// List the invitations
 ///
-/// Results are sorted by id, and include invitations created by users. An invitation stays for 30 days after it expires.
+/// Results are sorted by id, and include invitations created by users. An invitation stays for 30 days after it expires. An open
+/// one is listed with the groups and rooms to which it still admits.
 #[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -46,9 +48,33 @@ impl Operation for ListInvitations {
         let only = only.as_ref().map(|only| only.as_str());
         let visible =
             page.rows.into_iter().zip(teams).filter(|(row, team)| is_visible(call, row, team.as_ref(), only));
-        let items = visible.map(|(row, team)| Invitation::new(row, team, call.node.now())).collect();
+        let described: Vec<_> = visible.map(|(row, team)| Box::pin(describe(call, row, team))).collect();
+        let items = try_join_all(described).await?.into_iter().flatten().collect();
         Ok(Page { items, next })
     }
+}
+
+/// `None` for an open invitation whose API key is revoked: it is not listed, like one that was revoked itself.
+async fn describe(
+    call: &Call<'_>,
+    stored: althing_storage::Invitation,
+    team: Option<InvitationTeam>,
+) -> Result<Option<Invitation>, Error> {
+    let now = call.node.now();
+    let mut listed = Invitation::new(stored.clone(), team, now);
+    if stored.check_open(now).is_err() {
+        return Ok(Some(listed));
+    }
+    if standing::read(call.node, &stored).await?.is_revoked {
+        return Ok(None);
+    }
+
+    if !listed.groups.is_empty() || !listed.rooms.is_empty() {
+        let offer = Offer::read(call.node, &stored).await?;
+        listed.groups = offer.group_names().into_iter().map(str::to_owned).collect();
+        listed.rooms = offer.room_addresses().into_iter().map(str::to_owned).collect();
+    }
+    Ok(Some(listed))
 }
 
 /// A position from `last` on and before `following`. Unlike `last`, it does not contain the id of an invitation that may be of

@@ -9,8 +9,8 @@ use crate::operations::prelude::*;
 
 /// Revoke a key
 ///
-/// Once this call returns, no node accepts new requests with the key. Its login tokens and password reset links become invalid,
-/// and the sessions of its tokens end.
+/// Once this call returns, no node accepts new requests with the key. Its login tokens, password reset links and unused
+/// invitations become invalid, and the sessions of its tokens end.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeKey {

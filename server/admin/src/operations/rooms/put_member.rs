@@ -7,7 +7,7 @@ use crate::operations::prelude::*;
 
 /// Add a member, change an affiliation, or ban a user
 ///
-/// A banned user is removed immediately.
+/// A banned user is removed immediately, and invitations that were created before the ban no longer admit to the room.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutRoomMember {

@@ -10,6 +10,7 @@ use crate::operations::prelude::*;
 /// Remove a member or a ban
 ///
 /// The user leaves a members-only room immediately. The last owner can be removed only from a room created through the API.
+/// Invitations that were created before the removal of a member no longer admit to the room.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveRoomMember {

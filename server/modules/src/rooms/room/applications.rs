@@ -134,10 +134,8 @@ impl Room {
         self.check_registrant(sender)?;
         self.limit_rate(incoming)?;
         if query.has_child("remove", ns::REGISTER) {
-            return self.change_affiliations(
-                &[AffiliationChange::new(sender.user.clone(), Affiliation::None)],
-                None,
-            );
+            let change = AffiliationChange::new(sender.user.clone(), Affiliation::None);
+            return self.change_affiliations(&[AffiliationChange { is_own: true, ..change }], None);
         }
         // §7.10: the condition for a user who is not allowed to register.
         require(
@@ -197,7 +195,10 @@ impl Room {
     ) -> Handled {
         let (user, nick) = (user.to_bare(), Some(self.address_for(nick)?.resource().as_str().to_owned()));
         let affiliation = self.affiliation(&user).max(Affiliation::Member);
-        self.change_affiliations(&[AffiliationChange { user, affiliation, nick, reason }], actor)
+        self.change_affiliations(
+            &[AffiliationChange { user, affiliation, nick, reason, is_own: false }],
+            actor,
+        )
     }
 
     /// Ends the registrations that no admin has approved, if the room is members-only. Otherwise everybody could secure a place in

@@ -45,6 +45,10 @@ pub(crate) struct Settings {
     /// When the room was created, unless an earlier release did that. Its head can stem from an earlier room with this address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) created: Option<Timestamp>,
+    /// When somebody was last removed or banned. An invitation link records this value, and admits to the room only while it is
+    /// the same. Nothing compares it with a clock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_removal: Option<Timestamp>,
     /// The digest of the password that an import has set. A later import replaces only that password.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) imported_password: Option<u64>,
@@ -423,8 +427,10 @@ impl Room {
             }
             Change::Configure(options) => self.configure(with_options(&self.settings.options, options)?),
             Change::Affiliate { user, affiliation, reason } => {
-                let change =
-                    AffiliationChange { user, affiliation, nick: None, reason: check_reason(reason)? };
+                let change = AffiliationChange {
+                    reason: check_reason(reason)?,
+                    ..AffiliationChange::new(user, affiliation)
+                };
                 let is_new = self.affiliation(&change.user) < Affiliation::Member;
                 self.change_affiliations(std::slice::from_ref(&change), None)?;
                 self.list_for(&change.user);
@@ -485,7 +491,13 @@ impl Room {
             if invites && affiliation >= Affiliation::Member {
                 invited.push(Jid::from(user.clone()));
             }
-            changes.push(AffiliationChange { user, affiliation, nick: nick.clone(), reason: reason.clone() });
+            changes.push(AffiliationChange {
+                user,
+                affiliation,
+                nick: nick.clone(),
+                reason: reason.clone(),
+                is_own: false,
+            });
         }
         if !self.settings.is_managed {
             self.check_owner_stays(&changes)?;

@@ -1,6 +1,7 @@
 //! PURE: roles and affiliations: who can change them, and what follows (§5, §8.2 to §9.8, §10.3 to §10.8).
 
 use std::collections::{BTreeSet, HashSet};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -139,11 +140,13 @@ pub(super) struct AffiliationChange {
     /// The nickname to reserve. An empty one ends the reservation, and `None` keeps it.
     pub(super) nick: Option<String>,
     pub(super) reason: Option<String>,
+    /// Whether the user has asked for it. Leaving a room is no removal.
+    pub(super) is_own: bool,
 }
 
 impl AffiliationChange {
     pub(super) fn new(user: BareJid, affiliation: Affiliation) -> Self {
-        AffiliationChange { user, affiliation, nick: None, reason: None }
+        AffiliationChange { user, affiliation, nick: None, reason: None, is_own: false }
     }
 }
 
@@ -411,7 +414,7 @@ impl Room {
             Some(nick) if !nick.is_empty() => Some(self.address_for(nick)?.resource().as_str().to_owned()),
             other => other.map(str::to_owned),
         };
-        Ok(AffiliationChange { user, affiliation, nick, reason: reason_in(item)? })
+        Ok(AffiliationChange { user, affiliation, nick, reason: reason_in(item)?, is_own })
     }
 
     /// Makes changes that their sender is entitled to, all or none. `actor` is its nickname.
@@ -469,6 +472,10 @@ impl Room {
     }
 
     pub(super) fn apply_affiliations(&mut self, changes: &[AffiliationChange], actor: Option<&str>) {
+        if self.facts.stores_removals && changes.iter().any(|change| self.is_removal(change)) {
+            self.record_removal();
+        }
+
         changes.iter().for_each(|change| self.change_affiliation(change, actor));
         if changes.iter().any(|change| change.user.node().is_none()) {
             self.end_subscriptions_of_banned_domains();
@@ -476,8 +483,25 @@ impl Room {
         }
     }
 
+    /// Whether a change bans somebody, or ends a membership at the request of somebody else.
+    fn is_removal(&self, change: &AffiliationChange) -> bool {
+        let old = self.members.get(&change.user).map_or(Affiliation::None, |member| member.affiliation);
+        match change.affiliation {
+            Affiliation::Outcast => old != Affiliation::Outcast,
+            Affiliation::None => old >= Affiliation::Member && !change.is_own,
+            Affiliation::Member | Affiliation::Admin | Affiliation::Owner => false,
+        }
+    }
+
+    /// Voids the room in all invitation links so far. The value must differ from all earlier ones, whatever the clock does.
+    fn record_removal(&mut self) {
+        let earliest = self.settings.last_removal.map(|last| last.after(Duration::from_millis(1)));
+        self.settings.last_removal = earliest.max(Some(self.facts.now));
+        self.draft.has_new_settings = true;
+    }
+
     pub(super) fn change_affiliation(&mut self, change: &AffiliationChange, actor: Option<&str>) {
-        let AffiliationChange { user, affiliation, nick, reason } = change;
+        let AffiliationChange { user, affiliation, nick, reason, .. } = change;
         let old_role = self.default_role(user);
         let old = self.take_member(user).unwrap_or_else(|| Membership::new(user.clone(), Affiliation::None));
         let subscriber = old.subscriber();

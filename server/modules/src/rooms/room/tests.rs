@@ -54,6 +54,7 @@ fn facts(node: &NodeContext, now: Timestamp) -> Facts {
         stores_nick_rules: true,
         stores_private_archives: true,
         stores_occupant_rules: true,
+        stores_removals: true,
         max_message_bytes: node.storage.max_message_bytes(),
     }
 }

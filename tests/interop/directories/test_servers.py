@@ -13,8 +13,10 @@ from harness import lab
 from harness.api import API, Api
 from harness.certificates import Authority
 from harness.directory_story import PASSWORD, configuration, jid, play, populate, sync, with_room
+from harness.endpoint import Account
 from harness.node import Cluster, Node, free_address
 from harness.postgres import Postgres
+from harness.sources import attempt_token, available, get_token
 from harness.wait import until
 
 BASE, SECRET = "dc=example,dc=org", "Secret-of the service 1"
@@ -169,6 +171,33 @@ def test_openldap_with_a_cluster(tmp_path):
             first.end(signal.SIGTERM)
             slapd.lock("eve", True)
             assert sync(next(node for node in cluster.nodes if node.process))["left"] == 1
+
+
+def test_openldap_shows_a_new_password_and_its_expiry(tmp_path):
+    with Slapd(tmp_path / "slapd").running() as slapd:
+        populate(slapd)
+        ann, policy = slapd.user_dn("ann"), f"cn=policy,{BASE}"
+        with Node(tmp_path, configuration(slapd)) as node:
+            client = available(node, jid("ann"), PASSWORD)
+            slapd.change(ann, title=["Manager"])
+            sync(node)
+            client.sync()
+
+            # The time has whole seconds, so a change within the second of the last one does not show.
+            def change_password():
+                slapd.change(ann, userPassword=["a new password"])
+                sync(node)
+                return not node.rows("session", "list", jid("ann"))
+
+            until(change_password, "the end of the session")
+
+            classes = ["device", "pwdPolicy"]
+            slapd.apply(entry(policy, objectClass=classes, cn=["policy"], pwdAttribute=["userPassword"]))
+            slapd.change(ann, pwdPolicySubentry=[policy])
+            token = get_token(node, Account(jid("ann"), "a new password"))
+            assert attempt_token(node, jid("ann"), token) == "success"
+            slapd.change(policy, pwdMaxAge=["1"])
+            until(lambda: attempt_token(node, jid("ann"), token) == "credentials-expired", "the end of the token")
 
 
 def test_active_directory_with_postgres(tmp_path):

@@ -412,7 +412,8 @@ function userRoutes(plugin, keepsSessions) {
         invalid("renaming a user is not supported: username must be the name in the path");
       }
       if (given.password !== undefined) {
-        await api.putUser({ user, password: given.password, keep_sessions: keepsSessions, only: "change" });
+        // Nodes of 0.9.0 reject `keep_sessions`, even if it is false.
+        await api.putUser({ user, password: given.password, only: "change", ...(keepsSessions && { keep_sessions: true }) });
       }
       await saveDetails(user, given);
       return OK;
@@ -856,7 +857,9 @@ function roomRoutes(plugin, ignored) {
     const changed = [...wanted].filter(([user, affiliation]) => current.get(user) !== affiliation);
     const members = changed.map(([user, affiliation]) => ({ user, affiliation }));
     const [first, ...others] = batches(members, MEMBERS_PER_CALL);
-    if (options || first) await api.putRoom({ room, options, members: first, invite, private: !options }).catch(missingUser);
+    // Nodes of 0.9.0 reject `private`, so it is sent only if the site's default has to decide.
+    const access = options && options.members_only === undefined ? { private: false } : {};
+    if (options || first) await api.putRoom({ room, options, members: first, invite, ...access }).catch(missingUser);
     for (const batch of others) await api.putRoom({ room, members: batch, invite }).catch(missingUser);
     // Removing the last owner can fail, which must not keep the others in.
     const isOwner = (user) => current.get(user) === "owner";

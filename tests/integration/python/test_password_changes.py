@@ -4,6 +4,7 @@
 """
 
 import os
+import pathlib
 import pty
 import time
 
@@ -275,6 +276,19 @@ def test_sessions_end_or_continue_during_a_rolling_upgrade(tmp_path):
         client.sync()
         assert "1 session ended" in new.run("user", "passwd", account.jid, "--password-stdin", stdin=NEW)
         client.stream_error()
+
+
+@pytest.mark.skipif(not RELEASED, reason="needs ALTHING_RELEASED, the binary of an earlier release")
+def test_the_openfire_plugin_can_be_updated_before_the_last_node(tmp_path):
+    source = pathlib.Path(__file__).parents[3] / "server/plugins/bundled/restapi.js"
+    with ReleasedNode(tmp_path, CONFIG) as old:
+        rest, account = RestApi(old), old.add_user()
+        old.run("plugin", "add", source)
+
+        rest.call("PUT", f"users/{account.user}", {"password": NEW})
+        assert attempt(old, account.jid, NEW) == "success"
+        rest.call("POST", "chatrooms", {"roomName": "hall", "persistent": True, "membersOnly": False})
+        rest.call("PUT", "chatrooms/hall", {"roomName": "hall", "persistent": True})
 
 
 # The length of a password

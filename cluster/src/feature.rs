@@ -250,6 +250,9 @@ features! {
     /// The deletions of accounts are listed by domain, and can be forgotten.
     DeletedNames since 11,
 
+    /// A restored server repeats the erasures that came after its backup.
+    PendingErasures since 11,
+
     /// The store tells whether a new password ends sessions, and when a directory's password has last changed.
     PasswordChanges since 11,
 

@@ -276,6 +276,10 @@ restore:
   from: ""
   # The same for continuous backups: `latest`, or a time such as "2030-01-31T14:05+01:00". `from` is then empty, or names one chain.
   at: ""
+  # Password changes, revocations, removals and bans after `at` stay in force. This undoes them too.
+  oldAccess: false
+  # After a break-in: the accounts whose password has changed since `at` get none.
+  voidPasswords: false
   # For an encrypted backup: a Secret with the private key as backup.key.
   identitySecret: ""
   # For `helm template`: adds a Job that only verifies that backup and its key, before you delete the volumes. See k8s/README.md.

@@ -46,6 +46,12 @@ Without a cluster to ask for the present number, the field would undo an autosca
 {{- if and .Values.restore.at (ne .Values.restore.at "latest") }}
 {{- $args = concat $args (list "--at" .Values.restore.at) }}
 {{- end }}
+{{- if .Values.restore.oldAccess }}
+{{- $args = append $args "--old-access" }}
+{{- end }}
+{{- if .Values.restore.voidPasswords }}
+{{- $args = append $args "--void-passwords" }}
+{{- end }}
 {{- if .Values.restore.identitySecret }}
 {{- $args = concat $args (list "--identity" "/identity/backup.key") }}
 {{- end }}

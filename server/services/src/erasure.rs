@@ -29,10 +29,11 @@ use althing_proto::stanza::{Kind, PresenceType};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::server::Pair;
 use althing_storage::{
-    ArchiveQuery, EraseFromRoomTombstone, FindArchivedFrom, FindItemsOf, FindRoomTombstonesOf,
-    FindWaitingFrom, LifeCycle, ListOutboxes, ListRooms, ListStoredDomains, PublishedItem, PubsubChange,
-    ReadArchive, ReadOutbox, ReadReports, ReceivedMessage, RecordErasure, RemoveReport, Reporter,
-    RetractItems, RetractMessage, SettleOutbox, StorageError, Traces,
+    ArchiveQuery, EndPendingErasure, EraseFromRoomTombstone, FindArchivedFrom, FindItemsOf,
+    FindRoomTombstonesOf, FindWaitingFrom, GetAccess, LifeCycle, ListOutboxes, ListPendingErasures,
+    ListRooms, ListStoredDomains, PendingErasure, PublishedItem, PubsubChange, ReadArchive, ReadOutbox,
+    ReadReports, ReceivedMessage, RecordErasure, RemoveReport, Reporter, RetractItems, RetractMessage,
+    SettleOutbox, StorageError, Traces,
 };
 
 /// A call begins no further step after this time.
@@ -123,6 +124,47 @@ pub async fn preview(
     position: Position,
 ) -> Result<(Removed, Option<Position>), RoomError> {
     run(node, user, position, true).await
+}
+
+/// Repeats the erasures that came after a restored backup. Several nodes may do so concurrently.
+///
+/// # Errors
+/// The store or a room does not respond. The remaining erasures stay pending.
+pub async fn repeat_pending(node: &Arc<NodeContext>) -> Result<(), RoomError> {
+    if !node.storage.engine.supports(Feature::PendingErasures) {
+        return Ok(());
+    }
+
+    loop {
+        let pending = node.storage.ask(ListPendingErasures).await?;
+        if pending.is_empty() {
+            return Ok(());
+        }
+        for erasure in pending {
+            boxed::future(repeat(node, &erasure)).await?;
+            node.storage.run(EndPendingErasure { user: erasure.user }).await?;
+        }
+    }
+}
+
+async fn repeat(
+    node: &Arc<NodeContext>,
+    PendingErasure { user, time }: &PendingErasure,
+) -> Result<(), RoomError> {
+    // The restore has disabled the account, and has kept the record with the original time.
+    let mut next = Some(Position::Archives(Bytes::new()));
+    while let Some(position) = next {
+        // An operator may have enabled the account since, or have given its name to somebody else.
+        let access = node.storage.ask(GetAccess { user: user.clone() }).await?;
+        if access.is_some_and(|access| access.disabled.is_none() || access.identity.id.is_newer_than(*time)) {
+            tracing::warn!(jid = %user, "an erasure is not repeated after the restore, because the account is in use");
+            return Ok(());
+        }
+        next = erase(node, user, position).await?.1;
+    }
+
+    tracing::info!(jid = %user, "an erasure was repeated after the restore");
+    Ok(())
 }
 
 async fn run(

@@ -79,7 +79,8 @@ pub async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
     let invitations = async || Ok(invitations::delete_old(&node, now()).await.map(|_| Next::Interval)?);
     tokio::join!(
         messages.run(&node, async || round_if_due(&node, now(), &mut last).await),
-        Job::cleanup("account_deletions", MAX_ROUND_INTERVAL, Scope::OneNode)
+        // Its first round does not wait, because a restore may have left erasures.
+        Job::new("account_deletions", MAX_ROUND_INTERVAL, Scope::OneNode)
             .run(&node, async || finish_deletions(&node).await),
         Job::cleanup("invitation_expiry", MAX_ROUND_INTERVAL, Scope::OneNode).run(&node, invitations),
         Job::cleanup("idempotency_keys", MAX_ROUND_INTERVAL, Scope::OneNode)
@@ -307,11 +308,12 @@ async fn round(
     Ok(Round { is_complete: true, ..all })
 }
 
-/// Completes the deletions of accounts whose node has failed meanwhile.
-async fn finish_deletions(node: &NodeContext) -> anyhow::Result<Next> {
+/// Completes the deletions of accounts whose node has failed meanwhile, and the erasures that a restore has left.
+async fn finish_deletions(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
     for user in node.storage.finish_deletions().await? {
         tracing::info!(jid = %user, "an interrupted deletion was completed");
     }
+    Box::pin(crate::erasure::repeat_pending(node)).await?;
     Ok(Next::Interval)
 }
 

@@ -4,6 +4,7 @@ mod at;
 mod loading;
 mod point;
 mod preview;
+mod refusals;
 mod restrictions;
 mod rollback;
 
@@ -34,7 +35,7 @@ use althing_services::backup::file::{Head, Header, Reader, Totals};
 use althing_services::backup::repository::{MissingFile, Point};
 use althing_services::backup::settings::Settings;
 use althing_services::backup::writing::uploaded_files;
-use althing_storage::embedded::backup::reopened::ReopenedAccounts;
+use althing_storage::refusals::{Amendments, RefusalKind};
 use althing_transfer::{Backup, TimeLeft};
 
 use super::account_access::AccountAccess;
@@ -47,7 +48,8 @@ use super::permanent::permanent;
 use super::{NodeOptions, block_on};
 pub(super) use at::{At, parse_at};
 use point::OpenPoint;
-use preview::Comparison;
+pub(super) use refusals::AccessArgs;
+use refusals::{Comparison, ComparisonJson};
 use rollback::Rollback;
 
 /// Arguments of `althing restore`.
@@ -69,14 +71,16 @@ pub(super) struct RestoreArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_at)]
     at: Option<At>,
     /// Only bring back this deleted account, into a running server; can be repeated
-    #[arg(long, value_name = "JID", value_parser = BareJid::new, conflicts_with_all = ["check", "room"])]
+    #[arg(long, value_name = "JID", value_parser = BareJid::new, conflicts_with_all = ["check", "room", "old_access", "void_passwords"])]
     pub(super) user: Vec<BareJid>,
     /// Only bring back this destroyed room, into a running server; can be repeated
-    #[arg(long, value_name = "JID", value_parser = BareJid::new, conflicts_with = "check")]
+    #[arg(long, value_name = "JID", value_parser = BareJid::new, conflicts_with_all = ["check", "old_access", "void_passwords", "undo_erasure"])]
     pub(super) room: Vec<BareJid>,
-    /// Restore the users even if they were erased after the backup
+    /// Make the users members of their private rooms again; by default, these rooms are only listed
     #[arg(long, requires = "user")]
-    pub(super) undo_erasure: bool,
+    pub(super) rejoin_rooms: bool,
+    #[command(flatten)]
+    pub(super) access: AccessArgs,
     /// Exclude uploaded files
     #[arg(long)]
     pub(super) no_files: bool,
@@ -119,9 +123,9 @@ struct Checked<'a> {
     /// The uploaded files that a repository lacks, each with the reason.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     missing_files: Vec<&'a str>,
-    /// The accounts that were closed between this point and the newest one, if the two were compared.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reopened_accounts: Option<&'a ReopenedAccounts>,
+    /// What was refused between this point and a later one, if the two were compared.
+    #[serde(flatten)]
+    comparison: Option<ComparisonJson<'a>>,
     /// The folder in which a rollback has kept the old store.
     #[serde(skip_serializing_if = "Option::is_none")]
     old_data: Option<PathBuf>,
@@ -169,7 +173,11 @@ pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
 fn check(args: &RestoreArgs) -> anyhow::Result<()> {
     let backup = verify(args)?;
     args.format.print(&backup.to_json(None), || backup.describe())?;
-    backup.describe_time().iter().chain(&backup.comparison.describe()).for_each(note);
+    backup.describe_time().iter().for_each(note);
+    // A routine check of the newest backup restores nothing, so it needs no warning about later changes.
+    if backup.comparison.has_later_point() {
+        backup.comparison.describe().iter().for_each(note);
+    }
 
     // There may be no configuration, or one for another server, so this is only a warning.
     if let Ok(config) = Config::load_for_command(&args.node_options.config.path)
@@ -236,7 +244,7 @@ pub(super) fn verify(args: &RestoreArgs) -> anyhow::Result<Verified> {
 fn open(args: &RestoreArgs, path: &Path, keys: Keys) -> anyhow::Result<Verified> {
     if path.as_os_str() == "-" {
         ensure!(args.at.is_none(), point::NO_REPOSITORY);
-        return Verified::read(path, from_input(args)?, keys, Comparison::Unneeded);
+        return Verified::read(path, from_input(args)?, keys, Comparison::without_later_point(args.access)?);
     }
     let credentials = credentials_file(&args.node_options.config.path);
     let Some(point) = point::find(path, args.at, credentials.as_deref())? else {
@@ -244,7 +252,7 @@ fn open(args: &RestoreArgs, path: &Path, keys: Keys) -> anyhow::Result<Verified>
             path,
             open_backup_with(path, credentials.as_deref())?,
             keys,
-            Comparison::Unneeded,
+            Comparison::without_later_point(args.access)?,
         );
     };
 
@@ -256,6 +264,7 @@ fn open(args: &RestoreArgs, path: &Path, keys: Keys) -> anyhow::Result<Verified>
         // Uploaded files belong to users, not to rooms.
         has_files: !args.no_files && args.room.is_empty(),
         is_whole_server: args.is_whole_server(),
+        access: args.access,
         folders: folders.into_iter().flatten().collect(),
     };
     let backup = Verified::read_point(point, keys, request)?;
@@ -276,6 +285,7 @@ struct PointRequest<'a> {
     at: Option<At>,
     has_files: bool,
     is_whole_server: bool,
+    access: AccessArgs,
     /// The candidates for temporary files.
     folders: Vec<PathBuf>,
 }
@@ -310,6 +320,7 @@ impl Verified {
         source: &Path,
         at: Option<At>,
         identity: Option<&Path>,
+        access: AccessArgs,
         data_dir: &Path,
     ) -> anyhow::Result<Self> {
         let keys = read_identity(identity)?;
@@ -317,7 +328,8 @@ impl Verified {
             let data_dir = std::path::absolute(data_dir)?;
             let folders =
                 Vec::from_iter(data_dir.ancestors().find(|folder| folder.exists()).map(Path::to_owned));
-            let request = PointRequest { path: source, at, has_files: true, is_whole_server: true, folders };
+            let request =
+                PointRequest { path: source, at, has_files: true, is_whole_server: true, access, folders };
             let backup = Self::read_point(point, keys, request).with_context(|| refused(source))?;
             backup.show_preview();
             return Ok(backup);
@@ -325,22 +337,23 @@ impl Verified {
 
         let path = newest_backup(source).with_context(|| refused(source))?;
         let backup = open_backup_with(&path, None)
-            .and_then(|input| Self::read(&path, input, keys, Comparison::Unneeded))
+            .and_then(|input| Self::read(&path, input, keys, Comparison::without_later_point(access)?))
             .with_context(|| refused(&path))?;
         backup.show_preview();
         Ok(backup)
     }
 
     fn read_point(point: Point, keys: Keys, request: PointRequest<'_>) -> anyhow::Result<Self> {
-        let PointRequest { path, at, has_files, is_whole_server, folders } = request;
+        let PointRequest { path, at, has_files, is_whole_server, access, folders } = request;
+        let scratch = point::choose_scratch(folders);
         let is_named_chain = Path::new(&point.location()) == path;
         let comparison = if is_whole_server && (at.is_some() || is_named_chain) {
-            Comparison::begin(&point, &keys)
+            Comparison::begin(&point, &keys, &scratch, access)?
         } else {
-            Comparison::Unneeded
+            Comparison::without_later_point(access)?
         };
 
-        let (point, input) = point::open(point, keys, has_files, folders)?;
+        let (point, input) = point::open(point, keys, has_files, &scratch)?;
         let mut backup =
             Verified { at, point: Some(point), ..Self::read(path, input, Keys::default(), comparison)? };
         backup.name_missing_files();
@@ -365,7 +378,7 @@ impl Verified {
             totals: self.totals,
             api_keys,
             missing_files,
-            reopened_accounts: self.comparison.accounts(),
+            comparison: self.comparison.to_json(),
             old_data: None,
         }
     }
@@ -392,7 +405,7 @@ impl Verified {
             let mut reader = Reader::open(encryption::plaintext(&mut input, &keys)?)?;
             while let Some(parts) = reader.next_rows()? {
                 for rows in &parts {
-                    comparison.add_rows(rows);
+                    comparison.add_rows(rows)?;
                 }
                 report(reader.totals().bytes);
             }
@@ -410,7 +423,7 @@ impl Verified {
             totals,
             point: None,
             missing_files: Vec::new(),
-            comparison: comparison.finish(),
+            comparison: comparison.finish()?,
         })
     }
 
@@ -445,10 +458,7 @@ impl Verified {
 
     /// The preview of a full restore.
     fn preview(&self) -> String {
-        let undone = "note: a restore undoes all later changes, including new passwords, revocations, bans and erasures";
-        [vec![self.describe()], self.describe_time(), self.comparison.describe(), vec![undone.to_owned()]]
-            .concat()
-            .join("\n")
+        [vec![self.describe()], self.describe_time(), self.comparison.describe()].concat().join("\n")
     }
 
     fn show_preview(&self) {
@@ -477,8 +487,22 @@ impl Verified {
 
     /// Restores the backup, and names its API keys. Returns them, unless the node cannot list them.
     fn load(&mut self, node: &mut Connection, no_files: bool) -> anyhow::Result<Option<Vec<String>>> {
-        loading::load(node, &mut *self.input, &self.keys, &self.header.head, self.totals, no_files)
-            .context("the backup was not restored")?;
+        let unchanged = Amendments::default();
+        let amendments = self.comparison.amendments().unwrap_or(&unchanged);
+        loading::load(
+            node,
+            &mut *self.input,
+            &self.keys,
+            &self.header.head,
+            self.totals,
+            amendments,
+            no_files,
+        )
+        .context("the backup was not restored")?;
+        if amendments.kept.0.contains_key(&RefusalKind::Erasures) {
+            note("the erased users are disabled, and the running server erases them again in the background");
+        }
+
         // The server that writes the repository may have expired files since the verification.
         self.name_missing_files();
         name_stopped_plugins(node);
@@ -486,10 +510,7 @@ impl Verified {
         let names = keys.map(|keys| Vec::from_iter(keys.into_iter().map(|key| key.name)));
         match &names {
             Ok(names) if names.is_empty() => {}
-            Ok(names) => note(format_args!(
-                "restored API keys: {}. If you revoked one after the backup, run `althing api-key revoke` again",
-                names.join(", ")
-            )),
+            Ok(names) => note(format_args!("restored API keys: {}", names.join(", "))),
             Err(error) => note(format_args!("the restored API keys cannot be listed: {error:#}")),
         }
         Ok(names.ok())

@@ -51,6 +51,7 @@ pub(crate) mod pubsub;
 pub(crate) mod push;
 pub(crate) mod read_positions;
 pub(crate) mod receipts;
+pub mod refusals;
 pub(crate) mod reports;
 pub(crate) mod reset_links;
 pub(crate) mod retention;

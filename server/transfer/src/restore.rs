@@ -49,6 +49,8 @@ pub struct RestoreOptions {
     pub targets: Vec<RestoreTarget>,
     /// Whether the user is restored although they were erased after the backup.
     pub undo_erasure: bool,
+    /// Whether the user becomes a member of their private rooms again.
+    pub rejoin_rooms: bool,
     /// Whether uploaded files are left out.
     pub no_files: bool,
     /// The folder in which the backup is unpacked.
@@ -172,7 +174,7 @@ fn transfer(
     let mut loader = Loader::new(server, &options, records.coverage()).restoring(restoration, source);
     let is_complete = records.read(&mut loader).is_ok();
     if let Some(user) = user.filter(|_| is_complete) {
-        loader.complete_user(user, (!args.no_files).then_some(file));
+        loader.complete_user(user, args.rejoin_rooms, (!args.no_files).then_some(file));
     }
     let (report, outcome) = loader.finish(is_complete);
     let outcome = outcome.context("the restore is not complete: run the same command again to resume it");

@@ -1,14 +1,18 @@
 //! Restores a backup into a node.
 
+use std::sync::Arc;
+
 use anyhow::bail;
 
 use althing_base::config::{Backend, Config};
+use althing_cluster::boxed;
 use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_proto::time::Timestamp;
 use althing_services::backup::file::Head;
 use althing_services::backup::settings::missing_hosts;
 use althing_services::backup::unused::find_use;
+use althing_services::erasure;
 use althing_storage::embedded::backup::{LARGE_PART_BYTES, PART_BYTES};
 use althing_storage::format::{LADDER, Step};
 use althing_storage::{
@@ -158,13 +162,23 @@ async fn record_restore(node: &NodeContext, id: u64, head: &Head) -> anyhow::Res
 }
 
 /// Ends a restore.
-pub(crate) async fn finish(node: &NodeContext, id: u64) -> anyhow::Result<bool> {
+pub(crate) async fn finish(node: &Arc<NodeContext>, id: u64) -> anyhow::Result<bool> {
     let done = run(node, FinishRestore { id }).await?;
     tracing::info!("a backup was restored");
     if is_running(node) {
         TABLES.reload_everywhere(node).await;
+        repeat_erasures(Arc::clone(node));
     }
     Ok(done)
+}
+
+/// An erasure can take longer than a request may. After a failure, the job `account_deletions` continues.
+fn repeat_erasures(node: Arc<NodeContext>) {
+    boxed::spawn(async move {
+        if let Err(error) = erasure::repeat_pending(&node).await {
+            tracing::warn!(%error, "cannot repeat the erasures after the restore; they will be retried");
+        }
+    });
 }
 
 /// A stopped server has no clients, and must not start plug-ins.

@@ -2,6 +2,7 @@
 
 use althing_proto::form::{Field, FieldKind, Form};
 use althing_proto::jid::BareJid;
+use althing_proto::muc::Affiliation;
 use althing_proto::ns;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
@@ -15,6 +16,8 @@ pub struct ExportedSettings {
     pub elements: Vec<Element>,
     /// Whether the room stays when it is empty.
     pub is_persistent: bool,
+    /// Whether not everybody can enter it and read its archive.
+    pub is_private: bool,
     /// Whether an application has created it.
     pub is_managed: bool,
     /// The secret from which its occupant ids are derived.
@@ -50,6 +53,7 @@ impl ExportedSettings {
         Ok(Some(ExportedSettings {
             elements: [Form { fields, ..Form::submit() }.to_element()].into_iter().chain(subject).collect(),
             is_persistent: settings.options.is_persistent,
+            is_private: settings.options.least_reader() > Affiliation::None,
             is_managed: settings.is_managed,
             secret: settings.secret,
             subject_author: settings.subject.map(|subject| subject.user),

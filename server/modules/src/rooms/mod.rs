@@ -89,7 +89,9 @@ use super::roster::storage_failed;
 use super::{Module, Spec};
 
 pub use host::{submit, supervise};
-pub use room::{ImportedRoom, MemberChanges, RoomImportError, SubscriberImportError, trim_nick};
+pub use room::{
+    ImportedRoom, MemberChanges, RoomImportError, SubscriberImportError, compare_for_restore, trim_nick,
+};
 
 /// The module.
 pub(super) const MODULE: Rooms = Rooms;

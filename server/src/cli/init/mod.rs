@@ -26,7 +26,7 @@ use super::backup::number;
 use super::connection::Connection;
 use super::console::Format;
 use super::node_user::{NodeUser, create_dir, create_shared_dir, directory_of, share};
-use super::restore::{At, Verified, parse_at};
+use super::restore::{AccessArgs, At, Verified, parse_at};
 use super::user::read_password;
 use super::{ConfigFile, calls, check_config, mode};
 use comparison::Comparison;
@@ -57,6 +57,8 @@ pub(super) struct InitArgs {
     /// File with the private key from age-keygen, for an encrypted backup
     #[arg(long, value_name = "FILE", requires = "restore")]
     identity: Option<PathBuf>,
+    #[command(flatten)]
+    access: AccessArgs,
     /// Do not ask before the restore; by default, the command asks on a terminal, unless the old server had commands.confirm off
     #[arg(long, short, requires = "restore")]
     yes: bool,
@@ -145,10 +147,16 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
         "{} exists. Edit it, or use --replace, which keeps a copy of it",
         file.display()
     );
+    ensure!(
+        args.restore.is_some() || args.access == AccessArgs::default(),
+        "--old-access, --void-passwords and --undo-erasure need --restore"
+    );
     let backup = args
         .restore
         .as_deref()
-        .map(|source| Verified::newest(source, args.at, args.identity.as_deref(), &args.data_dir()))
+        .map(|source| {
+            Verified::newest(source, args.at, args.identity.as_deref(), args.access, &args.data_dir())
+        })
         .transpose()?;
     let mut previous = args.from.as_deref().map(|file| Previous::read(file, args)).transpose()?;
     let plan = Plan::new(args, backup.as_ref().map(|backup| &backup.header.head), previous.as_ref())

@@ -166,7 +166,8 @@ pub(super) fn restore_some(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let users = args.user.iter().cloned().map(RestoreTarget::User);
     let options = RestoreOptions {
         targets: users.chain(args.room.iter().cloned().map(RestoreTarget::Room)).collect(),
-        undo_erasure: args.undo_erasure,
+        undo_erasure: args.access.undo_erasure,
+        rejoin_rooms: args.rejoin_rooms,
         no_files: args.no_files,
         temporary_parent: temporary_parent(args),
         reserve_bytes: config.storage.reserve_bytes(),

@@ -14,6 +14,7 @@ use althing_services::backup::destination::Input;
 use althing_services::backup::encryption::{self, Keys};
 use althing_services::backup::file::{FilePiece, Head, Reader, Totals};
 use althing_storage::embedded::backup::{LARGE_PART_BYTES, PART_BYTES};
+use althing_storage::refusals::Amendments;
 use althing_transfer::{TimeLeft, read_ahead, share};
 
 use crate::cli::account_access::AccountSource;
@@ -38,13 +39,14 @@ enum Part {
     SkippedFile,
 }
 
-/// Restores the backup in `input`, which has this header and size.
+/// Restores the backup in `input`, which has this header and size. The `amendments` replace some of its rows.
 pub(super) fn load(
     node: &mut Connection,
     input: &mut dyn Input,
     keys: &Keys,
     head: &Head,
     all: Totals,
+    amendments: &Amendments,
     no_files: bool,
 ) -> anyhow::Result<()> {
     input.rewind()?;
@@ -68,13 +70,20 @@ pub(super) fn load(
             // The checksum is verified again, because the file may have changed.
             let mut file = Reader::open(encryption::plaintext(input, keys)?)?;
             ensure!(file.head() == head, "another backup has overwritten it");
+            let to_part = |rows: Bytes| -> anyhow::Result<Part> {
+                let encode = || serde_json::to_vec(&Request::RestoreRows { id, rows: rows.clone() });
+                let encoded = is_running.then(encode).transpose()?;
+                Ok(Part::Rows { rows, encoded })
+            };
             while let Some(parts) = file.next_parts(part_bytes)? {
                 for rows in parts {
-                    let encode = || serde_json::to_vec(&Request::RestoreRows { id, rows: rows.clone() });
-                    let encoded = is_running.then(encode).transpose()?;
-                    send((Part::Rows { rows, encoded }, file.totals()))?;
+                    send((to_part(amendments.drop_replaced(rows)?)?, file.totals()))?;
                 }
             }
+            for rows in amendments.replacements(part_bytes) {
+                send((to_part(rows)?, file.totals()))?;
+            }
+
             while let Some(piece) = file.next_piece()? {
                 send((if no_files { Part::SkippedFile } else { Part::File(piece) }, file.totals()))?;
             }

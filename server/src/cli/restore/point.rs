@@ -31,6 +31,13 @@ pub(super) fn find(
     Ok(point)
 }
 
+/// The first writable one of `folders`, or else the system's folder for temporary files.
+pub(super) fn choose_scratch(folders: Vec<PathBuf>) -> PathBuf {
+    let is_writable =
+        |folder: &PathBuf| folder.is_dir() && rustix::fs::access(folder, Access::WRITE_OK).is_ok();
+    folders.into_iter().find(is_writable).unwrap_or_else(std::env::temp_dir)
+}
+
 /// An open point.
 pub(super) struct OpenPoint {
     /// The path or URL of its chain.
@@ -39,24 +46,21 @@ pub(super) struct OpenPoint {
     pub(super) missing_files: MissingFiles,
 }
 
-/// Reads the pieces up to `point`, and returns it with its decrypted content. Changes are sorted in the first writable one of `folders`.
+/// Reads the pieces up to `point`, and returns it with its decrypted content. Changes are sorted in `scratch`.
 pub(super) fn open(
     point: Point,
     keys: Keys,
     has_files: bool,
-    folders: Vec<PathBuf>,
+    scratch: &Path,
 ) -> anyhow::Result<(OpenPoint, Box<dyn Input>)> {
     for text in &point.notes {
         note(format_args!("note: {text}"));
     }
-    let is_writable =
-        |folder: &PathBuf| folder.is_dir() && rustix::fs::access(folder, Access::WRITE_OK).is_ok();
-    let scratch = folders.into_iter().find(is_writable).unwrap_or_else(std::env::temp_dir);
     let location = point.location();
     let time = point.time;
     let mut progress = Progress::default();
     let left = TimeLeft::begin();
-    let content = Restorable::open(point, keys, has_files, &scratch, &mut |done, all| {
+    let content = Restorable::open(point, keys, has_files, scratch, &mut |done, all| {
         progress.report(|| format!("reading the changes: {}{}", share(done, all), left.suffix(done, all)));
     })?;
     let point = OpenPoint { location, time, missing_files: content.missing_files() };

@@ -152,6 +152,7 @@ added! {
         1740 ReplacePassword since PasswordChanges;
         1741 RotatePassword since PasswordChanges;
         1742 NotePasswordTime since PasswordChanges;
+        1900 EndPendingErasure since PendingErasures;
         65000 SwapSample since LargeMessages, if test;
     }
     queries {
@@ -179,6 +180,7 @@ added! {
         1521 GetHistoryAtDeletion since DeletedNames;
         1522 ListDeletedNames since DeletedNames;
         1740 GetDirectoryPasswords since PasswordChanges;
+        1900 ListPendingErasures since PendingErasures;
         65000 GetSample since LargeMessages, if test;
     }
 }

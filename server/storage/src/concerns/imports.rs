@@ -39,7 +39,7 @@ use crate::{
     PutPubsubNode, SealDocument, SetArchivePreferences, StoreMessage, Word,
 };
 
-pub use erasures::{GetErasure, RecordErasure};
+pub use erasures::{EndPendingErasure, GetErasure, ListPendingErasures, PendingErasure, RecordErasure};
 pub(crate) use erasures::{erasure_key, may_be_erasure};
 pub use extended::{ExtendedAction, ExtendedImport, ImportedIdentity};
 pub(crate) use keys::index_keys;
@@ -51,6 +51,7 @@ pub use token_history::{
     ForgetDeletions, GetHistoryAtDeletion, GetTokenHistory, ListDeletedNames, NoteTokenLogin, PastDeletion,
     RecordDeletion, SetPastDeletion, TokenHistory,
 };
+pub(crate) use token_history::{key as history_key, name_in, name_of as history_name};
 pub use updates::{
     ImportAction, ImportMark, ImportPlace, ImportUpdate, ListImportMarks, UpdateImport, import_digest,
 };

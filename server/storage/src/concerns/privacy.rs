@@ -197,6 +197,19 @@ fn write_items(rows: &mut Tx<'_, '_>, owner: &BareJid, list: u32, items: &[Item]
     if items.is_empty() { rows.take(key).map(drop) } else { rows.put(key, &items) }
 }
 
+/// Replaces the rules of the default list, apart from its blocked addresses. The list is created if there is none.
+pub(super) fn replace_default_rules(
+    rows: &mut Tx<'_, '_>,
+    owner: &BareJid,
+    items: &[Item],
+) -> Result<(), Fault> {
+    let mut head: PrivacyHead = rows.read(&PRIVACY.of(owner))?.unwrap_or_default();
+    let number = head.default_or_new();
+    head.changed(number, None, BlockDelta::None, true);
+    write_items(rows, owner, number, items)?;
+    rows.put(PRIVACY.of(owner), &head)
+}
+
 /// Replaces all rules of a list.
 fn write_list(rows: &mut Tx<'_, '_>, owner: &BareJid, list: &List) -> Result<(), Fault> {
     rows.keys(&entries_key(owner, list.number), usize::MAX)?.into_iter().for_each(|key| rows.remove(key));

@@ -40,7 +40,7 @@ pub(super) const ITEMS: Keyspace = Keyspace::of_users(b'y', RowContent::Data);
 /// `j` owner length(node, u16) node id: the number of the item.
 const ITEM_NUMBERS: Keyspace = Keyspace::of_users(b'j', RowContent::Data);
 /// `C` owner creator: what the creator's nodes [use](Used).
-const USED: Keyspace = Keyspace::of_users(b'C', RowContent::Data);
+pub(super) const USED: Keyspace = Keyspace::of_users(b'C', RowContent::Data);
 pub(crate) const ROWS: &[Keyspace] = &[
     NODES,
     ITEMS,

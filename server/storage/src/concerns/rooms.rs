@@ -32,7 +32,8 @@ pub use archive::{ReadRoomArchive, RoomMessage, RoomMessages};
 pub(crate) use archive::{number_in as room_message_number, room_text_of};
 pub use directory::{DescribePublicRooms, DescribedRoom};
 pub use followers::{GetUnnotified, ListRoomFollowers, RecordRoomNotified, RoomFollower};
-use keys::{FOLLOWERS, SETTINGS, pair_key};
+pub(super) use keys::SETTINGS;
+use keys::{FOLLOWERS, pair_key};
 pub(super) use lifecycle::TombstoneRow;
 pub use lifecycle::{CreateOrEndRoom, GetRoomTombstone, RoomTombstone};
 pub use push_index::{BuildPushIndex, ReadPushIndex};
@@ -47,7 +48,7 @@ const HEADS: Keyspace = Keyspace::of_addresses(b'H', RowContent::Data);
 /// `W` room: the vCard.
 const VCARDS: Keyspace = Keyspace::of_addresses(b'W', RowContent::Data);
 /// `A` room user: an affiliation.
-const AFFILIATIONS: Keyspace = Keyspace::of_addresses(b'A', RowContent::Data);
+pub(super) const AFFILIATIONS: Keyspace = Keyspace::of_addresses(b'A', RowContent::Data);
 /// `O` room nickname: an occupant. No session survives the restore of a backup.
 const OCCUPANTS: Keyspace = Keyspace::of_addresses(b'O', RowContent::Data).left_out().with_sessions();
 /// `L` room number: the events of one commit.

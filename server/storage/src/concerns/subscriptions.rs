@@ -18,7 +18,7 @@ pub const MAX_CHANGED_SUBSCRIPTIONS: usize = 100;
 /// Maximum number of subscriptions in one answer.
 const PAGE: usize = 1_000;
 
-fn key(owner: &BareJid, node: &str, subscriber: &str) -> Vec<u8> {
+pub(super) fn key(owner: &BareJid, node: &str, subscriber: &str) -> Vec<u8> {
     [within(&SUBSCRIPTIONS, owner, node).as_slice(), subscriber.as_bytes()].concat()
 }
 

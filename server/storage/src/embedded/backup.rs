@@ -10,8 +10,6 @@
 #[doc(hidden)]
 pub mod changes;
 #[doc(hidden)]
-pub mod reopened;
-#[doc(hidden)]
 pub mod selection;
 
 use althing_cluster::disk::SpaceLevel;

@@ -24,13 +24,21 @@ use crate::store::Store;
 
 /// An account with this mark has its memberships back. Restoring them again would undo later removals from rooms and groups.
 const MEMBERSHIPS: ImportPlace = ImportPlace::RoomMembers;
-/// The digests of that mark: the files may still be missing, or the account is complete.
+/// The bits in the digest of that mark, for what another run may still restore.
 const WITHOUT_FILES: u64 = 1;
+const WITHOUT_PRIVATE_ROOMS: u64 = 2;
 const COMPLETE: u64 = 0;
 
 /// Whether this mark of an account says that nothing is left to restore.
 pub(crate) fn is_completion(mark: &ImportMark) -> bool {
     mark.place == MEMBERSHIPS && mark.digest == COMPLETE
+}
+
+/// The rooms whose memberships a run restores.
+#[derive(Clone, Copy)]
+struct WantedRooms {
+    open: bool,
+    private: bool,
 }
 
 /// The backup from which the records come.
@@ -140,32 +148,49 @@ impl<'a> Loader<'a> {
     }
 
     /// Restores what the export of an account does not have, after its last record. `files` is `None` to skip uploaded files.
-    pub(crate) fn complete_user(&mut self, user: &BareJid, files: Option<&mut Backup<'_>>) {
+    pub(crate) fn complete_user(&mut self, user: &BareJid, rejoins: bool, files: Option<&mut Backup<'_>>) {
         if self.failure.is_none() {
-            self.failure = self.restore_relations(user, files).err();
+            self.failure = self.restore_relations(user, rejoins, files).err();
         }
     }
 
-    fn restore_relations(&mut self, user: &BareJid, files: Option<&mut Backup<'_>>) -> anyhow::Result<()> {
+    fn restore_relations(
+        &mut self,
+        user: &BareJid,
+        rejoins: bool,
+        files: Option<&mut Backup<'_>>,
+    ) -> anyhow::Result<()> {
         self.end_owner()?;
         self.flush()?;
         self.repair_subscriptions()?;
         let Some(Restoration { backup, origin, .. }) = self.restoration.take() else { return Ok(()) };
-        if !self.read_marks(user, false)?.has(&MEMBERSHIPS) {
+        let earlier_run = self.read_marks(user, false)?.own(&MEMBERSHIPS).map(|mark| mark.digest);
+        let is_first_run = earlier_run.is_none();
+        let mut missing = earlier_run.unwrap_or(WITHOUT_FILES | WITHOUT_PRIVATE_ROOMS);
+        if is_first_run {
             self.restore_groups(backup, &origin, user)?;
+        }
+
+        if missing & WITHOUT_PRIVATE_ROOMS != 0 {
+            let wanted = WantedRooms { open: is_first_run, private: rejoins };
+            let mut is_any_withheld = false;
             for room in backup.list(ListRoomsOfUser { user: user.clone(), after: None })? {
                 (self.progress)(&|| format!("restoring the membership in {room}"));
-                self.restore_membership(backup, &origin, user, &room)?;
+                is_any_withheld |= self.restore_membership(backup, &origin, user, &room, wanted)?;
             }
-            self.mark_progress(&origin, user, WITHOUT_FILES)?;
+            if !is_any_withheld {
+                missing &= !WITHOUT_PRIVATE_ROOMS;
+            }
+            self.mark_progress(&origin, user, missing)?;
         }
+
         for node in backup.list(ListServiceAffiliations { user: user.clone(), after: None })? {
             let warning = format!("the affiliation with the node {:?} is not restored", node.node);
             self.report.warn_of(Some(&node.owner), &warning);
         }
         let Some(file) = files else { return Ok(()) };
         self.restore_files(backup, &origin, user, file)?;
-        self.mark_progress(&origin, user, COMPLETE)
+        self.mark_progress(&origin, user, missing & !WITHOUT_FILES)
     }
 
     /// Records a finished step, unless something has failed that another run may restore.
@@ -196,17 +221,19 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// An affiliation that the user has got since the backup stays, especially a ban.
+    /// An affiliation that the user has got since the backup stays, especially a ban. Returns whether the room is private, and
+    /// waits for the operator's consent: nobody can tell whether it had removed the user before the deletion.
     fn restore_membership(
         &mut self,
         backup: &mut Store,
         origin: &Origin,
         user: &BareJid,
         room: &BareJid,
-    ) -> anyhow::Result<()> {
+        wanted: WantedRooms,
+    ) -> anyhow::Result<bool> {
         let (earlier, current) = (backup.room_members(room)?, self.store.room_members(room)?);
         let member = earlier.iter().find(|it| it.user == *user && it.affiliation >= Affiliation::Member);
-        let (Some(member), Some(settings)) = (member, backup.room_settings(room)?) else { return Ok(()) };
+        let (Some(member), Some(settings)) = (member, backup.room_settings(room)?) else { return Ok(false) };
         let (affiliation, domain) =
             (affiliation_of(&current, user), BareJid::from_parts(None, user.domain()));
         let is_banned = affiliation == Affiliation::Outcast
@@ -218,9 +245,19 @@ impl<'a> Loader<'a> {
             Some(here) if here.secret != settings.secret => "another room has this address now",
             Some(_) if affiliation >= Affiliation::Member => {
                 self.report.count(Kind::RoomMemberships, Effect::Known);
-                return Ok(());
+                return Ok(false);
             }
             Some(_) if is_banned => "this room has banned the user",
+            Some(here) if here.is_private && !wanted.private => {
+                // The report names only a few examples of each warning, so each room gets its own.
+                let warning = format!(
+                    "no membership in the private room {room}, which may have removed the user after the backup: \
+                     to rejoin, run the same command with --rejoin-rooms"
+                );
+                self.report.warn_of(Some(user), &warning);
+                return Ok(true);
+            }
+            Some(here) if !here.is_private && !wanted.open => return Ok(false),
             Some(here) => {
                 let mut member = member.clone();
                 if let Some(reason) = subscription_obstacle(&member, &settings, &here)
@@ -228,15 +265,15 @@ impl<'a> Loader<'a> {
                 {
                     self.report.warn_of(Some(room), &format!("no subscription, because {reason}"));
                     if ended.owns_membership {
-                        return Ok(());
+                        return Ok(false);
                     }
                 }
                 self.add_member(origin, room, member);
-                return Ok(());
+                return Ok(false);
             }
         };
         self.report.warn_of(Some(room), &format!("no membership, because {refusal}"));
-        Ok(())
+        Ok(false)
     }
 
     /// The nickname is a separate change, because someone else may have taken it.

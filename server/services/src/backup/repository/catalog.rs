@@ -185,6 +185,51 @@ impl Catalog {
         })
     }
 
+    /// The last point of each server that is later than `point`, the newest last. Unrelated servers that share the repository
+    /// are left out.
+    pub(super) fn ends_after(&self, point: &Point) -> anyhow::Result<Vec<anyhow::Result<Point>>> {
+        let mut all = histories(&self.chains, None);
+        if let Some((newest, others)) = all.split_last()
+            && newest.find_conflict(&*self.objects, others)?.is_some()
+        {
+            all.retain(|history| history.server() == point.chain.server);
+        }
+
+        let later = all.into_iter().filter(|history| history.last_point > point.time);
+        Ok(later.map(|history| self.find(|chain, _| chain == history.last_chain)).collect())
+    }
+
+    /// The newest point that `is_wanted` accepts, given its chain and its time.
+    pub(super) fn find(&self, is_wanted: impl Fn(ChainName, Timestamp) -> bool) -> anyhow::Result<Point> {
+        let points =
+            self.chains.iter().flat_map(|chain| chain.lineage.points().map(move |point| (chain, point)));
+        let (chain, (point, _)) = points
+            .filter(|(chain, (point, _))| is_wanted(chain.name, point.time))
+            .max_by_key(|(_, (point, is_whole))| (point.time, *is_whole))
+            .context("there is no such point")?;
+
+        let location = self.objects.location(&chain.name.to_string());
+        let path =
+            chain.lineage.path_to(&point).map_err(|gap| anyhow::anyhow!("{location} is damaged: {gap}"))?;
+        let start = read_json(&*self.objects, chain.name, path.first().context("the chain is empty")?)?;
+        let objects = Arc::clone(&self.objects);
+        Ok(Point { objects, chain: chain.name, start, path, time: point.time, notes: Vec::new() })
+    }
+
+    /// The entries after `point` in its own chain, up to the last whole point that continues it.
+    pub(super) fn continuation(&self, point: &Point) -> Vec<Entry> {
+        let Some(chain) = self.chains.iter().find(|chain| chain.name == point.chain) else {
+            return Vec::new();
+        };
+        let mut ends = Vec::from_iter(chain.lineage.whole_points().filter(|end| end.time > point.time));
+        ends.sort_by_key(|end| std::cmp::Reverse(end.time));
+
+        let mut paths = ends.iter().filter_map(|end| chain.lineage.path_to(end).ok());
+        paths
+            .find_map(|path| path.strip_prefix(point.path.as_slice()).map(<[Entry]>::to_vec))
+            .unwrap_or_default()
+    }
+
     /// The last chain of another server. Fails unless the history of `server` continues all others.
     fn predecessor(&self, server: u64, at: Option<Timestamp>) -> anyhow::Result<Option<ChainName>> {
         let (own, others): (Vec<_>, Vec<_>) =

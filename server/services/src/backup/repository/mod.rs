@@ -15,7 +15,7 @@
 //! | `state`      | the progress that the writer keeps in the store                      |
 //! | `shipper`    | the writer, with a file for each of its tasks                        |
 //! | `catalog`    | the restorable periods, and the choice of a point                    |
-//! | `later`      | the accounts at the newest point, for a comparison with an older one |
+//! | `later`      | the later changes of access, which the restore of a point keeps      |
 //! | `overlay`    | sorts the changes of all pieces                                      |
 //! | `restorable` | merges them with the base into the format of a single-file backup    |
 //!
@@ -37,7 +37,7 @@ mod state;
 mod tests;
 
 pub use catalog::{Period, Point, find_point, find_point_with_credentials, periods};
-pub use later::LaterAccounts;
+pub use later::LaterState;
 pub(super) use objects::{Objects, Repository};
 pub use restorable::{MissingFile, MissingFiles, Restorable};
 pub use state::State;

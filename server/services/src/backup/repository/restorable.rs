@@ -200,11 +200,7 @@ fn pop_front_if<T>(queue: &mut VecDeque<T>, is_wanted: impl FnOnce(&T) -> bool) 
 struct Pass {
     /// `None` after the end.
     writer: Option<Writer<Vec<u8>>>,
-    segments: VecDeque<Entry>,
-    downloaded: VecDeque<(Entry, Bytes)>,
-    frames: VecDeque<Bytes>,
-    base_rows: VecDeque<(Bytes, Bytes)>,
-    changes: Merge,
+    rows: PointRows,
     /// The parts of uploaded files that follow.
     files: VecDeque<(DiskFile, u64)>,
 }
@@ -213,11 +209,7 @@ impl Pass {
     fn begin(source: &Source) -> anyhow::Result<Self> {
         Ok(Pass {
             writer: Some(Writer::begin_header(Vec::new(), &source.header, source.has_files)?),
-            segments: source.point.path.iter().filter(|entry| entry.kind == Kind::Rows).copied().collect(),
-            downloaded: VecDeque::new(),
-            frames: VecDeque::new(),
-            base_rows: VecDeque::new(),
-            changes: source.overlay.read()?,
+            rows: PointRows::begin(&source.point, &source.overlay)?,
             files: VecDeque::new(),
         })
     }
@@ -241,39 +233,73 @@ impl Pass {
         Ok(Some(std::mem::take(writer.get_mut())))
     }
 
-    /// The next rows of the base with their changes; empty after the last.
+    /// The next rows of the point; empty after the last.
     fn next_rows(&mut self, source: &Source) -> anyhow::Result<Vec<u8>> {
         let mut rows = Vec::new();
-        while rows.len() < LARGE_PART_BYTES / 2 {
-            self.fill_base_rows(source)?;
-            let changed = self.changes.next_key();
-            if let Some((key, value)) =
-                pop_front_if(&mut self.base_rows, |(key, _)| changed.is_none_or(|changed| *key < *changed))
-            {
-                encode_row(&mut rows, &key, &value);
-                continue;
-            }
-            let Some((key, value)) = self.changes.next()? else { break };
-            pop_front_if(&mut self.base_rows, |(replaced, _)| *replaced == key);
-            if let Some(value) = untagged_value(&value) {
-                encode_row(&mut rows, &key, &value);
-            }
+        while rows.len() < LARGE_PART_BYTES / 2
+            && let Some((key, value)) = self.rows.next(&source.point, &source.keys)?
+        {
+            encode_row(&mut rows, &key, &value);
         }
         Ok(rows)
     }
+}
 
-    fn fill_base_rows(&mut self, source: &Source) -> anyhow::Result<()> {
+/// The rows of a point in key order: those of its base, merged with their changes.
+pub(super) struct PointRows {
+    segments: VecDeque<Entry>,
+    downloaded: VecDeque<(Entry, Bytes)>,
+    frames: VecDeque<Bytes>,
+    base_rows: VecDeque<(Bytes, Bytes)>,
+    changes: Merge,
+}
+
+impl PointRows {
+    pub(super) fn begin(point: &Point, overlay: &Overlay) -> anyhow::Result<Self> {
+        Ok(PointRows {
+            segments: point.path.iter().filter(|entry| entry.kind == Kind::Rows).copied().collect(),
+            downloaded: VecDeque::new(),
+            frames: VecDeque::new(),
+            base_rows: VecDeque::new(),
+            changes: overlay.read()?,
+        })
+    }
+
+    /// The key and the value of the next row.
+    pub(super) fn next(&mut self, point: &Point, keys: &Keys) -> anyhow::Result<Option<(Bytes, Bytes)>> {
+        loop {
+            self.fill_base_rows(point, keys)?;
+            let changed = self.changes.next_key();
+            let is_first = |(key, _): &(Bytes, Bytes)| changed.is_none_or(|changed| key < changed);
+            if let Some(row) = pop_front_if(&mut self.base_rows, is_first) {
+                return Ok(Some(row));
+            }
+
+            let Some((key, value)) = self.changes.next()? else { return Ok(None) };
+            pop_front_if(&mut self.base_rows, |(replaced, _)| *replaced == key);
+            if let Some(value) = untagged_value(&value) {
+                return Ok(Some((key, value)));
+            }
+        }
+    }
+
+    /// The size of the base's objects that are still to be downloaded.
+    pub(super) fn bytes_left(&self) -> u64 {
+        self.segments.iter().map(|entry| entry.size).sum()
+    }
+
+    fn fill_base_rows(&mut self, point: &Point, keys: &Keys) -> anyhow::Result<()> {
         while self.base_rows.is_empty() {
             if let Some(frame) = self.frames.pop_front() {
                 self.base_rows = decode_rows(&frame)?.into();
             } else if let Some((entry, content)) = self.downloaded.pop_front() {
-                self.frames = source.point.unpack(&entry, &content, &source.keys)?.into();
+                self.frames = point.unpack(&entry, &content, keys)?.into();
             } else if self.segments.is_empty() {
                 break;
             } else {
                 let entries: Vec<Entry> =
                     self.segments.drain(..PARALLEL_READS.min(self.segments.len())).collect();
-                self.downloaded = source.point.download(&entries)?.into();
+                self.downloaded = point.download(&entries)?.into();
             }
         }
         Ok(())

@@ -29,6 +29,22 @@ fn key(time: u64) -> Vec<u8> {
 }
 
 impl PastRestore {
+    /// The restore that a row of a backup records, if it is such a row.
+    #[must_use]
+    pub fn from_row(row_key: &[u8], value: &[u8]) -> Option<Self> {
+        if !OWNERS.has(row_key) {
+            return None;
+        }
+        let restore: PastRestore = wire::decode(value).ok()?;
+        (key(restore.time.as_millis()) == row_key).then_some(restore)
+    }
+
+    /// Whether all such rows come before the row with this key.
+    #[must_use]
+    pub fn precede(row_key: &[u8]) -> bool {
+        row_key.first().is_some_and(|kind| *kind > OWNERS.kind())
+    }
+
     /// Its row, for [`RestoreRows`](crate::RestoreRows).
     ///
     /// # Errors

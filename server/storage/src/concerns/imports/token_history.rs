@@ -12,13 +12,13 @@ use crate::{Command, Person};
 /// Maximum number of names that are listed or forgotten in one request.
 const NAMES_PER_REQUEST: usize = 200;
 
-fn name_of(user: &BareJid) -> StanzaId {
+pub(crate) fn name_of(user: &BareJid) -> StanzaId {
     StanzaId::derived(b"tokens", &[user.stored().as_bytes()])
 }
 
 /// The key of the current [`TokenHistory`]. The last byte keeps it apart from those of erasures, which a restore's preview collects by
 /// their length.
-fn key(name: StanzaId) -> Vec<u8> {
+pub(crate) fn key(name: StanzaId) -> Vec<u8> {
     [&[OWNERS.kind()], name.as_bytes().as_slice(), b"t"].concat()
 }
 
@@ -31,6 +31,16 @@ fn domain_prefix(address: &BareJid) -> Vec<u8> {
 /// The key of a copy of the history as of the last deletion. These rows also list the deleted names of a domain.
 fn deletion_key(domain: &BareJid, name: StanzaId) -> Vec<u8> {
     [domain_prefix(domain).as_slice(), name.as_bytes().as_slice()].concat()
+}
+
+/// The hash of the name whose history the row with this key may hold. The marks of imported rooms have keys of the same form.
+pub(crate) fn name_in(key: &[u8]) -> Option<StanzaId> {
+    if !OWNERS.has(key) {
+        return None;
+    }
+    let (first, rest) = key[1..].split_first_chunk()?;
+    let name = if rest == b"t" { *first } else { rest.try_into().ok()? };
+    Some(StanzaId::from_bytes(name))
 }
 
 /// The history of an address: its logins with the tokens of an issuer, and its last deletion.

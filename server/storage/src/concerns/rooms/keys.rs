@@ -4,7 +4,7 @@ use crate::concern::prelude::*;
 use crate::keyspace::{Keyspace, RowContent, push_user};
 
 /// `G` room: the settings.
-pub(super) const SETTINGS: Keyspace = Keyspace::of_addresses(b'G', RowContent::Data);
+pub(crate) const SETTINGS: Keyspace = Keyspace::of_addresses(b'G', RowContent::Data);
 /// `0` room user: a follower. `0` room alone: the numbers of the messages that the followers are still to be notified of.
 pub(super) const FOLLOWERS: Keyspace = Keyspace::of_addresses(b'0', RowContent::Data);
 

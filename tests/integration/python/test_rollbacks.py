@@ -75,10 +75,14 @@ def test_a_restore_names_the_closed_accounts_that_it_brings_back(node, folder, h
     until(lambda: write_point(node) and count_chains() == 1 + has_new_chain, "the newest point")
 
     done = node.execute("restore", "--check", "--at", before, "--json")
+    result = json.loads(done.stdout)
+    assert result["kept_refusals"] == {"passwords": [stays], "holds": [leaver], "erasures": [erased]}
+    assert result["reopened_accounts"] == {"disabled": [], "deleted": sorted([deleted, replaced]), "erased": []}
+    assert all(jid in done.stderr for jid in (stays, leaver, deleted, erased, replaced)) and idle not in done.stderr
+
+    (result,) = node.rows("restore", "--check", "--at", before, "--old-access", "--undo-erasure")
     expected = {"disabled": [leaver], "deleted": sorted([deleted, replaced]), "erased": [erased]}
-    assert json.loads(done.stdout)["reopened_accounts"] == expected
-    assert all(jid in done.stderr for jid in (leaver, deleted, erased, replaced))
-    assert stays not in done.stderr and idle not in done.stderr
+    assert result["reopened_accounts"] == expected
     assert "brings back" not in node.execute("restore", "--check").stderr
 
 

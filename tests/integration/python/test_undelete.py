@@ -199,6 +199,24 @@ def test_adding_the_files_later_does_not_undo_a_removal_from_a_room(nodes, api, 
     assert fetch(url) == b"a file" and ben.jid not in members(api, room)
 
 
+def test_private_rooms_are_listed_and_rejoined_only_on_request(nodes, api, backup):
+    node = nodes[0]
+    ann, ben = node.add_user("ann"), node.add_user("ben")
+    lobby, board = new_room(node, ann, ben), new_room(node, ann, ben)
+    node.run("room", "set", board, "membersonly=true")
+    node.run("backup", backup)
+    node.run("user", "delete", ben.jid)
+
+    report = node.run("restore", "--user", ben.jid, backup)
+    assert f"private room {board}" in report and lobby not in report
+    assert ben.jid in members(api, lobby) and ben.jid not in members(api, board)
+
+    node.run("room", "affiliate", lobby, ben.jid, "none")
+    node.run("restore", "--user", ben.jid, "--rejoin-rooms", backup)
+    assert ben.jid not in members(api, lobby) and ben.jid in members(api, board)
+    assert "exists" in node.run("restore", "--user", ben.jid, "--rejoin-rooms", backup, fails=True)
+
+
 def test_a_name_that_has_a_new_owner_or_is_not_in_the_backup_is_refused(nodes, backup):
     node = nodes[0]
     ben = node.add_user("ben")

@@ -737,6 +737,10 @@ def test_only_continuous_backups_give_the_servers_access_to_the_bucket(everythin
         ({"at": "2030-01-31T14:05:00Z"}, ["s3://backups/chat", "--at", "2030-01-31T14:05:00Z"]),
         ({"at": "2030-01-31T14:05Z"}, ["s3://backups/chat", "--at", "2030-01-31T14:05Z"]),
         ({"at": "2030-01-31T14:05+01:00"}, ["s3://backups/chat", "--at", "2030-01-31T14:05+01:00"]),
+        (
+            {"at": "2030-01-31T14:05Z", "oldAccess": True, "voidPasswords": True},
+            ["s3://backups/chat", "--at", "2030-01-31T14:05Z", "--old-access", "--void-passwords"],
+        ),
         ({"at": "2030-01-31T14:05", "from": "chain"}, ["s3://backups/chat/chain", "--at", "2030-01-31T14:05"]),
     ],
 )

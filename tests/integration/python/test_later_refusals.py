@@ -236,6 +236,25 @@ def test_a_successor_leaves_nothing_on_the_account_or_room_that_comes_back(node)
     assert api.delete(f"/v1/users/{passing.jid}/deletion")["changed"]
 
 
+def test_a_link_stays_void_where_a_later_member_was_removed(node):
+    ann = node.add_user("ann")
+    node.run("room", "create", BOARD, "--owner", ann.jid, "--private")
+    node.run("group", "create", "staff")
+    node.run("invite", "--room", BOARD, "--group", "staff", "--max-uses", "9", "--no-contact")
+    places = lambda: [row["rooms"] + row["groups"] for row in node.rows("invite", "list")]
+    point = write_point(node)
+
+    newcomer = node.add_user()
+    node.run("room", "affiliate", BOARD, newcomer.jid, "member")
+    node.run("group", "add", "staff", newcomer.jid)
+    assert places() == [[BOARD, "staff"]]
+    node.run("room", "affiliate", BOARD, newcomer.jid, "none")
+    node.run("group", "remove", "staff", newcomer.jid)
+
+    roll_back(node, point)
+    assert places() == [[]]
+
+
 def test_a_room_that_was_handed_over_keeps_an_owner_and_its_archive(node):
     api, ann, ben = Api(node), node.add_user("ann"), node.add_user("ben")
     for room in BOARD, NOTES:

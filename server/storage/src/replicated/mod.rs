@@ -68,6 +68,7 @@
 //!   `BindInvitation` records the current marks again. `CreateMarkedGroup` and `ExpelGroupMembers` have the effect of the changes that they extend.
 //!   `AcceptInvitation` counts another use, if one is left.
 //! - `PutResetLink` and `PutKeyResetLink` write the same link again. `UseResetLink` finds that it is used.
+//! - `EndPendingErasure` finds no row.
 //! - `MakeStreamSecret` finds the secret.
 //! - `IssueToken` and `GrantToken` store the same token again.
 //! - `UseToken` and `RecordTokenLogin` find that the count was used and return `false`. The device has to log in by other means.

@@ -30,7 +30,8 @@ async function open(url, device, visit) {
   const page = await browser.newPage(device);
   try {
     const problems = [];
-    page.on("request", (request) => request.url() === url || problems.push(request.url()));
+    // The form's result is at the same address, with a query.
+    page.on("request", (request) => request.url().split("?result=")[0] === url || problems.push(request.url()));
     page.on("console", (message) => message.text().includes("Content Security") && problems.push(message.text()));
     await page.goto(url);
     await visit(page, async (name) => {

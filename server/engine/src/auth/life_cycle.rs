@@ -12,6 +12,7 @@ use althing_proto::jid::{BareJid, FullJid};
 use althing_storage::{ApplyLifeCycle, LifeCycle, StorageError};
 
 use super::devices;
+use super::sources::revoked_tokens;
 use crate::core::context::NodeContext;
 use crate::core::module::{AccountChange, FollowUp, LifeCycleHook};
 use crate::session::ending::{Ended, Ending, end_account};
@@ -43,9 +44,16 @@ pub fn announce<'a>(
     by: Option<&'a FullJid>,
 ) -> BoxFuture<'a, Result<Ended, StorageError>> {
     Box::pin(async move {
+        // Before the sessions end, because their clients reconnect with the same token.
+        let mut recorded = Ok(());
+        if matches!(change, LifeCycle::PasswordReset | LifeCycle::CredentialsRevoked) {
+            recorded = revoked_tokens::record(node, user).await;
+        }
+
         let change = AccountChange { user, change, by };
         let ended = end_sessions(node, change).await;
         run_hooks(node, change).await?;
+        recorded?;
         Ok(ended)
     })
 }

@@ -150,9 +150,11 @@ pub async fn set_password(
     let ended = match kept {
         KeptSessions::None => life_cycle::announce(node, user, LifeCycle::PasswordReset, None).await?,
         KeptSessions::Own(jid) => {
+            let recorded = boxed::future(sources::revoked_tokens::record(node, user)).await;
             let sessions = devices::end_other_sessions(node, user, own_bind).await;
             let change = AccountChange { user, change: LifeCycle::PasswordChanged, by: Some(jid) };
             life_cycle::run_hooks(node, change).await?;
+            recorded?;
             Ended { sessions, ..Ended::default() }
         }
         KeptSessions::OfPasswords => {

@@ -48,7 +48,7 @@ pub enum Ability {
     CreateRooms,
     /// It may upload files, and use the file transfer proxy.
     TransferFiles,
-    /// It appears in the user search, and may search all name fields together.
+    /// It appears in the user search, may use it, and may read the whole profiles of its domain.
     Search,
     /// Bots respond to its messages.
     AskBots,

@@ -8,6 +8,7 @@
 mod holder;
 mod old_tokens;
 pub mod password_changes;
+pub(super) mod revoked_tokens;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -380,6 +381,10 @@ impl Source {
             let grant = check.grant.map(|grant| source_grant(grant, Some(basis)));
             return Ok(PasswordCheck { stamp, grant, ..check });
         }
+        if Box::pin(revoked_tokens::is_revoked(node, user, secret)).await? {
+            info!(jid = %user, "token issued before a revocation, login refused");
+            return Ok(PasswordCheck::new(PasswordVerdict::Barred(AccountRestriction::Expired), true));
+        }
         let is_holder = match holder::compare(node, user, secret).await? {
             Holder::Same => true,
             Holder::First(person) => {
@@ -504,6 +509,11 @@ pub async fn explain_login(
         else {
             return Ok(steps);
         };
+        if is_token && Box::pin(revoked_tokens::is_revoked(node, user, &password)).await? {
+            let text = "its credentials were revoked after this token was issued";
+            steps.push(Step::refused("account", text, revoked_tokens::CURE));
+            return Ok(steps);
+        }
         if is_token && matches!(holder::compare(node, user, &password).await?, Holder::Other) {
             let cure = format!(
                 "{OTHER_ENTRY_CURE} If `sub` changes with each token, add the issuer to sources.unbound_issuers."

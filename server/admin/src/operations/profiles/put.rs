@@ -69,6 +69,11 @@ impl Operation for PutProfile {
             return Err(Error::invalid(format!("a nickname may have at most {MAX_TEXT_BYTES} bytes")));
         }
         call.need_existing(&user).await?;
+        // A request without fields writes nothing, so it must not make the profile private.
+        if texts.is_empty() {
+            return Ok(Changed { changed: false });
+        }
+
         let write = |vcard: &mut Element| {
             for (field, text) in &texts {
                 field.write(vcard, text);

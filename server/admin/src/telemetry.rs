@@ -114,7 +114,6 @@ pub fn show_warnings<T>(work: impl FnOnce() -> T) -> T {
 
 /// Fields of log events and spans: name, kind, meaning. A name has the same meaning in the whole log.
 pub const FIELDS: &[(&str, &str, &str)] = &[
-    ("address", "address:port", "Address on which the node listens."),
     ("affiliation", "text", "New affiliation of a user with a room."),
     ("answer", "text", "Response to an HTTP request, with the values of `althing_web_requests_total`."),
     ("applied", "number", "Index in the Raft log of the route table."),

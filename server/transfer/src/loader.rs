@@ -3,6 +3,7 @@
 //! One small batch is in progress at a time, so the changes of users wait for at most one of them.
 
 mod contacts;
+mod deletion;
 mod domains;
 mod files;
 mod groups;
@@ -640,6 +641,9 @@ impl<'a> Loader<'a> {
             && self.begin_room(&mut owner)?
         {
             self.end_account(&mut owner)?;
+            if matches!(owner.draft, Draft::Account(_)) {
+                self.undo_deletion(&owner.jid)?;
+            }
             if let Some(ArchiveEnd(Some(end))) = owner.archive {
                 let place = self.archive_place(&owner.jid);
                 if owner

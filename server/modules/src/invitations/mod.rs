@@ -203,6 +203,12 @@ pub async fn create_with_team(
         expires: created.after(valid_for.unwrap_or(DAY * settings.valid_days)),
         used_by: None,
     };
+    if let Some(user) = &invitation.user
+        && registration::is_retired(node, &invitation, user).await?
+    {
+        return Err(InvitationRefusal::NameTaken.into());
+    }
+
     let limit = (!has_authority).then_some(settings.per_user);
     let creation = CreateInvitation { invitation: Box::new(invitation.clone()), limit };
     let mut rooms = Vec::new();

@@ -1,6 +1,8 @@
 //! XEP-0054: vcard-temp. Each account has one vCard, which is stored as a document. All users can read it, apart from the
 //! details that `pubsub::profile_privacy` withholds from strangers.
 
+pub(crate) mod stored;
+
 use std::sync::Arc;
 
 use althing_base::rules::own_xml;
@@ -16,6 +18,8 @@ use althing_proto::vcard::Photo;
 use althing_proto::xml::{Element, writer};
 use althing_storage::{LoadDocument, NewDocument, Storage, StorageError};
 
+pub use self::stored::load;
+use self::stored::load_replaceable;
 use super::pubsub::Request;
 use super::pubsub::avatars::{self, PhotoChange};
 use super::pubsub::{names, profile_privacy};
@@ -80,12 +84,6 @@ fn get(packet: &Packet, owner: &BareJid, own: bool, view: &View<'_>) -> Outcome 
     })
 }
 
-/// The vCard of an account.
-pub async fn load(storage: &Storage, owner: &BareJid) -> Result<Option<Element>, StorageError> {
-    let document = storage.ask(LoadDocument { user: owner.clone(), document: ns::VCARD.to_owned() }).await?;
-    document.map(|document| own_xml::read_element(&document.content)).transpose()
-}
-
 /// §3.2: replaces the vCard.
 fn set(packet: &Packet, owner: &BareJid, vcard: &Element, view: &View<'_>) -> Outcome {
     let mut content = Vec::new();
@@ -119,17 +117,6 @@ fn set(packet: &Packet, owner: &BareJid, vcard: &Element, view: &View<'_>) -> Ou
             Err(error) => storage_failed(&packet, &error),
         }
     })
-}
-
-/// As [`load`], but a damaged vCard counts as none. The damage is reported, and the user must be able to replace it.
-pub(super) async fn load_replaceable(
-    storage: &Storage,
-    owner: &BareJid,
-) -> Result<Option<Element>, StorageError> {
-    match load(storage, owner).await {
-        Err(StorageError::UnreadableXml) => Ok(None),
-        other => other,
-    }
 }
 
 /// The change of the photo by the new `vcard` of an account. `None` if neither it nor the one before has a photo.

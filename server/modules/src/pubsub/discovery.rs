@@ -16,7 +16,8 @@ use althing_proto::xml::build::ElementExt;
 use althing_storage::{ListPubsubNodes, PubsubNode, ReadItems, StorageError};
 
 use super::items::{MAX_PAGE, page_element, page_of};
-use super::{Refused, Request, expiry, options, peer};
+use super::peers::peer;
+use super::{Refused, Request, expiry, options};
 
 /// The name of a service.
 pub(super) const SERVICE_NAME: &str = "Publish-Subscribe";

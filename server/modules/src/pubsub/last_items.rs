@@ -26,7 +26,8 @@ use althing_storage::{LastItem, ListPubsubNodes, NodeName, PubsubItem, ReadLastI
 
 use super::items::{event_of, load_payload};
 use super::order::{self, Order};
-use super::request::{peer, peer_check, peer_with, with_subscription};
+use super::peers::{peer, peer_check, peer_with};
+use super::request::with_subscription;
 use super::store::{self, StoredNode};
 use super::{bookmarks, profile_privacy, remote_presence};
 

@@ -21,6 +21,7 @@
 //! | `omemo_keys`     | the OMEMO device lists and bundles, as an operator removes them      |
 //! | `options`        | further options of nodes, and the values that are refused            |
 //! | `order`          | keeps notifications in the order of the store                        |
+//! | `peers`          | how the owner of nodes sees another user                             |
 //! | `profile`        | the nickname and the avatar, as an application sets them             |
 //! | `profile_privacy` | what strangers get of a profile that its user did not write         |
 //! | `publish`        | publish items                                                        |
@@ -53,6 +54,7 @@ pub mod omemo_keys;
 #[doc(hidden)]
 pub mod options;
 mod order;
+mod peers;
 pub mod profile;
 pub(super) mod profile_privacy;
 pub(super) mod publish;
@@ -85,9 +87,7 @@ pub(super) use last_items::last_items_for;
 pub(super) use removal::on_life_cycle;
 pub use removal::{OwnedNode, owned_nodes, transfer_node};
 pub(super) use request::Request;
-use request::{
-    ATTEMPTS, Answer, Refused, changes_too_often, is_in_guest_domain, is_of_client, name_of, peer,
-};
+use request::{ATTEMPTS, Answer, Refused, changes_too_often, is_in_guest_domain, is_of_client, name_of};
 
 /// The module.
 pub(super) const MODULE: Pubsub = Pubsub;

@@ -58,7 +58,9 @@ impl Stored {
 
     async fn read(request: &Request, form: Form) -> Result<Stored, StorageError> {
         let Some(name) = form.node() else {
-            return Ok(Stored::vcard(vcard::load_replaceable(&request.node.storage, &request.owner).await?));
+            return Ok(Stored::vcard(
+                vcard::stored::load_replaceable(&request.node.storage, &request.owner).await?,
+            ));
         };
         match request.stored(name).find().await? {
             Some(state) => Stored::read_item(request, form, name, &state).await,

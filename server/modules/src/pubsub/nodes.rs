@@ -162,7 +162,7 @@ pub(super) async fn set_affiliations(request: &Request, wanted: &Element) -> Res
 
 /// §5.7: the sender's affiliations with the nodes of the account or service, or with one of them.
 pub(super) async fn own_affiliations(request: &Request, wanted: &Element) -> Result<Answer, Refused> {
-    let requester = super::peer(&request.node, &request.owner, &request.from).await?;
+    let requester = super::peers::peer(&request.node, &request.owner, &request.from).await?;
     let mut found = Vec::new();
     let mut add = |nodes: &[(String, PubsubNode)]| {
         let own = nodes.iter().filter_map(|(name, state)| {

@@ -18,9 +18,9 @@ use althing_proto::xml::{Element, name};
 use althing_storage::{ApiKey, GetEntryLink, ListApiKeys, StorageError};
 
 use super::name_forms::{VCARD4, VCARD4_NODE};
-use super::request::peer;
+use super::peers::peer;
 use super::store::StoredNode;
-use crate::vcard;
+use crate::vcard::stored::load_replaceable;
 
 /// The fields that everybody may read, in a legacy vCard and in a vCard4.
 const PUBLIC_FIELDS: [&str; 4] = ["FN", "N", "NICKNAME", "PHOTO"];
@@ -125,7 +125,7 @@ async fn is_managed(node: &NodeContext, owner: &BareJid, vcard: &Element) -> Res
 }
 
 async fn has_managed_profile(node: &NodeContext, owner: &BareJid) -> Result<bool, StorageError> {
-    let vcard = vcard::load_replaceable(&node.storage, owner).await?;
+    let vcard = load_replaceable(&node.storage, owner).await?;
     is_managed(node, owner, &vcard.unwrap_or_else(|| Element::bare("vCard", ns::VCARD))).await
 }
 

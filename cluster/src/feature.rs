@@ -256,7 +256,7 @@ features! {
     /// The store tells whether a new password ends sessions, and when a directory's password has last changed.
     PasswordChanges since 11,
 
-    /// An invitation ends with its API key, and loses the groups and rooms that remove somebody.
+    /// An invitation ends with its API key, and loses the groups and rooms that remove somebody. A reset link ends with its creator.
     BoundInvitations since 11,
 }
 

@@ -192,6 +192,18 @@ def test_only_an_administrator_of_the_account_creates_its_reset_link(node):
     log_in(node, Account(forgetful.jid, "another password"))
 
 
+@pytest.mark.gate
+def test_a_reset_link_ends_while_its_creator_is_disabled(node):
+    target = node.add_user("target")
+    link = link_of(run(log_in(node, ADMIN), RESET, {"accountjid": target.jid}))
+    node.run("user", "disable", ADMIN.jid)
+    try:
+        assert open_page(node, link, password="another password").status == 404
+    finally:
+        node.run("user", "enable", ADMIN.jid)
+    log_in(node, target)
+
+
 @pytest.mark.slow
 def test_accepting_again_takes_no_place_and_lifts_no_ban(node, api):
     guarded, room = create_room(node, "guarded"), create_room(node, "open")

@@ -141,7 +141,7 @@ class Site:
             "presence": roster.get(self.dan.jid) == "both",
             "node": ask(node, self.owner, "get", affiliations).find(f".//*[@jid='{self.dan.jid}']") is not None,
             "unblocked address": blocked.find(".//{*}item") is None,
-            "domain admin": bool(api.get("/v1/domains/tenant.test")["admins"]),
+            "domain admin": "boss@tenant.test" in str(api.get("/v1/domains")),
             "network": "192.0.2.7" not in node.run("ban", "list"),
             "server": "spam.test" not in node.run("spam", "blocked"),
         }

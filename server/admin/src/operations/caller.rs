@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use althing_plugins::api::KEY_PREFIX;
+use althing_proto::jid::BareJid;
 
 use super::{Error, ErrorKind};
 
@@ -222,6 +223,11 @@ impl Caller {
     /// The id of the caller's API key, if it has used one.
     pub(crate) fn key(&self) -> Option<u64> {
         if let Role::Key { id } = self.role { Some(id) } else { self.console_key }
+    }
+
+    /// The caller's account, if it has logged in with one.
+    pub(crate) fn account(&self) -> Option<BareJid> {
+        if self.role == Role::Administrator { BareJid::new(&self.name).ok() } else { None }
     }
 
     /// The name that events have for the changes of the caller: that of its API key, if it is one.

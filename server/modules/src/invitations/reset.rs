@@ -13,14 +13,15 @@ use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    GetResetLink, InvitationHash, InvitationRefusal, PutKeyResetLink, PutResetLink, ResetLink, StorageError,
-    UseResetLink,
+    GetResetLink, InvitationHash, InvitationRefusal, PutAdminResetLink, PutKeyResetLink, PutResetLink,
+    ResetLink, StorageError, UseResetLink,
 };
 
 use super::registration::derive_keys;
 use super::{InvitationError, Links, Preauth, Token};
 
-/// Creates a link for `user`, which replaces the older one. It is valid only until the API key `key` is revoked.
+/// Creates a link for `user`, which replaces the older one. It is valid only until the API key `key` is revoked, or the account
+/// of `administrator` is disabled or gets another password.
 ///
 /// # Errors
 /// There is no such account, or the store does not answer.
@@ -29,12 +30,22 @@ pub async fn create_reset_link(
     user: &BareJid,
     expires: Timestamp,
     key: Option<u64>,
+    administrator: Option<BareJid>,
 ) -> Result<Links, InvitationError> {
     let token = Token::new(node.random().ok_or(InvitationError::Unavailable)?);
     let link = PutResetLink { hash: token.hash(), user: user.clone(), expires };
-    let is_stored = match key.filter(|_| node.storage.engine.supports(ProtocolFeature::Rights)) {
-        Some(key) => node.storage.run(PutKeyResetLink { link, key }).await?,
-        None => node.storage.run(link).await?,
+
+    let supports = |feature| node.storage.engine.supports(feature);
+    let is_stored = match (key, administrator) {
+        (Some(key), _) if supports(ProtocolFeature::Rights) => {
+            node.storage.run(PutKeyResetLink { link, key }).await?
+        }
+        (_, Some(creator))
+            if node.serves(creator.domain().as_str()) && supports(ProtocolFeature::BoundInvitations) =>
+        {
+            node.storage.run(PutAdminResetLink { link, creator }).await?
+        }
+        _ => node.storage.run(link).await?,
     };
     if !is_stored {
         return Err(StorageError::UnknownUser { user: user.clone() }.into());

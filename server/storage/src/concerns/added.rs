@@ -145,6 +145,7 @@ added! {
         1562 BindInvitation since BoundInvitations;
         1563 CreateMarkedGroup since BoundInvitations;
         1564 ExpelGroupMembers since BoundInvitations;
+        1565 PutAdminResetLink since BoundInvitations;
         1520 NoteTokenLogin since TokenHistory;
         1521 RecordDeletion since TokenHistory;
         1522 SetPastDeletion since DeletedNames;

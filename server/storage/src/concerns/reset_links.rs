@@ -13,7 +13,7 @@ use crate::concern::prelude::*;
 use crate::keyspace::{Keyspace, RowContent};
 use crate::outcomes::InvitationRefusal;
 
-/// `?` hash: the [`ResetLink`]. `?` hash `k`: the id of the API key that created it, if any.
+/// `?` hash: the [`ResetLink`]. `?` hash `k`: the id of the API key that created it, if any. `?` hash `a`: its [`Creator`], if any.
 const LINKS: Keyspace = Keyspace::of_ids(b'?', RowContent::CheckedAccess).with_private_keys();
 /// `;` user: the hash of the user's link.
 const BY_USER: Keyspace = Keyspace::of_users(b';', RowContent::AccessUntil(ends_link)).with_private_keys();
@@ -66,7 +66,56 @@ fn issuer_key(hash: &InvitationHash) -> Vec<u8> {
     [&link_key(hash)[..], b"k"].concat()
 }
 
-/// The link with this hash, unless its API key is revoked, or its account is disabled or has got a password by other means.
+fn creator_key(hash: &InvitationHash) -> Vec<u8> {
+    [&link_key(hash)[..], b"a"].concat()
+}
+
+/// The administrator who created a link, as the account was at that time.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Creator {
+    user: BareJid,
+    created: Timestamp,
+    stamp: Option<PasswordStamp>,
+}
+
+impl Creator {
+    /// The present state of `user`. Returns `None` if the account is missing or disabled.
+    fn read(
+        user: &BareJid,
+        get: impl Fn(&[u8]) -> Result<Option<bytes::Bytes>, Fault>,
+    ) -> Result<Option<Creator>, Fault> {
+        let account = enabled_account(user, get)?;
+        Ok(account.map(|account| Creator {
+            user: user.clone(),
+            created: account.created,
+            stamp: account.credentials.stamp(),
+        }))
+    }
+
+    /// Whether this is still an enabled account with the same password.
+    fn has_access(&self, get: impl Fn(&[u8]) -> Result<Option<bytes::Bytes>, Fault>) -> Result<bool, Fault> {
+        let account = enabled_account(&self.user, get)?;
+        Ok(account
+            .is_some_and(|account| account.created == self.created && has_password(&account, self.stamp)))
+    }
+}
+
+fn enabled_account(
+    user: &BareJid,
+    get: impl Fn(&[u8]) -> Result<Option<bytes::Bytes>, Fault>,
+) -> Result<Option<Account>, Fault> {
+    let key = ACCOUNTS.of(user);
+    match (get(&key)?, get(&DISABLED.of(user))?) {
+        (Some(account), None) => decode(&key, &account).map(Some),
+        _ => Ok(None),
+    }
+}
+
+fn has_password(account: &Account, stamp: Option<PasswordStamp>) -> bool {
+    stamp.map_or(account.credentials.is_empty(), |stamp| account.credentials.has_stamp(stamp))
+}
+
+/// The link with this hash, unless its creator has lost access, or its account is disabled or has got a password by other means.
 fn find(
     hash: &InvitationHash,
     get: impl Fn(&[u8]) -> Result<Option<bytes::Bytes>, Fault>,
@@ -74,18 +123,23 @@ fn find(
     let key = link_key(hash);
     let Some(value) = get(&key)? else { return Ok(None) };
     let link: ResetLink = decode(&key, &value)?;
+
     let key = issuer_key(hash);
     if let Some(id) = get(&key)?
         && is_key_revoked(decode(&key, &id)?, &get)?
     {
         return Ok(None);
     }
-    let key = ACCOUNTS.of(&link.user);
-    let (account, disabled) = (get(&key)?, get(&DISABLED.of(&link.user))?);
-    let (Some(account), None) = (account, disabled) else { return Ok(None) };
-    let Account { credentials, .. } = decode(&key, &account)?;
-    let is_unchanged = link.stamp.map_or(credentials.is_empty(), |stamp| credentials.has_stamp(stamp));
-    Ok((link.is_used || is_unchanged).then_some(link))
+    let key = creator_key(hash);
+    if let Some(creator) = get(&key)?
+        && !link.is_used
+        && !decode::<Creator>(&key, &creator)?.has_access(&get)?
+    {
+        return Ok(None);
+    }
+
+    let Some(account) = enabled_account(&link.user, &get)? else { return Ok(None) };
+    Ok((link.is_used || has_password(&account, link.stamp)).then_some(link))
 }
 
 /// Deletes the link that a row of a user refers to. Returns whether the row is of this kind.
@@ -95,8 +149,10 @@ pub(crate) fn end_reset_link(rows: &mut Tx<'_, '_>, key: &[u8]) -> Result<bool, 
     }
     if let Some(hash) = rows.read::<InvitationHash>(key)? {
         rows.remove(link_key(&hash));
-        if rows.get(&issuer_key(&hash))?.is_some() {
-            rows.remove(issuer_key(&hash));
+        for key in [issuer_key(&hash), creator_key(&hash)] {
+            if rows.get(&key)?.is_some() {
+                rows.remove(key);
+            }
         }
     }
     Ok(true)
@@ -147,6 +203,31 @@ impl Apply for PutKeyResetLink {
         let is_stored = self.link.apply(rows)?;
         if is_stored {
             rows.put(issuer, &self.key)?;
+        }
+        Ok(is_stored)
+    }
+}
+
+/// As [`PutResetLink`], for a link that is valid only while an administrator's account is enabled and keeps its password.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PutAdminResetLink {
+    /// The link.
+    pub link: PutResetLink,
+    /// The administrator.
+    pub creator: BareJid,
+}
+
+impl Apply for PutAdminResetLink {
+    type Outcome = bool;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Routes;
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        let Some(creator) = Creator::read(&self.creator, |key| rows.get(key))? else { return Ok(false) };
+        let key = creator_key(&self.link.hash);
+
+        let is_stored = self.link.apply(rows)?;
+        if is_stored {
+            rows.put(key, &creator)?;
         }
         Ok(is_stored)
     }
@@ -217,7 +298,11 @@ mod tests {
         storage.run(UseResetLink { hash: [seed; 32], presented, credentials }).await.unwrap()
     }
 
-    on_every_backend!(the_newest_link_sets_one_password, a_link_ends_with_the_password_and_with_the_account);
+    on_every_backend!(
+        the_newest_link_sets_one_password,
+        a_link_ends_with_the_password_and_with_the_account,
+        a_link_ends_with_its_creators_access
+    );
 
     async fn the_newest_link_sets_one_password(storage: Storage) {
         with_users(&storage).await;
@@ -254,6 +339,36 @@ mod tests {
         }
     }
 
+    async fn a_link_ends_with_its_creators_access(storage: Storage) {
+        with_users(&storage).await;
+        let admin: BareJid = jid("admin@example.com");
+        let put_as_new_admin = async || {
+            storage.run(DeleteAccount { user: admin.clone() }).await.unwrap();
+            storage.run(CreateAccount { user: admin.clone(), account: account(8) }).await.unwrap();
+            let link = PutResetLink { hash: [1; 32], user: juliet(), expires: Timestamp::from_millis(100) };
+            assert!(storage.run(PutAdminResetLink { link, creator: admin.clone() }).await.unwrap());
+            assert!(storage.ask(GetResetLink { hash: [1; 32] }).await.unwrap().is_some());
+        };
+
+        put_as_new_admin().await;
+        storage
+            .run(SetCredentials { user: admin.clone(), credentials: account(9).credentials })
+            .await
+            .unwrap();
+        assert!(!reset(&storage, 1, 1).await, "the creator has another password");
+
+        put_as_new_admin().await;
+        storage
+            .run(SetDisabled { user: admin.clone(), since: Some(Timestamp::from_millis(1)) })
+            .await
+            .unwrap();
+        assert!(!reset(&storage, 1, 1).await, "the creator is disabled");
+
+        put_as_new_admin().await;
+        storage.run(DeleteAccount { user: admin.clone() }).await.unwrap();
+        assert!(!reset(&storage, 1, 1).await, "the creator is deleted");
+    }
+
     #[test]
     fn golden_bytes() {
         let hex = |text: &str| -> &'static str {
@@ -264,7 +379,11 @@ mod tests {
         let keys = || ScramKeys { iterations: 4096, salt: vec![1], stored_key: vec![2], server_key: vec![3] };
         let credentials = Credentials { sha1: keys(), sha256: keys(), sha512: keys() };
         let link = PutResetLink { hash, user: jid("j@d"), expires: time };
-        let commands: [(&str, Command); 3] = [
+        let commands: [(&str, Command); 4] = [
+            (
+                hex("061d HASH 036a4064 04 036a4064"),
+                PutAdminResetLink { link: link.clone(), creator: jid("j@d") }.into(),
+            ),
             (hex("020a HASH 036a4064 04 05"), PutKeyResetLink { link, key: 5 }.into()),
             (hex("0208 HASH 036a4064 04"), PutResetLink { hash, user: jid("j@d"), expires: time }.into()),
             (hex("0209 HASH 04 KEYS KEYS KEYS"), UseResetLink { hash, presented: time, credentials }.into()),

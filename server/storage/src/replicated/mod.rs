@@ -67,7 +67,7 @@
 //!   that the account exists. `CreateTeamInvitation` finds its row, and `PinInvitationRooms` writes the same one.
 //!   `BindInvitation` records the current marks again. `CreateMarkedGroup` and `ExpelGroupMembers` have the effect of the changes that they extend.
 //!   `AcceptInvitation` counts another use, if one is left.
-//! - `PutResetLink` and `PutKeyResetLink` write the same link again. `UseResetLink` finds that it is used.
+//! - `PutResetLink`, `PutKeyResetLink` and `PutAdminResetLink` write the same link again. `UseResetLink` finds that it is used.
 //! - `EndPendingErasure` finds no row.
 //! - `MakeStreamSecret` finds the secret.
 //! - `IssueToken` and `GrantToken` store the same token again.

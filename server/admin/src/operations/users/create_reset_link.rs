@@ -76,13 +76,12 @@ impl Operation for CreateResetLink {
             ));
         }
         let expires = node.now().after(Duration::from_secs(valid_s));
-        let links =
-            create_reset_link(node, &user, expires, call.caller.key()).await.map_err(
-                |error| match error {
-                    InvitationError::Storage(error) => error.into(),
-                    error => Error::unavailable(error),
-                },
-            )?;
+        let links = create_reset_link(node, &user, expires, call.caller.key(), call.caller.account())
+            .await
+            .map_err(|error| match error {
+            InvitationError::Storage(error) => error.into(),
+            error => Error::unavailable(error),
+        })?;
         tracing::info!(jid = %user, "reset link created by {}", call.caller.role);
         Ok(ResetLink {
             user: user.into_inner(),

@@ -16,7 +16,7 @@ use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, StanzaCondition, StanzaError};
 use althing_proto::vcard::Photo;
 use althing_proto::xml::{Element, writer};
-use althing_storage::{LoadDocument, NewDocument, Storage, StorageError};
+use althing_storage::{LoadDocument, NewDocument, StorageError};
 
 pub use self::stored::load;
 use self::stored::load_replaceable;

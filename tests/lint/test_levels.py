@@ -17,6 +17,7 @@ TOOLS = {"tests/faults/monitoring/live.py"}
 # Files that another script runs, with that script.
 RUN_BY = {
     "tests/deploy/image/inside.py": "tests/deploy/image/run.py",
+    "tests/deploy/ops/protections.py": "tests/deploy/ops",
     "tests/interop/clients/test_key_exchange.py": "tests/interop/clients/run",
     "tests/interop/clients/test_ldap.py": "tests/interop/clients/run",
     "tests/interop/clients/test_slidge.py": "tests/interop/clients/run",

@@ -55,6 +55,7 @@ admins = [\"admin@localhost\"]
 hosts = [{ domain = \"quick.localhost\", durability = \"memory\" }]
 
 [invitations]
+by_users = true
 enabled = true
 
 [contact]

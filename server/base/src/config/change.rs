@@ -153,6 +153,7 @@ mod tests {
                             let now = value.and_then(Value::as_str);
                             (*words.iter().find(|word| Some(**word) != now).unwrap()).into()
                         }
+                        Kind::Flag => true.into(),
                         Kind::Number => Value::Integer(1),
                         _ => "x".into(),
                     },

@@ -16,6 +16,8 @@ pub enum Bug {
     NewLeaderDoesNotWait,
     /// Entries of `store` are deleted before their rows are on disk.
     PurgeBeforeFlush,
+    /// A replica compares neither its log ids nor its running hash with the others'.
+    LogsNotCompared,
 }
 
 #[cfg(feature = "simulated")]

@@ -7,6 +7,7 @@ mod external;
 mod founding;
 mod last_command;
 mod membership;
+mod quarantine;
 mod recovery;
 mod removed;
 mod store;

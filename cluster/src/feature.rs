@@ -258,6 +258,9 @@ features! {
 
     /// An invitation ends with its API key, and loses the groups and rooms that remove somebody. A reset link ends with its creator.
     BoundInvitations since 11,
+
+    /// Replicas compare a running hash of their applied entries, and a diverged one informs the other nodes.
+    RunningHash since 11,
 }
 
 impl Feature {

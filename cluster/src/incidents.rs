@@ -37,6 +37,8 @@ pub enum Incident {
     ClockFile,
     /// Parsing XML from the store or from another node.
     CorruptXml,
+    /// Keeping another replica's data equal to this node's.
+    DivergedReplica,
     /// A request to the URL of a filter rule.
     FilterUrl,
     /// Accepting connections on a listener.

@@ -7,6 +7,7 @@ mod dice;
 mod faults;
 mod host;
 mod invariants;
+mod old_disks;
 mod operator;
 mod refill;
 mod runner;
@@ -61,6 +62,17 @@ seeds! {
 seeds! {
     a_streamed_snapshot_survives_a_fault_at_each_stage: Refill [1];
     a_stale_replica_without_room_is_replaced_once_the_quorum_can_spare_it: Cramped [1];
+}
+
+seeds! {
+    a_replica_that_differs_after_an_old_disk_stops: Fork 1..=6;
+}
+
+#[test]
+fn without_the_comparison_an_old_disk_leaves_replicas_that_differ() {
+    let fails =
+        |seed| Run { bug: Some(Bug::LogsNotCompared), ..Run::new(Scene::Fork, seed) }.perform().is_err();
+    assert!((1..=6).any(fails));
 }
 
 #[test]

@@ -16,7 +16,7 @@ use tracing::info;
 use crate::dice::Dice;
 use crate::host::{Host, Plan, Site};
 use crate::invariants::{acknowledged_survives, heals};
-use crate::{crowd, faults, operator, refill, scripts};
+use crate::{crowd, faults, old_disks, operator, refill, scripts};
 
 /// Each clock is off by at most this many parts in a million (`docs/contributors/consensus.md`, "Leases").
 pub(crate) const MAX_DRIFT_PPM: i64 = 10_000;
@@ -41,6 +41,8 @@ pub(crate) enum Scene {
     Refill,
     /// A stale replica has no room for a second copy of the store.
     Cramped,
+    /// A replica returns from an old disk snapshot, and can form a quorum with one that is behind.
+    Fork,
     /// The cluster grows to 50 nodes without faults, and the work of its nodes is counted.
     Crowd,
 }
@@ -87,7 +89,7 @@ impl Scene {
 
     pub(crate) fn named(name: &str) -> Scene {
         use Scene::*;
-        let all = [Faults, Life, Starved, Straggler, Handover, Exile, Comeback, Refill, Cramped, Crowd];
+        let all = [Faults, Life, Starved, Straggler, Handover, Exile, Comeback, Refill, Cramped, Fork, Crowd];
         all.into_iter()
             .find(|scene| scene.name() == name)
             .unwrap_or_else(|| panic!("SCENE is one of {:?}", all.map(Scene::name)))
@@ -113,6 +115,7 @@ impl Scene {
             Scene::Comeback => scripts::return_during_removal(&site, dice).await,
             Scene::Refill => refill::interrupt_each_stage(&site, dice).await,
             Scene::Cramped => refill::replace_cramped_replica(&site, dice).await,
+            Scene::Fork => old_disks::restore_in_any_order(&site, dice).await,
             Scene::Crowd => crowd::count_work(&site).await,
         };
         Totals { runs: 1, time: world::now(), writes: acknowledged_survives::count(), ..totals }
@@ -130,6 +133,8 @@ impl Scene {
             Scene::Exile => (5, 3_000),
             Scene::Comeback => (4, 3_000),
             Scene::Refill | Scene::Cramped => (3, 3_000),
+            // The scene writes by itself, and compares the replicas while nobody does.
+            Scene::Fork => (3, 1 << 40),
             // The scene brings its own load, which is the same for each size.
             Scene::Crowd => (HOSTS, 86_400_000),
         };

@@ -1,4 +1,4 @@
-//! A toy store: a list of numbers, of which a replica keeps only the length.
+//! A toy store: a list of numbers, of which a replica keeps only the length and the sum.
 
 use std::io;
 use std::sync::Arc;
@@ -33,7 +33,14 @@ pub(crate) enum StreamStage {
 #[derive(Clone, Default)]
 pub(crate) struct Rows {
     length: usize,
+    sum: u64,
     mark: Option<Bytes>,
+}
+
+impl Rows {
+    pub(crate) fn has_content_of(&self, other: &Rows) -> bool {
+        (self.length, self.sum) == (other.length, other.sum)
+    }
 }
 
 /// The store and the disk of one host. Clones share one state.
@@ -72,7 +79,7 @@ impl Store {
     /// Writes the row of a single server.
     pub(crate) fn write_unlogged(&self) {
         applied_once::applied(0, 0);
-        self.reset(Rows { length: 1, mark: None });
+        self.reset(Rows { length: 1, sum: 0, mark: None });
     }
 }
 
@@ -103,7 +110,7 @@ impl Replica for Store {
     }
 
     async fn has_unlogged_rows(&self) -> io::Result<bool> {
-        Ok(matches!(self.rows(), Rows { length: 1.., mark: None }))
+        Ok(matches!(self.rows(), Rows { length: 1.., mark: None, .. }))
     }
 
     async fn mark(&self) -> io::Result<Option<Bytes>> {
@@ -116,9 +123,11 @@ impl Replica for Store {
         world::access_disk().await;
         let (mut rows, mut replies) = (self.rows.lock(), Vec::new());
         for command in commands {
-            applied_once::applied(wire::decode(&command).unwrap(), rows.length);
+            let number = wire::decode(&command).unwrap();
+            applied_once::applied(number, rows.length);
             replies.push(wire::encode(&rows.length).unwrap().into());
             rows.length += 1;
+            rows.sum = rows.sum.wrapping_add(number);
         }
         rows.mark = Some(seal(&replies));
         Ok(replies)
@@ -151,7 +160,7 @@ impl Replica for Store {
     }
 }
 
-/// Each chunk has its number and the length of the list.
+/// Each chunk has its number, and the length and the sum of the list.
 struct Reader {
     rows: Rows,
     chunks: u64,
@@ -172,13 +181,13 @@ impl RowReader for Reader {
             return Ok(None);
         }
         self.chunks += 1;
-        Ok(Some(wire::encode(&(self.chunks, self.rows.length)).unwrap().into()))
+        Ok(Some(wire::encode(&(self.chunks, self.rows.length, self.rows.sum)).unwrap().into()))
     }
 }
 
 struct Writer {
     store: Store,
-    chunks: Vec<(u64, usize)>,
+    chunks: Vec<(u64, usize, u64)>,
 }
 
 #[async_trait]
@@ -189,11 +198,11 @@ impl RowWriter for Writer {
     }
 
     async fn finish(self: Box<Self>, mark: Bytes) -> io::Result<()> {
-        let (_, length) = self.chunks[0];
-        let whole: Vec<_> = (1..=CHUNKS).map(|number| (number, length)).collect();
+        let (_, length, sum) = self.chunks[0];
+        let whole: Vec<_> = (1..=CHUNKS).map(|number| (number, length, sum)).collect();
         assert_eq!(self.chunks, whole, "chunks are missing, duplicated or from another snapshot");
         world::flush().await;
-        self.store.reset(Rows { length, mark: Some(mark) });
+        self.store.reset(Rows { length, sum, mark: Some(mark) });
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use super::external::SameStore;
 use super::recovery::Recovery;
 use super::{
     ClusterConfig, ClusterError, DiscoveryService, Hooks, LOG_CACHE_BYTES, Parts, founding, membership,
-    removed,
+    quarantine, removed,
 };
 use crate::blocking;
 use crate::boxed;
@@ -119,6 +119,8 @@ pub(crate) async fn assemble(
     replica: Arc<dyn Replica>,
     hooks: Hooks,
 ) -> Result<Assembled, ClusterError> {
+    let dir = config.dir.clone();
+    open(move || quarantine::check(&dir)).await?;
     let has_rows = founding::prepare(&config.dir, &*replica).await?;
     let dirs = [config.dir.clone(), config.dir.join("routes"), config.dir.join("store")];
     let made = dirs.clone();
@@ -181,6 +183,7 @@ pub(crate) async fn assemble(
     .await
     .map_err(ClusterError::of)?;
     let staged = store_machine.staged_slot();
+    let checkpoints = store_machine.checkpoints();
     let (store_group, store_service) = GroupHandle::start(GroupParts {
         links: links.clone(),
         start: incarnation,
@@ -219,6 +222,7 @@ pub(crate) async fn assemble(
     granting.set(grants.clone());
     let node = NodeParts {
         receiver: receiver.clone(),
+        checkpoints,
         granting: grants.clone(),
         low: parts.low.clone(),
         links: links.clone(),
@@ -296,6 +300,7 @@ fn background(
         tracing::error!(%error, "a raft group has failed: this node is shutting down");
         failing.fail(error);
     }));
+    boxed::spawn(supervisor.finite("quarantine", quarantine::watch(parts.clone(), controller.clone())));
     let bootstrap = Bootstrap {
         own: NodeAddress { node: config.node, name: config.name.clone(), address: config.address.clone() },
         incarnation,

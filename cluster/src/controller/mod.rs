@@ -2,6 +2,7 @@
 //! and most of it has an effect only on a leader. The decisions are in [`crate::members`].
 
 mod answering;
+mod comparison;
 mod copies;
 mod groups;
 mod metadata;
@@ -23,6 +24,7 @@ use crate::link::{LinkError, Links};
 use crate::members::state::{ClusterState, LAST_INCARNATION};
 use crate::members::{Group, GroupName, quorum, seats};
 use crate::node_id::NodeId;
+use crate::raft::running_hash::Checkpoints;
 use crate::raft::stream::receiver::Receiver;
 use crate::raft::{
     AppliedRoutes, GroupHandle, RaftGroup, RouteGroup, RouteStateMachine, StoreGroup, StoreMachine,
@@ -32,6 +34,7 @@ use crate::routes::command::{BatchError, NodeDown};
 use crate::routes::metadata::Leave;
 use crate::upkeep::granting::Granting;
 use crate::wire::WireError;
+use comparison::DifferingNodes;
 pub use request::{MemberReply, MemberRequest};
 
 /// Interval between two checks.
@@ -90,8 +93,8 @@ pub enum MembershipState {
     Retired,
     /// The node was removed after this process had served. It stays out until it is restarted.
     Removed,
-    /// This process has started with the data of a removed node, or needs their space for a snapshot. It has to discard them and
-    /// join under a new ID.
+    /// This process has started with the data of a removed node, needs their space for a snapshot, or has a diverged log and no
+    /// replica. It has to discard them and join under a new ID.
     Returning,
 }
 
@@ -105,6 +108,7 @@ pub(crate) struct NodeParts {
     pub(crate) granting: Arc<Granting>,
     pub(crate) low: Arc<LowNodes>,
     pub(crate) receiver: Arc<Receiver>,
+    pub(crate) checkpoints: Checkpoints,
 }
 
 /// Keeps the members in order.
@@ -123,6 +127,7 @@ pub(crate) struct Controller {
     /// Whether this process has had a current copy of the store, or has needed none.
     has_caught_up: AtomicBool,
     redundancy: Mutex<Redundancy>,
+    differing: Mutex<DifferingNodes>,
     /// When this process last had a lease, by [`boot_time`].
     served_at: Mutex<Option<Duration>>,
     /// Since when this node has seen each member that is not up in this state.
@@ -147,6 +152,7 @@ impl Controller {
             was_ready: AtomicBool::new(false),
             has_caught_up: AtomicBool::new(false),
             redundancy: Mutex::default(),
+            differing: Mutex::default(),
             served_at: Mutex::default(),
             down_since: Mutex::default(),
             store_waits: Mutex::default(),
@@ -160,6 +166,7 @@ impl Controller {
             self.follow(),
             self.retire(),
             self.replace_when_blocked(),
+            self.compare_replicas(),
             self.keep_metadata(),
             self.keep_routes(),
             self.keep_store()

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +62,10 @@ enum Question {
     Lacks,
     /// Answer: [`Backlogs`]. Needs [`Feature::StreamedSnapshots`].
     Backlogs,
+    /// Answer: the running hash at this index, if the node knows it. Needs [`Feature::RunningHash`].
+    Hash(u64),
+    /// The sender has diverged, and stops. Answer: nothing. Needs [`Feature::RunningHash`].
+    Diverged,
 }
 
 /// The state of `store` as its leader sees it.
@@ -132,6 +137,19 @@ impl Controller {
             .unwrap_or_else(|error| Some(error.to_string()))
     }
 
+    /// The running hash of another replica at `index`; `None` if it does not respond, or does not know it.
+    pub(super) async fn hash_of(&self, node: NodeId, index: u64) -> Option<u32> {
+        self.ask(node, Question::Hash(index), QUESTION_TIMEOUT).await.ok().flatten()
+    }
+
+    /// Tells the other nodes why this one stops, for their health reports.
+    pub(crate) async fn announce_divergence(&self) {
+        let links = &self.parts.links;
+        let peers = links.peers().into_iter().filter(|peer| links.peer_supports(*peer, Feature::RunningHash));
+        // A node that misses this reports only that the replica is down.
+        join_all(peers.map(|peer| self.ask::<()>(peer, Question::Diverged, QUESTION_TIMEOUT))).await;
+    }
+
     fn own_store_report(&self) -> Option<StoreReport> {
         let view = self.store_members.view();
         let waits = self.store_waits.lock().clone();
@@ -171,6 +189,11 @@ impl LaneService for Controller {
                 Question::Store => wire::encode(&self.own_store_report()),
                 Question::Backlogs => wire::encode(&self.own_backlogs()),
                 Question::Lacks => wire::encode(&self.own_lacks().await),
+                Question::Hash(index) => wire::encode(&self.parts.checkpoints.hash_at(index)),
+                Question::Diverged => {
+                    self.record_difference(from);
+                    Ok(Vec::new())
+                }
             };
         answer.map(Bytes::from).map_err(|error| TaskRefusal::Failed(error.to_string()))
     }
@@ -190,6 +213,7 @@ mod tests {
         let questions = (member_requests.map(Question::Member), Question::Store, Question::Lacks);
         assert_eq!(wire::encode(&questions).unwrap(), [0, 0, 7, 0, 1, 5, 0, 2, 2, 1, 2]);
         assert_eq!(wire::encode(&Question::Backlogs).unwrap(), [3]);
+        assert_eq!(wire::encode(&(Question::Hash(7), Question::Diverged)).unwrap(), [4, 7, 5]);
         let with_text = [MemberReply::Wait, MemberReply::NoLeader, MemberReply::TooOld, MemberReply::Refused];
         let replies = (MemberReply::Done, MemberReply::AllStop, with_text.map(|reply| reply(String::new())));
         assert_eq!(wire::encode(&replies).unwrap(), [0, 1, 2, 0, 3, 0, 4, 0, 5, 0]);

@@ -23,6 +23,7 @@ use super::flush_times::FlushTimes;
 use super::followers::FollowerLogs;
 use super::holding::Proposals;
 use super::leader::{Leader, own_read_index};
+use super::leader_check::{Divergence, LeaderCheck};
 use super::log_store::{Deferral, LogStore, Loss};
 use super::membership::{has_vote, voters};
 use super::network::{Network, Snapshots, dial};
@@ -105,6 +106,8 @@ pub struct GroupHandle<C: Group, M: RaftStateMachine<C>> {
     pub(crate) compaction: Arc<Mutex<Compaction>>,
     /// Reports that this node has lost entries that it had acknowledged.
     pub(crate) loss: Loss,
+    /// Reports that this node has committed entries that a quorum lacks.
+    pub(crate) divergence: Divergence,
     /// Finds the leader while this node has no seat.
     pub(crate) search: LeaderSearch,
     pub(crate) elections: Elections,
@@ -127,6 +130,7 @@ impl<C: Group, M: RaftStateMachine<C>> Clone for GroupHandle<C, M> {
             flush_times: self.flush_times.clone(),
             compaction: self.compaction.clone(),
             loss: self.loss.clone(),
+            divergence: self.divergence.clone(),
             search: self.search.clone(),
             elections: self.elections.clone(),
         }
@@ -278,6 +282,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             Proposer::start(leader.clone(), answers, (!is_store).then(|| applied.clone()), on_batch);
         let barrier = Barrier::start(leader, applied.clone());
         let incoming = Mutex::new(HashMap::new());
+        let divergence = Divergence::default();
         let service = Service {
             raft: raft.clone(),
             spool,
@@ -290,6 +295,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             received: Mutex::default(),
             compaction: compaction.clone(),
             loss: loss.clone(),
+            leader_check: LeaderCheck::new(divergence.clone()),
             backlog: Backlog::new(applied.clone()),
             pacing,
             proposals,
@@ -308,6 +314,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             flush_times,
             compaction,
             loss,
+            divergence,
             search,
             elections,
         };

@@ -27,6 +27,7 @@ use super::compaction::{Compaction, drop_tail};
 use super::elections::Elections;
 use super::holding::Proposals;
 use super::leader::own_read_index;
+use super::leader_check::{LeaderCheck, LeaderLog};
 use super::log_store::Loss;
 use super::pacing::Pacing;
 use super::rpc::{
@@ -92,6 +93,7 @@ pub(crate) struct Service<C: Group, M: RaftStateMachine<C>, S> {
     pub(crate) received: Mutex<Option<Received>>,
     /// Records that this node has lost entries that it had acknowledged.
     pub(crate) loss: Loss,
+    pub(crate) leader_check: LeaderCheck<C>,
     pub(crate) backlog: Backlog,
     pub(crate) compaction: Arc<Mutex<Compaction>>,
     pub(crate) pacing: Pacing,
@@ -190,8 +192,17 @@ where
                 if batch.is_some() && !self.backlog.wait_for_room().await {
                     return Err(failed("this node is still applying earlier entries"));
                 }
+                let log = self.with_space(self.leader_check.examine(&self.raft, &rpc)).await?;
+                if log == LeaderLog::Different {
+                    return Err(failed("this node has committed entries that the leader lacks"));
+                }
+
+                let vote = rpc.vote.clone();
                 let appended = std::pin::pin!(self.with_space(self.raft.append_entries(rpc)));
                 let result = self.elections.answer_leader(appended).await?;
+                if result.is_ok() {
+                    self.leader_check.record(vote, log);
+                }
                 self.backlog.record(batch.filter(|_| result.is_ok()));
                 Reply::Append(Appended::of(result))
             }

@@ -19,13 +19,14 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};
 
 use super::answers::{OwnAnswers, TellsAnswers};
+use super::running_hash::{self, Checkpoint, Checkpoints};
 use super::spool::{Progress, Spool, SpoolFile, with_reports};
 use super::types::{Group as _, StoreBatch, StoreGroup, StoreReplies};
 use crate::blocking;
 use crate::bugs::Bug;
 use crate::origin::{Answered, Origin, Seen};
 use crate::store_log::{Replica, RowWriter};
-use crate::wire;
+use crate::wire::{self, WireError};
 
 /// The file of a received snapshot that was not installed completely yet.
 const FILE: &str = "store.snapshot";
@@ -40,20 +41,43 @@ struct Mark {
     last: Option<LogIdOf<StoreGroup>>,
     membership: StoredMembershipOf<StoreGroup>,
     answered: Answered<StoreReplies>,
+    /// The running hash, once it has started. It follows the other fields, which are all that release 0.9.0 can read.
+    #[serde(skip)]
+    hash: Option<u32>,
+}
+
+impl Mark {
+    fn decode(bytes: &[u8]) -> Result<Mark, WireError> {
+        let (mark, rest) = wire::decode_first::<Mark>(bytes)?;
+        let hash = if rest.is_empty() { None } else { Some(wire::decode(rest)?) };
+        Ok(Mark { hash, ..mark })
+    }
+
+    fn encode(&self) -> Result<Bytes, WireError> {
+        let encoded = match self.hash {
+            Some(hash) => wire::encode(&(self, hash)),
+            None => wire::encode(self),
+        };
+        encoded.map(Bytes::from)
+    }
+
+    fn checkpoint(&self) -> Option<Checkpoint> {
+        Some(Checkpoint { index: self.last?.index, hash: self.hash? })
+    }
 }
 
 /// The index of the last entry that rows with this mark include; `None` if the mark is invalid or nothing was
 /// applied.
 #[must_use]
 pub fn index_of(mark: &[u8]) -> Option<u64> {
-    wire::decode::<Mark>(mark).ok()?.last.map(|id| id.index)
+    Mark::decode(mark).ok()?.last.map(|id| id.index)
 }
 
 pub(super) type Meta = SnapshotMetaOf<StoreGroup>;
 
 /// The metadata of a snapshot whose rows have this mark.
 pub(super) fn meta_of(mark: &[u8]) -> io::Result<Meta> {
-    let mark: Mark = wire::decode(mark).map_err(invalid)?;
+    let mark = Mark::decode(mark).map_err(invalid)?;
     Ok(Meta { last_log_id: mark.last, last_membership: mark.membership })
 }
 
@@ -80,6 +104,7 @@ pub struct StoreMachine {
     replica: Arc<dyn Replica>,
     dir: PathBuf,
     mark: Mark,
+    checkpoints: Checkpoints,
     applied: watch::Sender<u64>,
     built: Arc<Mutex<Option<Meta>>>,
     staged: StagedSlot,
@@ -101,20 +126,33 @@ impl StoreMachine {
         if replica.mark().await?.is_none() && received.exists() {
             take_in(&*replica, &received, &Progress::default()).await?;
         }
-        let mark: Mark = match replica.mark().await? {
-            Some(bytes) => wire::decode(&bytes).map_err(invalid)?,
+        let mark = match replica.mark().await? {
+            Some(bytes) => Mark::decode(&bytes).map_err(invalid)?,
             None => Mark::default(),
         };
         let applied = watch::Sender::new(mark.last.map_or(0, |id| id.index));
-        Ok(StoreMachine {
+        let machine = StoreMachine {
             replica,
             dir: dir.to_owned(),
             mark,
+            checkpoints: Checkpoints::default(),
             applied,
             built: Arc::default(),
             staged: Arc::default(),
             answers: None,
-        })
+        };
+        machine.record_checkpoint();
+        Ok(machine)
+    }
+
+    pub(crate) fn checkpoints(&self) -> Checkpoints {
+        self.checkpoints.clone()
+    }
+
+    fn record_checkpoint(&self) {
+        if let Some(checkpoint) = self.mark.checkpoint() {
+            self.checkpoints.record(checkpoint);
+        }
     }
 
     pub(crate) fn staged_slot(&self) -> StagedSlot {
@@ -131,19 +169,25 @@ impl StoreMachine {
     async fn add(&mut self, job: &mut Job, (entry, responder): EntryResponder<StoreGroup>) -> io::Result<()> {
         let mut batch = StoreBatch::default();
         let mut membership = None;
+        let mut hash = self.mark.hash;
         match entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Membership(changed) => membership = Some(changed),
+            EntryPayload::Normal(normal) if normal == StoreBatch::START_OF_HASH => hash = hash.or(Some(0)),
             EntryPayload::Normal(normal) => batch = normal,
         }
         let StoreBatch { origin, commands } = batch;
         if job.is_full() || origin.is_some_and(|origin| job.may_repeat(origin)) {
             self.run(std::mem::take(job)).await?;
         }
+
         self.mark.last = Some(entry.log_id);
+        self.mark.hash = hash.map(|hash| running_hash::extend(hash, entry.log_id.index, &commands));
+        self.record_checkpoint();
         if let Some(membership) = membership {
             self.mark.membership = StoredMembershipOf::<StoreGroup>::new(self.mark.last, membership);
         }
+
         let first = job.commands.len();
         let known = match origin.map_or(Seen::New, |origin| self.mark.answered.seen(origin)) {
             Seen::New => {
@@ -174,7 +218,7 @@ impl StoreMachine {
                     mark.answered.remember(origin, part.replies(replies));
                 }
             }
-            let encoded = wire::encode(&mark).map(Bytes::from);
+            let encoded = mark.encode();
             let bytes = encoded.clone().unwrap_or_default();
             let _stopped = keep.send(encoded.map(|_| (mark, parts)));
             bytes
@@ -283,10 +327,11 @@ impl RaftStateMachine<StoreGroup> for StoreMachine {
             }
         }
         let mark = self.replica.mark().await?.ok_or_else(|| invalid("it has no mark"))?;
-        self.mark = wire::decode(&mark).map_err(invalid)?;
+        self.mark = Mark::decode(&mark).map_err(invalid)?;
         if self.mark.last != meta.last_log_id {
             return Err(invalid("its log position does not match its metadata"));
         }
+        self.record_checkpoint();
         *self.built.lock() = Some(meta.clone());
         self.applied.send_replace(meta.last_log_id.map_or(0, |id| id.index));
         Ok(())

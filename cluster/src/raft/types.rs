@@ -58,6 +58,11 @@ pub struct StoreBatch {
     pub commands: Vec<Bytes>,
 }
 
+impl StoreBatch {
+    /// The entry at which replicas start their running hash. All other entries have an origin or commands.
+    pub(crate) const START_OF_HASH: StoreBatch = StoreBatch { origin: None, commands: Vec::new() };
+}
+
 impl fmt::Display for StoreBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} store commands", self.commands.len())

@@ -59,6 +59,14 @@ pub(super) fn condition(report: &Report, node: &str) -> Condition {
             "has read corrupt XML, so a message or a stored item was not delivered".to_owned(),
             "Check the node's disk and memory, and report this with the node's log.",
         ),
+        Incident::DivergedReplica => (
+            "diverged_replica",
+            format!(
+                "has other data than {subject}, probably because a replica was started from an old disk snapshot. Acknowledged \
+                 writes may be missing"
+            ),
+            "The replica that differs from the majority stops. Move its data directory aside, and start it with an empty one.",
+        ),
         Incident::FilterUrl => (
             "filter_url",
             format!("gets no verdict for the filter rule {subject}, so messages are refused or unchecked"),

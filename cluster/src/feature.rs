@@ -261,6 +261,9 @@ features! {
 
     /// Replicas compare a running hash of their applied entries, and a diverged one informs the other nodes.
     RunningHash since 11,
+
+    /// A sweep deletes the excess of strangers before a user's own messages, and spares the only copy of a message.
+    MailboxSweeps since 11,
 }
 
 impl Feature {

@@ -37,6 +37,8 @@ pub enum Incident {
     ClockFile,
     /// Parsing XML from the store or from another node.
     CorruptXml,
+    /// Finding a good copy of a damaged uploaded file.
+    DamagedFile,
     /// Keeping another replica's data equal to this node's.
     DivergedReplica,
     /// A request to the URL of a filter rule.

@@ -122,6 +122,7 @@ impl TaskGroup {
         self.restarting("sleep_budget", sleepers::keep_budget);
         self.with_domains("ended_sessions", sleepers::wake_ended);
         self.restarting("uploads", upload::run);
+        self.restarting("rollback_copies", althing_services::rollback_copies::run);
         self.restarting("proxy65", proxy65::run);
         self.restarting("user search", search_service::run);
         self.restarting("anonymous_accounts", remove_guests);

@@ -25,6 +25,7 @@ pub mod missing_keys;
 #[doc(hidden)]
 pub mod objectives;
 pub mod retention;
+pub mod rollback_copies;
 #[doc(hidden)]
 pub mod sign_on;
 #[doc(hidden)]

@@ -1,4 +1,4 @@
-//! Deletes expired messages, invitations and records of sends, and the rest of partly deleted accounts. In a cluster, each node
+//! Deletes expired messages, invitations, reports and records of sends, and the rest of partly deleted accounts. In a cluster, each node
 //! expires the messages of its share of the accounts, which one node lists for all. The first node that is up does the rest.
 //!
 //! A round goes through the accounts of each domain, a few at a time, and sends a command to the store only for accounts with
@@ -17,6 +17,7 @@ use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::ExpireMessages;
 use althing_cluster::wire;
+use althing_engine::auth::policy::{Ability, allows};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_engine::core::shares::{Listing, hand_out, workers};
@@ -25,8 +26,8 @@ use althing_modules::invitations;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    Due, FindDue, FindDueAmong, FindOldSends, ForgetSends, ListMailboxes, StorageError, SweepPace,
-    SweepRules, Swept,
+    Due, FindDue, FindDueAmong, FindOldSends, ForgetSends, ListMailboxes, ReadReports, RemoveReport,
+    Reporter, StorageError, SweepPace, SweepRules, Swept,
 };
 
 /// Time from the beginning of one round to the next, at least and at most.
@@ -83,6 +84,8 @@ pub async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
         Job::new("account_deletions", MAX_ROUND_INTERVAL, Scope::OneNode)
             .run(&node, async || finish_deletions(&node).await),
         Job::cleanup("invitation_expiry", MAX_ROUND_INTERVAL, Scope::OneNode).run(&node, invitations),
+        Job::cleanup("report_expiry", MAX_ROUND_INTERVAL, Scope::OneNode)
+            .run(&node, async || delete_old_reports(&node, now()).await),
         Job::cleanup("idempotency_keys", MAX_ROUND_INTERVAL, Scope::OneNode)
             .run(&node, async || forget_sends(&node, now()).await),
     );
@@ -224,7 +227,10 @@ pub async fn expire_share(node: &NodeContext, share: &ExpiryShare) -> Result<Swe
         (0..step.inbox).for_each(|_| node.metrics.dropped(Dropped::Expired));
         is_sweeper(node) && began.elapsed() < MAX_SHARE_TIME
     };
-    node.storage.sweep_paced(users, rules, pace, count).await?;
+    // An explicit period is exact, and a bot must not answer old commands.
+    let is_period_set = node.config().offline.expiry_days.is_some();
+    let keeps_only_copies = |user: &BareJid| !is_period_set && !allows(node, user, Ability::RunByPlugin);
+    node.storage.sweep_paced(users, rules, pace, keeps_only_copies, count).await?;
     Ok(all)
 }
 
@@ -248,6 +254,30 @@ async fn expire_on(node: &NodeContext, host: NodeId, mut share: ExpiryShare) -> 
         share.time_left = share.time_left.saturating_sub(began.elapsed());
     }
     Ok(all)
+}
+
+/// Deletes the open reports that quote a message, once the archives would no longer have that message.
+async fn delete_old_reports(node: &NodeContext, now: Timestamp) -> anyhow::Result<Next> {
+    let mut after = 0;
+    loop {
+        let page = node.storage.ask(ReadReports { after }).await?;
+        for (number, report) in page.rows {
+            let expiry = node.config().sweep_rules(&report.domain, now).archive_before;
+            if matches!(report.reporter, Reporter::Rule { .. })
+                && expiry.is_some_and(|expiry| report.at < expiry)
+            {
+                node.storage.run(RemoveReport { number, domains: None }).await?;
+                tracing::info!(
+                    id = number,
+                    "an open report was deleted, because its message is past the retention"
+                );
+            }
+            after = number;
+        }
+        if !page.more {
+            return Ok(Next::Interval);
+        }
+    }
 }
 
 /// Deletes the records of sends that can no longer be repeated.

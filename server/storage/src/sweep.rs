@@ -6,12 +6,13 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use crate::concerns::retention::MESSAGES_PER_BATCH;
-use crate::{Storage, StorageError, SweepMessages, SweepRules, Swept};
+use crate::{Storage, StorageError, SweepMailbox, SweepMessages, SweepRules, Swept};
 
 /// Maximum number of messages that a step deletes while the sweep is ahead of its schedule. Chats wait while a step is applied.
 const GENTLE_STEP_MESSAGES: u32 = 32;
@@ -62,11 +63,12 @@ impl Storage {
         deadline: Option<Instant>,
         on_step: impl FnMut(Swept) -> bool,
     ) -> Result<(), StorageError> {
-        self.sweep_paced(users, rules, SweepPace { period: Duration::ZERO, deadline, sweepers: 1 }, on_step)
-            .await
+        let pace = SweepPace { period: Duration::ZERO, deadline, sweepers: 1 };
+        self.sweep_paced(users, rules, pace, |_| false, on_step).await
     }
 
     /// Deletes the expired messages of these accounts. `on_step` gets the result of each step, and returns whether to continue.
+    /// `keeps_only_copies` is [`SweepMailbox::keeps_only_copies`] for an account.
     ///
     /// A pause follows each step. It is longer while the sweep is ahead of its schedule, because a burst of deletions delays messages.
     ///
@@ -77,6 +79,7 @@ impl Storage {
         users: Vec<BareJid>,
         rules: SweepRules,
         pace: SweepPace,
+        keeps_only_copies: impl Fn(&BareJid) -> bool,
         mut on_step: impl FnMut(Swept) -> bool,
     ) -> Result<(), StorageError> {
         let (start, accounts) = (Instant::now(), users.len());
@@ -97,7 +100,10 @@ impl Storage {
                 (false, false) => GENTLE_STEP_MESSAGES,
             };
             let step = take_step(&mut waiting, messages);
-            let results = try_join_all(step.iter().map(|change| self.run(change.clone()))).await?;
+            let changes = Vec::from_iter(
+                step.iter().map(|change| self.sweep_one(change.clone(), keeps_only_copies(&change.user))),
+            );
+            let results = try_join_all(changes).await?;
             let (mut inbox, mut archive) = (0, 0);
             for (change, swept) in step.into_iter().zip(results) {
                 inbox += swept.inbox;
@@ -116,6 +122,14 @@ impl Storage {
             }
         }
         Ok(())
+    }
+
+    async fn sweep_one(&self, sweep: SweepMessages, keeps_only_copies: bool) -> Result<Swept, StorageError> {
+        if self.engine.supports(Feature::MailboxSweeps) {
+            self.run(SweepMailbox { sweep, keeps_only_copies }).await
+        } else {
+            self.run(sweep).await
+        }
     }
 
     /// As [`sweep_accounts`](Self::sweep_accounts), for one account and without a deadline.
@@ -177,7 +191,7 @@ mod tests {
             steps.push(step.archive);
             true
         };
-        storage.sweep_paced(users.clone(), rules, pace, record).await.unwrap();
+        storage.sweep_paced(users.clone(), rules, pace, |_| false, record).await.unwrap();
         for user in users {
             assert_eq!(archived(&storage, user.as_str()).await.len(), 1, "{user} keeps the newer message");
         }

@@ -298,6 +298,8 @@ struct Export<'a, 'o> {
     domain: Option<String>,
     /// The query for the first page of an archive.
     period: ArchiveQuery,
+    /// For a personal export, once it has reached the rooms.
+    holding: Option<personal::Holding>,
     counts: Counts,
     files: Vec<UploadedFile>,
     /// The rest of a page of the room list, in reverse order.
@@ -322,6 +324,7 @@ impl<'a, 'o> Export<'a, 'o> {
             is_restore: false,
             domain: None,
             period: ArchiveQuery { limit: MAX_PAGE as u32, ..ArchiveQuery::default() },
+            holding: None,
             counts: Counts::default(),
             files: Vec::new(),
             listed_rooms: Vec::new(),
@@ -388,7 +391,7 @@ impl<'a, 'o> Export<'a, 'o> {
         match stage {
             Stage::Waiting { after } => self.waiting_messages(user, after),
             Stage::Archive { after } => self.archive(user, after),
-            Stage::NextRoom { after } => self.choose_room(user, after),
+            Stage::NextRoom { after } => self.choose_room(after),
             Stage::Room { room, after } => self.room_messages_of(user, room, after),
             Stage::Files { after } => self.files_of(user, after),
             Stage::Done => Ok(Stage::Done),

@@ -329,7 +329,7 @@ impl<'a> Loader<'a> {
         if self.report.total(Kind::Files) > 0 && settings.upload_days > 0 && has_new_expiry {
             let days = settings.upload_days;
             self.report.warn(&format!(
-                "upload.expiry_days = {days} deletes imported files too, counted from their import; 0 keeps those that are \
+                "imported files are deleted {days} days after their import; upload.expiry_days = 0 keeps those that are \
                  imported afterwards"
             ));
         }

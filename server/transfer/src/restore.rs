@@ -235,7 +235,6 @@ impl Comparison<'_> {
                 "the backup has no room {room}: use one that was made before the room was destroyed, or --at for continuous backups"
             );
         };
-        ensure!(earlier.is_persistent, "{room} was a temporary room, which cannot be restored");
         let Some(current) = self.server.room_settings(room)? else { return Ok(()) };
         ensure!(
             current.secret == earlier.secret,

@@ -34,7 +34,7 @@ pub struct ImportSettings {
     pub has_offline: bool,
     /// `offline.expiry_days`.
     pub expiry_days: u32,
-    /// `upload.expiry_days`.
+    /// The longest time for which any domain keeps new files; 0 for ever.
     #[serde(default)]
     pub upload_days: u32,
     /// `limits.roster_items`.
@@ -102,8 +102,14 @@ impl ImportSettings {
             archive_bytes: config.archive.max_bytes_per_user,
             room_messages: config.rooms.archive_messages,
             has_offline: config.offline.enabled,
-            expiry_days: config.offline.expiry_days,
-            upload_days: config.upload.expiry_days,
+            expiry_days: config.offline.pending_days(),
+            upload_days: config
+                .xmpp
+                .domains
+                .iter()
+                .map(|domain| config.upload_days(domain))
+                .max_by_key(|days| days.wrapping_sub(1))
+                .unwrap_or(0),
             roster_items: config.limits.roster_items,
             pubsub_items: config.limits.pubsub_items,
             is_cluster: config.cluster.enabled,

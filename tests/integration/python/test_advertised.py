@@ -161,7 +161,7 @@ WITHOUT_REQUEST = {
     *(f"{MUC}#{it}" for it in ("request", "self-ping-optimization", "stable_id")),
     *(f"{PUBSUB}#{it}-notifications" for it in ("filtered", "presence", "subscription")),
     *(f"{PUBSUB}#{it}-subscribe" for it in ("auto", "presence")),
-    *(f"muc_{it}" for it in ("open", "public", "semianonymous", "temporary", "unmoderated", "unsecured")),
+    *(f"muc_{it}" for it in ("open", "public", "semianonymous", "persistent", "unmoderated", "unsecured")),
     *(f"urn:xmpp:bookmarks{it}" for it in ("-conversion:0", ":1#compat", ":1#compat-pep")),
     *(f"urn:xmpp:message-retract:1{it}" for it in ("", "#tombstone")),
     *(f"urn:xmpp:{it}" for it in ("caps", "carbons:rules:0", "occupant-id:0", "pep-vcard-conversion:0", "sid:0")),

@@ -149,8 +149,8 @@ def test_a_lowered_expiry_applies_to_an_existing_file_until_it_is_raised_again(t
     with Node(tmp_path, CONFIG) as node:
         node.until_metric('althing_job_last_success_timestamp_seconds{task="upload_expiry_setting"}')
         upload(Api(node), node.add_user(), "a.txt", 10)
-        usual = expires(30)
-        assert expires(1) < usual == expires(60)
+        usual = expires(365)
+        assert expires(1) < usual == expires(730)
 
 
 def blocked(node):

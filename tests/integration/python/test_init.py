@@ -96,7 +96,7 @@ def test_it_prints_records_and_ports_for_the_name_in_dns(tmp_path):
     assert config["acme"]["email"] == "kim@example.org" and config["invitations"]["enabled"]
     assert config["search"]["enabled"] and "registration" not in config
     assert config["backup"]["continuous"] and "continuous backups" in made.stdout
-    assert "Files are kept for 30 days (upload.expiry_days), and messages for a year" in made.stdout
+    assert "Files are kept for a year (upload.expiry_days), and messages for a year" in made.stdout
     assert config["web"]["chat"] and "https://xn--mnchen-3ya.example/chat/" in made.stdout
     assert althing("check-config", "--config", tmp_path / "althing.toml").stdout.endswith("can be used\n")
 

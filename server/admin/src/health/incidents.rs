@@ -59,6 +59,11 @@ pub(super) fn condition(report: &Report, node: &str) -> Condition {
             "has read corrupt XML, so a message or a stored item was not delivered".to_owned(),
             "Check the node's disk and memory, and report this with the node's log.",
         ),
+        Incident::DamagedFile => (
+            "damaged_file",
+            format!("has found the uploaded file {subject} damaged, and no running node has a good copy"),
+            "Check the node's disk. Put the file back from a backup, or delete it with `althing file delete ID`.",
+        ),
         Incident::DivergedReplica => (
             "diverged_replica",
             format!(

@@ -121,7 +121,8 @@ section! {
         default: ArchiveWhat = ArchiveWhat::Always => Kept, Reload;
         /// Retention period for archived messages, in days. 0: keep them forever.
         retention_days: u32 = 365, in 0..=36500 => Kept, Reload;
-        /// Maximum size of a user's archive in bytes. If it is larger, the oldest messages are deleted. 0: no limit.
+        /// Maximum size of a user's archive in bytes. If it is larger, the oldest messages are deleted. Strangers can add up to
+        /// 40 % of it, and only their own excess is deleted. 0: no limit.
         max_bytes_per_user: u64 = 1_073_741_824, in 0..=1000000000000 => Kept, Reload;
     }
 }
@@ -188,8 +189,9 @@ section! {
         /// Maximum number of distinct users that an account can message per hour without a subscription, whether they are
         /// online or offline. Counted per node. Administrators and components have no limit. 0: no limit.
         strangers_per_hour: u32 = 1_000, in 0..=1000000 => Kept, Reload;
-        /// Days after which a pending message is deleted.
-        expiry_days: u32 = 30, in 1..=3650 => Kept, Reload;
+        /// Days after which a pending message is deleted. If it is not set, that is 30 days, but a message that the recipient's
+        /// archive lacks also waits for the domain's retention period.
+        expiry_days: Option<u32> = None, in 1..=3650, like "30" => Kept, Reload;
         /// Whether clients can fetch pending messages in batches, in the namespace `http://jabber.org/protocol/offmsg`.
         /// Only older clients need this. XEP-0013 and XEP-0313 are always available.
         batches: bool = false => Kept, Reload;
@@ -267,10 +269,16 @@ impl Offline {
         InboxShares { sender: percent(self.sender_percent), strangers: percent(self.strangers_percent) }
     }
 
+    /// The days for which every message stays pending.
+    #[must_use]
+    pub fn pending_days(&self) -> u32 {
+        self.expiry_days.unwrap_or(30)
+    }
+
     /// Until when a message waits that came at `now`.
     #[must_use]
     pub fn expires(&self, now: Timestamp) -> Timestamp {
-        now.after(DAY * self.expiry_days)
+        now.after(DAY * self.pending_days())
     }
 
     /// Devices that were not seen since are forgotten at `now`.

@@ -32,7 +32,8 @@ section! {
         message_burst: u32 = 100, in 20..=100000 => Kept, Reload;
         /// Maximum number of history messages sent to a new occupant.
         history: usize = 20, in 0..=250 => Kept, Reload;
-        /// Maximum number of messages in the archive of a room. `archive.enabled` and `archive.retention_days` apply too.
+        /// Maximum number of posts in the archive of a room. Markers and reactions have a separate quota of the same size.
+        /// `archive.enabled` and `archive.retention_days` apply too.
         archive_messages: u64 = 1_000_000, in 250..=1000000000 => Kept, Reload;
         /// Days for which a destroyed room responds with `gone`, so that clients with a bookmark do not recreate it; 0 for none.
         tombstone_days: u32 = 30, in 0..=3650 => Kept, Reload;
@@ -49,8 +50,9 @@ section! {
         mentions_per_message: usize = 10, in 0..=50 => Kept, Reload;
     }
     added {
-        /// Whether a new room stays when it is empty. Owners can change this and the following defaults.
-        default_persistent: bool = false => Kept, Reload;
+        /// Whether a new room stays when it is empty. If it is not set, the room stays as long as it has history or other members
+        /// than its creator. Owners can change this and the following defaults.
+        default_persistent: Option<bool> = None, like "true" => Kept, Reload;
         /// Whether a new room is in the list of public rooms.
         default_public: bool = true => Kept, Reload;
         /// Whether only members can enter a new room.

@@ -21,13 +21,15 @@ section! {
         url: Option<String> = None, like "\"https://upload.example.org\"" => Machine, Reload;
         /// Maximum size of a file in bytes.
         max_file_bytes: u64 = 104_857_600, in 1..=1000000000000 => Kept, Reload;
-        /// Storage quota per user, in bytes. A file counts as at least 64 KiB. 0: no limit.
+        /// Storage quota per user, in bytes. A file counts as at least 64 KiB, and only for 30 days unless `expiry_days` is set.
+        /// 0: no limit.
         max_bytes_per_user: u64 = 1_073_741_824, in 0..=1000000000000000 => Kept, Reload;
-        /// Storage quota per component with `upload = true`, in bytes. A file counts as at least 64 KiB. 0: no limit.
+        /// Storage quota per component with `upload = true`, in bytes. Files count as for users. 0: no limit.
         max_bytes_per_component: u64 = 10_737_418_240, in 0..=1000000000000000 => Kept, Reload;
         /// Days after which a file is deleted. 0: keep it until the account is deleted. Lowering it also applies to existing
-        /// files, except those that never expire.
-        expiry_days: u32 = 30, in 0..=36500 => Kept, Reload;
+        /// files, except those that never expire. If it is not set, a new file lasts for its domain's retention period, and at
+        /// least 30 days.
+        expiry_days: Option<u32> = None, in 0..=36500, like "30" => Kept, Reload;
         /// Maximum size in bytes of the files that a user publishes, such as avatars and pictures in a blog. They are
         /// kept until the account is deleted. 0: clients cannot upload such files.
         lasting_bytes_per_user: u64 = 67_108_864, in 0..=1000000000000000 => Kept, Reload;
@@ -60,15 +62,28 @@ pub(super) fn is_base(url: &str) -> bool {
 }
 
 impl Upload {
-    /// When a file expires that is uploaded at `now`. `None`: never.
+    /// The shortest time for which a file is kept, and the time for which it counts towards the quota, unless `expiry_days` is set.
+    pub const MIN_DEFAULT_DAYS: u32 = 30;
+
+    /// When a file that is uploaded at `now` expires by an explicit `expiry_days`. `None`: never, or the key is not set.
     #[must_use]
     pub fn expires(&self, now: Timestamp) -> Option<Timestamp> {
         const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-        (self.expiry_days > 0).then(|| now.after(DAY * self.expiry_days))
+        self.expiry_days.filter(|days| *days > 0).map(|days| now.after(DAY * days))
     }
 }
 
 impl Config {
+    /// The days for which a new file of a user of `domain` is kept. 0: until the account is deleted. Any other address, such as
+    /// that of a component, gets the value of the server.
+    #[must_use]
+    pub fn upload_days(&self, domain: &str) -> u32 {
+        let retention =
+            if self.serves(domain) { self.retention_days(domain) } else { self.archive.retention_days };
+        let default = if retention == 0 { 0 } else { retention.max(Upload::MIN_DEFAULT_DAYS) };
+        self.upload.expiry_days.unwrap_or(default)
+    }
+
     /// The URL without a path at which clients of `domain` upload files. `None` if they cannot.
     #[must_use]
     pub fn upload_url(&self, domain: &str) -> Option<String> {

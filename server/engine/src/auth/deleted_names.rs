@@ -53,7 +53,10 @@ async fn holder_of(node: &NodeContext, user: &BareJid) -> Result<Option<Person>,
 }
 
 /// The last deletion of an account with the name of `user`.
-async fn last_deletion(node: &NodeContext, user: &BareJid) -> Result<Option<PastDeletion>, StorageError> {
+///
+/// # Errors
+/// The store does not respond.
+pub async fn last_deletion(node: &NodeContext, user: &BareJid) -> Result<Option<PastDeletion>, StorageError> {
     if !node.storage.engine.supports(Feature::TokenHistory) {
         return Ok(None);
     }

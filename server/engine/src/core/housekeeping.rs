@@ -24,6 +24,8 @@ pub const DELETING_JOBS: &[&str] = &[
     "message_expiry",
     "plugin_values",
     "pubsub_expiry",
+    "report_expiry",
+    "rollback_copies",
     "rooms",
     "upload_expiry",
 ];

@@ -4,16 +4,17 @@
 //! A message is identified by its archive id. A client's retraction usually has the `id` attribute instead, which the store
 //! indexes by a hash ([`MessageName`]). That id is unique only within a stream (RFC 6120 §8.1.3), so it means its latest use.
 //!
-//! A sender on another server or behind a component has no archive here, so its message is searched for in the recipient's.
+//! A message is searched for in its sender's archive, then in its recipient's, and then in the recipient's inbox. Either user may keep
+//! no archive, and a sender on another server or behind a component has none here.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join_all};
 use tracing::{debug, warn};
 
-use althing_base::rules::delivery_rules::policy_of;
 use althing_base::rules::own_xml;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::pipeline::{Packet, Pass, Verdict, View, is_of_account};
@@ -25,17 +26,19 @@ use althing_proto::time::Timestamp;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 use althing_storage::{
-    ArchiveQuery, ArchivedMessage, MAX_PAGE, MessageName, ReadArchive, RetractMessage, StorageError,
+    ArchiveQuery, ArchivedMessage, InboxMessage, ListInbox, MAX_PAGE, MessageName, ReadArchive, ReadInbox,
+    RetractMessage, StorageError,
 };
 
 use super::corrections::{CORRECTION, Version, versions_of};
+use crate::upload::RemovedMessage;
 
 /// Maximum number of pages of a conversation that one search reads.
 const MAX_PAGES: usize = 10;
-/// Number of messages in a page when searching for an id.
-const NAME_PAGE_MESSAGES: u32 = 50;
-/// Number of these pages that are searched in the recipient's archive, which has no index for the ids of received messages.
-const RECEIVED_NAME_PAGES: usize = 4;
+/// Number of messages in the first page when searching for an id. Most retractions are about a recent message.
+const FIRST_PAGE_MESSAGES: u32 = 50;
+/// The two copies of an imported message have at most this difference between their times.
+const MAX_COPY_SKEW: Duration = Duration::from_secs(60);
 /// Number of tombstones that are stored concurrently.
 const CONCURRENT_TOMBSTONES: usize = 16;
 /// Each tombstone has a copy of the retraction's id, unless the id is longer than this.
@@ -43,32 +46,28 @@ const MAX_COPIED_ID_BYTES: usize = 1_024;
 
 type ChatVersion = Version<ArchivedMessage>;
 
-/// The id of the message that `stanza` retracts, and its own id. `None` if it is no retraction, or has no effect on the archives.
-fn retraction_ids<'a>(node: &NodeContext, stanza: &'a Stanza) -> Option<(&'a str, &'a str)> {
+/// The id of the message that `stanza` retracts. `None` if it is no retraction, or has no effect on the store.
+fn retracted_id<'a>(node: &NodeContext, stanza: &'a Stanza) -> Option<&'a str> {
     let Kind::Message(MessageType::Chat | MessageType::Normal) = stanza.kind() else { return None };
     let retracted = stanza.element().get_child("retract", ns::RETRACTION)?.attr("id")?;
-    // The tombstone refers to the retraction by its id, so the retraction must be archived too.
-    let by = stanza.id().filter(|_| policy_of(stanza).archive)?;
     // If the disk is nearly full, the retraction itself is refused.
-    let is_archived =
-        node.config().has_archive_for(stanza.from(), stanza.to()) && !node.storage.engine.is_full();
-    is_archived.then_some((retracted, by))
+    (!node.storage.engine.is_full()).then_some(retracted)
 }
 
 /// Removes the message that the packet retracts from the archives. Then the packet continues through the pipeline.
 pub(super) fn retract(packet: &Packet, view: &View<'_>) -> Verdict {
     let (Pass::Outbound, Some(from)) = (&packet.pass, packet.stanza.from()) else { return Verdict::Pass };
-    let (Some((retracted, by)), Some(peer)) = (retraction_ids(view.node, &packet.stanza), packet.stanza.to())
-    else {
+    let (Some(retracted), Some(peer)) = (retracted_id(view.node, &packet.stanza), packet.stanza.to()) else {
         return Verdict::Pass;
     };
     let (node, account) = (Arc::clone(view.node), from.to_bare());
     let (retracted, peer) = (retracted.to_owned(), Jid::from(peer.to_bare()));
-    let (by, now, is_of_application) = (by.to_owned(), view.now, from.is_bare());
+    let mark = retraction_mark(packet.stanza.id(), view.now);
+    let is_of_application = from.is_bare();
     Verdict::Later(Box::pin(async move {
-        match replace(&node, &account, peer, &retracted, (&by, now)).await {
+        match replace(&node, &account, peer, &retracted, &mark).await {
             Ok(true) => debug!(jid = %account, "a message was retracted"),
-            Ok(false) => debug!(jid = %account, "the message to retract is not in the archive"),
+            Ok(false) => debug!(jid = %account, "the message to retract is not stored"),
             // The application gets an error, and repeats its request.
             Err(_) if is_of_application => return Verdict::Block(Vec::new()),
             // The retraction is delivered anyway. Then the archives contain both the message and the retraction.
@@ -84,16 +83,17 @@ pub(super) fn retract(packet: &Packet, view: &View<'_>) -> Verdict {
 
 /// Removes the message that a user of another server or of a component retracts from the recipient's archive.
 pub(super) fn retract_for_peer(node: &Arc<NodeContext>, stanza: &Stanza) -> Option<BoxFuture<'static, ()>> {
-    let (retracted, by) = retraction_ids(node, stanza)?;
+    let retracted = retracted_id(node, stanza)?.to_owned();
     let (sender, recipient) = (stanza.from()?.to_bare(), stanza.to()?.to_bare());
     let is_for_account = recipient.node().is_some() && node.serves(recipient.domain().as_str());
     if !is_for_account || node.serves(sender.domain().as_str()) || is_from_occupant(stanza) {
         return None;
     }
-    let (node, retracted, by) = (Arc::clone(node), retracted.to_owned(), by.to_owned());
+    let mark = retraction_mark(stanza.id(), node.now());
+    let node = Arc::clone(node);
     Some(Box::pin(async move {
         let chat = Chat { node: &node, sender: &sender, peer: &recipient, is_received: true };
-        if let Err(error) = chat.retract_named(&retracted, (&by, node.now())).await {
+        if let Err(error) = chat.retract_named(&retracted, &mark).await {
             warn!(jid = %recipient, %error, "cannot remove a retracted message: it remains in the archive");
         }
     }))
@@ -110,15 +110,15 @@ async fn replace(
     account: &BareJid,
     peer: Jid,
     retracted: &str,
-    (by, now): (&str, Timestamp),
+    mark: &Element,
 ) -> Result<bool, StorageError> {
     // The client may have sent the message just before, so it may not be committed yet.
     node.storage.wait_for_messages_of(account).await?;
     let chat = Chat { node, sender: account, peer: &peer.to_bare(), is_received: false };
-    chat.retract_named(retracted, (by, now)).await
+    chat.retract_named(retracted, mark).await
 }
 
-/// A chat message with all its versions (XEP-0308), from its sender's archive.
+/// A chat message with all its versions (XEP-0308), from one archive or inbox.
 pub struct ChatMessage<'a> {
     chat: Chat<'a>,
     /// The version by which it was found.
@@ -139,8 +139,12 @@ impl<'a> ChatMessage<'a> {
         id: StanzaId,
     ) -> Result<Option<Self>, StorageError> {
         let chat = Chat { node, sender, peer, is_received: false };
-        let Some(named) = chat.find_by_id(id).await? else { return Ok(None) };
-        chat.with_versions(named).await.map(Some)
+        for chat in [chat].into_iter().chain(chat.at_recipient()) {
+            if let Some(named) = chat.find_by_id(id).await? {
+                return chat.with_versions(named).await.map(Some);
+            }
+        }
+        Ok(None)
     }
 
     /// The id that a retraction has to name: normally the `id` attribute of the original. If the sender has reused that, clients
@@ -163,11 +167,53 @@ impl<'a> ChatMessage<'a> {
     /// # Errors
     /// The store is unavailable. A retry completes the work.
     pub async fn retract(&self, by: &str, now: Timestamp) -> Result<(), StorageError> {
+        self.retract_everywhere(&retraction_mark(Some(by), now)).await
+    }
+
+    async fn retract_everywhere(&self, mark: &Element) -> Result<(), StorageError> {
+        // First, so that a retry after a failure finds this one unretracted.
+        if let Some(copy) = Box::pin(self.find_separate_copy()).await? {
+            copy.replace_versions(mark).await?;
+        }
+        self.replace_versions(mark).await?;
+
         let Chat { node, sender, .. } = self.chat;
-        let mark = retraction_mark(Some(by), now);
+        for version in &self.versions {
+            let removed =
+                RemovedMessage { author: sender.clone(), room: None, original: version.message.clone() };
+            removed.delete_files(node).await;
+        }
+        Ok(())
+    }
+
+    async fn replace_versions(&self, mark: &Element) -> Result<(), StorageError> {
+        let Chat { node, sender, .. } = self.chat;
         store_tombstones(node, sender, self.id, &self.versions, |original| tombstone(original, mark.clone()))
             .await
     }
+
+    /// The recipient's copy, if it is stored apart from the sender's, as after an import.
+    async fn find_separate_copy(&self) -> Result<Option<Self>, StorageError> {
+        let (Some(chat), Some(original)) = (self.chat.at_recipient(), self.versions.first()) else {
+            return Ok(None);
+        };
+        let Some(name) = original.names.first() else { return Ok(None) };
+
+        let stamp = original.message.stamp;
+        let start =
+            Timestamp::from_millis(stamp.as_millis().saturating_sub(MAX_COPY_SKEW.as_millis() as u64));
+        let period = ArchiveQuery { start: Some(start), end: Some(stamp.after(MAX_COPY_SKEW)), ..latest() };
+        if chat.find_by_id(original.id).await?.is_some() {
+            return Ok(None);
+        }
+        let Some(copy) = chat.find_named(period, name).await? else { return Ok(None) };
+        chat.with_versions(copy).await.map(Some)
+    }
+}
+
+/// The query for the first page of a backward search.
+fn latest() -> ArchiveQuery {
+    ArchiveQuery { limit: FIRST_PAGE_MESSAGES, backwards: true, ..ArchiveQuery::default() }
 }
 
 /// The messages from `sender` to `peer`.
@@ -181,12 +227,62 @@ struct Chat<'a> {
 }
 
 impl<'a> Chat<'a> {
+    /// The same messages in the recipient's archive, if the recipient is local and this is not that archive already.
+    fn at_recipient(self) -> Option<Self> {
+        let is_local = self.peer.node().is_some() && self.node.serves(self.peer.domain().as_str());
+        (is_local && !self.is_received && self.peer != self.sender)
+            .then_some(Chat { is_received: true, ..self })
+    }
+
     /// Returns `false` if the message is unknown or already retracted.
-    async fn retract_named(self, name: &str, (by, now): (&str, Timestamp)) -> Result<bool, StorageError> {
-        let Some(named) = self.find_by_name(name).await?.filter(|it| !it.message.retracted) else {
+    async fn retract_named(self, name: &str, mark: &Element) -> Result<bool, StorageError> {
+        for chat in [self].into_iter().chain(self.at_recipient()) {
+            match chat.find_by_name(name).await? {
+                Some(named) if named.message.retracted => return Ok(false),
+                Some(named) => {
+                    return chat.with_versions(named).await?.retract_everywhere(mark).await.map(|()| true);
+                }
+                None => {}
+            }
+        }
+
+        let pending = Box::pin(self.pending_messages()).await?;
+        let Some(id) = pending.iter().rev().find(|version| version.is_named(name)).map(|version| version.id)
+        else {
             return Ok(false);
         };
-        self.with_versions(named).await?.retract(by, now).await.map(|()| true)
+        let chat = Chat { is_received: true, ..self };
+        ChatMessage { chat, id, versions: versions_of(id, pending) }
+            .retract_everywhere(mark)
+            .await
+            .map(|()| true)
+    }
+
+    /// The sender's messages in the recipient's inbox, oldest first.
+    async fn pending_messages(self) -> Result<Vec<ChatVersion>, StorageError> {
+        let storage = &self.node.storage;
+        let mut messages = Vec::new();
+        let mut after = None;
+        for _ in 0..MAX_PAGES {
+            let list = ListInbox { user: self.peer.clone(), device: None, after, limit: MAX_PAGE as u32 };
+            let entries = storage.ask(list).await?;
+            let own = entries.iter().filter(|entry| is_of_account(&entry.from, self.sender));
+            let seqs: Vec<u64> = own.map(|entry| entry.seq).collect();
+
+            for seqs in seqs.chunks(FIRST_PAGE_MESSAGES as usize) {
+                for pending in storage.ask(ReadInbox { user: self.peer.clone(), seqs: seqs.to_vec() }).await?
+                {
+                    let InboxMessage { id, stamp, xml, retracted, .. } = pending;
+                    let message = ArchivedMessage { id, stamp, xml, retracted };
+                    messages.extend(Version::in_chat(message, |stanza| !is_from_occupant(stanza)));
+                }
+            }
+            if entries.len() < MAX_PAGE {
+                break;
+            }
+            after = entries.last().map(|entry| entry.seq);
+        }
+        Ok(messages)
     }
 
     async fn find_by_id(self, id: StanzaId) -> Result<Option<ChatVersion>, StorageError> {
@@ -201,20 +297,22 @@ impl<'a> Chat<'a> {
         {
             return Ok(Some(found));
         }
+        if !self.is_received {
+            let indexed = ArchiveQuery { name: Some(MessageName::of(self.peer, name)), ..latest() };
+            if let Some(found) = self.find_named(indexed, name).await? {
+                return Ok(Some(found));
+            }
+        }
+        // Received messages have no index. Nor has the origin-id, which earlier versions of XEP-0424 name.
+        self.find_named(latest(), name).await
+    }
+
+    async fn find_named(self, query: ArchiveQuery, name: &str) -> Result<Option<ChatVersion>, StorageError> {
         let select = |version: ChatVersion| match version.is_named(name) {
             true => ControlFlow::Break(version),
             false => ControlFlow::Continue(()),
         };
-        let latest = ArchiveQuery { limit: NAME_PAGE_MESSAGES, backwards: true, ..ArchiveQuery::default() };
-        if self.is_received {
-            return self.read(latest, RECEIVED_NAME_PAGES, select).await;
-        }
-        let indexed = ArchiveQuery { name: Some(MessageName::of(self.peer, name)), ..latest.clone() };
-        match self.read(indexed, MAX_PAGES, select).await? {
-            // Earlier versions of XEP-0424 name the origin-id, which has no index.
-            None => self.read(latest, 1, select).await,
-            found => Ok(found),
-        }
+        self.read(query, 1 + MAX_PAGES, select).await
     }
 
     /// Reads the conversation back to the original of `named`, and forward for corrections.
@@ -268,6 +366,7 @@ impl<'a> Chat<'a> {
             }
             let Some(last) = last.filter(|_| !page.complete) else { break };
             *(if query.backwards { &mut query.before } else { &mut query.after }) = vec![last];
+            query.limit = MAX_PAGE as u32;
         }
         Ok(None)
     }
@@ -380,7 +479,7 @@ mod tests {
         for number in 0..20 {
             let name = format!("m{number}");
             let keeping = keeping(&node, number, &message("alice@localhost/x", "bob@localhost", &name));
-            let by = ("r1", Timestamp::from_millis(5));
+            let by = &retraction_mark(Some("r1"), Timestamp::from_millis(5));
             assert!(replace(&node, &alice, bob.clone().into(), &name, by).await.unwrap(), "{name}");
             keeping.await.unwrap();
         }
@@ -401,7 +500,7 @@ mod tests {
             let id = StanzaId::derived(b"test", &[&number.to_be_bytes()]);
             keeping_as(&node, id, &stanza).await.unwrap();
         }
-        let by = ("r1", Timestamp::from_millis(5));
+        let by = &retraction_mark(Some("r1"), Timestamp::from_millis(5));
         assert!(replace(&node, &alice, bob.clone().into(), "old", by).await.unwrap());
         let query = |number| ArchiveQuery {
             ids: vec![StanzaId::from_bytes([number; 16])],
@@ -433,7 +532,15 @@ mod tests {
             keep(&node, number, &message(from, to, &format!("m{number}"))).await;
         }
         let gone = async |owner: &BareJid, peer: &BareJid, id: &str| {
-            replace(&node, owner, peer.clone().into(), id, ("r1", Timestamp::from_millis(5))).await.unwrap()
+            replace(
+                &node,
+                owner,
+                peer.clone().into(),
+                id,
+                &retraction_mark(Some("r1"), Timestamp::from_millis(5)),
+            )
+            .await
+            .unwrap()
         };
         assert!(!gone(&bob, &alice, "m2").await, "not his");
         assert!(!gone(&alice, &bob, "m121").await, "unknown");

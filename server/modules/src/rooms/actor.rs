@@ -711,6 +711,7 @@ impl Actor<'_> {
             fan_out,
             withholding,
             notes,
+            removed,
         } = room.finish_step()?;
         let mut foreign = publisher.apply_for_foreign(node, &publication);
         if let Some(commit) = commit {
@@ -718,6 +719,14 @@ impl Actor<'_> {
         }
         for note in &notes {
             node.record(note.event());
+        }
+        if !removed.is_empty() {
+            let node = Arc::clone(node);
+            tokio::spawn(async move {
+                for message in removed {
+                    message.delete_files(&node).await;
+                }
+            });
         }
         self.withheld.record_step(node, self.jid, withholding);
         self.refusal = None;

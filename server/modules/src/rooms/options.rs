@@ -157,7 +157,7 @@ impl Options {
     pub(super) fn initial(config: &Config) -> Self {
         let rooms = &config.extensions().rooms;
         Options {
-            is_persistent: rooms.default_persistent,
+            is_persistent: rooms.default_persistent.unwrap_or(true),
             is_public: rooms.default_public,
             is_members_only: rooms.default_members_only,
             members_invite: rooms.default_members_invite,

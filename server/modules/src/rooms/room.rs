@@ -29,6 +29,7 @@
 //! | `notices.rs` | their events about the room itself |
 //! | `conversations.rs` | the members who list the room as a conversation, and its activity (XEP-0437) |
 //! | `import.rs` | the rows of a room from another server |
+//! | `non_posts.rs` | the count of archived markers and reactions |
 //! | `journal.rs` | the stored events of the last minutes |
 //! | `notes.rs` | the removals and changes of affiliation, for `althing why` |
 //! | `event_log.rs` | the facts for the event log of applications |
@@ -49,6 +50,7 @@ mod journal;
 mod lifecycle;
 mod mentions;
 mod messages;
+mod non_posts;
 mod notes;
 mod notices;
 mod occupants;
@@ -90,8 +92,9 @@ use super::commands::{Command, CommandCall, Commands};
 use super::consent::Objections;
 use super::stored::Interruption;
 use crate::push::Text;
+use crate::upload::RemovedMessage;
 pub use authors::OccupantIds;
-pub(super) use authors::author_id;
+pub(super) use authors::{author_id, is_imported};
 pub(super) use bots::{BotCopy, appointees};
 pub(super) use commands::needs_commands;
 pub use erasure::Erasure;
@@ -260,6 +263,8 @@ pub(super) struct Step {
     pub(super) commands: Vec<(Command, CommandCall)>,
     /// What the step has done to users.
     pub(super) notes: Vec<Note>,
+    /// The messages that the step has replaced by tombstones.
+    pub(super) removed: Vec<RemovedMessage>,
 }
 
 /// The results of the current step so far.
@@ -293,6 +298,7 @@ struct Draft {
     outbox_load: OutboxLoad,
     log: event_log::LogDraft,
     why: notes::NoteDraft,
+    removed: Vec<RemovedMessage>,
 }
 
 /// A room. It may not exist yet, or not any more.
@@ -690,6 +696,7 @@ impl Room {
     pub(super) fn finish_step(&mut self) -> Result<Step, Interruption> {
         self.log_facts(None);
         let mut draft = std::mem::take(&mut self.draft);
+        draft.has_new_settings |= self.settings.non_posts.take_unsaved(self.occupants.is_empty());
         let mut changes = self.encode_changes(&mut draft)?;
         let mut publication = self.unnumbered(draft.events);
         if publication.is_for_all() || draft.has_private_messages || !changes.is_empty() {
@@ -727,6 +734,7 @@ impl Room {
             withholding: draft.fan_out.withholding,
             commands: draft.commands,
             notes: draft.why.notes,
+            removed: draft.removed,
         })
     }
 

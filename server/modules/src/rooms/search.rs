@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 
+use althing_engine::auth::deleted_names::last_deletion;
 use althing_engine::auth::policy::{Ability, allows};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::why::{Event, Reason};
@@ -23,7 +24,7 @@ use althing_storage::{ArchiveQuery, GetAccount, MAX_PAGE, RoomMessage, StorageEr
 use super::bot_access::excluded_bots;
 use super::mentions::{Addressed, are_accepted};
 use super::room::{
-    Crowding, Found, Incoming, Retracted, Room, appointees, author_id, invitees, retracted_id,
+    Crowding, Found, Incoming, Retracted, Room, appointees, author_id, invitees, is_imported, retracted_id,
     subscribed_user,
 };
 use super::{consent, stored};
@@ -146,11 +147,18 @@ pub(super) async fn find_retracted(
 ) -> Result<Option<Retracted>, StorageError> {
     let Some(id) = retracted_id(incoming.stanza) else { return Ok(None) };
     let Some(message) = find_message(node, jid, incoming, id).await? else { return Ok(None) };
-    let versions = match !message.archived.retracted && room.may_retract(incoming, &message) {
-        true => find_versions(node, jid, &message).await?,
-        false => Vec::new(),
-    };
-    Ok(Some(Retracted { message, versions }))
+    let mut author_deleted_at = None;
+    if let Some(author) = &message.author
+        && is_imported(&message)
+    {
+        author_deleted_at = last_deletion(node, author).await?.map(|deletion| deletion.time);
+    }
+
+    let mut retracted = Retracted { message, versions: Vec::new(), author_deleted_at };
+    if !retracted.message.archived.retracted && room.may_retract(incoming, &retracted) {
+        retracted.versions = find_versions(node, jid, &retracted.message).await?;
+    }
+    Ok(Some(retracted))
 }
 
 fn messages_of(author: &BareJid) -> ArchiveQuery {

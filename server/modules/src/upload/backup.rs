@@ -1,5 +1,6 @@
 //! Reads files for a backup, from whichever node has them, and writes the files of a restore.
 
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +47,9 @@ pub async fn read_for_backup(
     let read = async {
         let mut pieces = content::open(node, &SendBudget::new(CONNECTION_SEND_BYTES), id, range).await?;
         let mut bytes = Vec::new();
-        while let Some(piece) = pieces.try_next().await? {
+        // A copy can turn out to be damaged after its first piece.
+        let unwrap = |error: io::Error| error.downcast::<Refusal>().unwrap_or_else(Refusal::from);
+        while let Some(piece) = pieces.try_next().await.map_err(unwrap)? {
             bytes.extend_from_slice(&piece);
         }
         Ok::<_, Refusal>(bytes)

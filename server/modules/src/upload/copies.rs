@@ -250,7 +250,7 @@ async fn attempt(
 }
 
 /// Returns when the copy on another node has ended.
-async fn ask_for_copy(node: &NodeContext, other: NodeId, file: DiskFile) -> UploadCopy {
+pub(super) async fn ask_for_copy(node: &NodeContext, other: NodeId, file: DiskFile) -> UploadCopy {
     loop {
         match node.links.request(other, CopyUpload { id: file.id, size: file.size }, REPLY_TIMEOUT).await {
             Ok(UploadCopy::Pending) => sleep(POLL_DELAY).await,

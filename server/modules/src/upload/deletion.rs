@@ -31,13 +31,30 @@ pub(super) async fn delete(
         return Err(StanzaError::new(StanzaCondition::ItemNotFound, text));
     };
 
-    let is_deleted = delete_file(node, owner, &slot::id_text(&id)).await.map_err(to_stanza_error)?;
-    if !is_deleted {
+    let is_deleted = delete_own(node, owner, id, file).await.map_err(to_stanza_error)?;
+    // The retraction of its message may have deleted it meanwhile.
+    if !is_deleted && http::find(node, id).await.map_err(to_stanza_error)?.is_some() {
         return Err(StanzaError::new(StanzaCondition::Forbidden, "only its uploader can delete a file"));
     }
     info!(jid = %owner, "uploaded file deleted by its owner");
+    Ok(())
+}
 
-    keep_open_slot(node, owner, id, file).await.map_err(to_stanza_error)
+/// Deletes a file. Returns `false` if `owner` has not uploaded it.
+///
+/// # Errors
+/// The store or the bucket is unavailable.
+pub(super) async fn delete_own(
+    node: &NodeContext,
+    owner: &BareJid,
+    id: UploadId,
+    file: Upload,
+) -> Result<bool, FileError> {
+    if !delete_file(node, owner, &slot::id_text(&id)).await? {
+        return Ok(false);
+    }
+    keep_open_slot(node, owner, id, file).await?;
+    Ok(true)
 }
 
 /// Records a deleted file of the bucket as expired while its slot is open. A presigned URL cannot be revoked, and a second upload

@@ -25,9 +25,9 @@ const RECORD_INTERVAL: Duration = Duration::from_secs(60);
 /// How long another node may take to report its setting.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// PURE: the setting as a number that can be compared. 0 means forever.
+/// PURE: the setting as a number that can be compared. 0 means forever, and without the key no existing file is limited.
 fn days(settings: &Settings) -> u32 {
-    if settings.expiry_days == 0 { u32::MAX } else { settings.expiry_days }
+    settings.expiry_days.filter(|days| *days > 0).unwrap_or(u32::MAX)
 }
 
 /// This node's setting. `u32::MAX` if files never expire.

@@ -1,15 +1,16 @@
 //! The directory with the files of this node. A file has its id as its name. Until it is complete and on disk,
 //! the number of the attempt and `.part` follow, so an attempt is not hindered by what an earlier one has left.
 
-use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
+mod verified;
+
+use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use bytes::Bytes;
 use tokio::fs::{self, File};
 use tokio::io::AsyncWriteExt as _;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::spawn_blocking;
 
 use althing_cluster::descriptors::Connection;
@@ -18,7 +19,9 @@ use althing_cluster::node_id::NodeId;
 use althing_proto::time::Timestamp;
 use althing_storage::{DiskFile, UploadId};
 
+use super::checksums::Checksums;
 use super::slot;
+use verified::{DAMAGED, Paths};
 
 /// The file that names the directory's store, and lists the files that this store has never known.
 pub(super) const CLAIM_FILE: &str = "unknown-files.txt";
@@ -34,11 +37,12 @@ const MAX_OPEN_FILES: usize = 16;
 pub(super) struct Files {
     directory: PathBuf,
     open_files: Arc<Semaphore>,
+    damage_found: Notify,
 }
 
 impl Files {
     pub(super) fn new(directory: PathBuf) -> Self {
-        Files { directory, open_files: Arc::new(Semaphore::new(MAX_OPEN_FILES)) }
+        Files { directory, open_files: Arc::new(Semaphore::new(MAX_OPEN_FILES)), damage_found: Notify::new() }
     }
 
     /// Its path, for logs.
@@ -88,16 +92,16 @@ impl Files {
     /// # Errors
     /// [`ErrorKind::ResourceBusy`] if only the reserve of file descriptors is left; other errors of the file system.
     pub(super) async fn create(&self, id: &UploadId, attempt: u64) -> io::Result<NewFile> {
-        let path = self.path(id);
+        let paths = self.paths(id);
         self.with_descriptor(move || {
-            let part = path.with_extension(format!("{attempt:016x}.{PART}"));
+            let part = paths.content.with_extension(format!("{attempt:016x}.{PART}"));
             let file = std::fs::File::create_new(&part)?;
             let part = Part(part);
             // The file stays open as long as the client likes, as its connection does.
             if !Connection::Client.admits(&file) {
                 return Err(ErrorKind::ResourceBusy.into());
             }
-            Ok(NewFile { path, part, file: File::from_std(file) })
+            Ok(NewFile { paths, part, file: File::from_std(file), checksums: Checksums::default() })
         })
         .await
     }
@@ -108,7 +112,7 @@ impl Files {
     /// [`ErrorKind::AlreadyExists`] if there is such a file; other errors of the file system.
     pub(super) async fn finish(&self, new: NewFile) -> io::Result<()> {
         // Unlike `rename`, a link does not replace a file that another node has completed in a common directory.
-        self.name(new, |part, path| std::fs::hard_link(part, path)).await
+        self.name(new, |part, paths| std::fs::hard_link(part, &paths.content)).await
     }
 
     /// As [`Files::finish`], in place of a file with this id if there is one.
@@ -116,17 +120,22 @@ impl Files {
     /// # Errors
     /// An error of the file system.
     pub(super) async fn replace(&self, new: NewFile) -> io::Result<()> {
-        self.name(new, |part, path| std::fs::rename(part, path)).await
+        let rename = |part: &Path, paths: &Paths| {
+            paths.remove_checksums()?;
+            std::fs::rename(part, &paths.content)
+        };
+        self.name(new, rename).await
     }
 
-    async fn name(&self, new: NewFile, give_name: fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
-        let NewFile { path, part, mut file } = new;
+    async fn name(&self, new: NewFile, give_name: fn(&Path, &Paths) -> io::Result<()>) -> io::Result<()> {
+        let NewFile { paths, part, mut file, checksums } = new;
         file.flush().await?;
         file.sync_all().await?;
         drop(file);
         let directory = self.directory.clone();
         self.with_descriptor(move || {
-            give_name(part.path(), &path)?;
+            give_name(part.path(), &paths)?;
+            paths.write_checksums(checksums)?;
             std::fs::File::open(directory)?.sync_all()
         })
         .await
@@ -164,37 +173,21 @@ impl Files {
         Ok(ids)
     }
 
-    /// Reads up to `length` bytes of a file, fewer only at its end. `None` if it is not on this node.
-    ///
-    /// # Errors
-    /// Other errors of the file system.
-    pub(super) async fn read(&self, id: &UploadId, from: u64, length: usize) -> io::Result<Option<Bytes>> {
-        let path = self.path(id);
-        self.with_descriptor(move || {
-            let mut file = match std::fs::File::open(path) {
-                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-                opened => opened?,
-            };
-            file.seek(SeekFrom::Start(from))?;
-            let mut bytes = Vec::with_capacity(length);
-            file.take(length as u64).read_to_end(&mut bytes)?;
-            Ok(Some(bytes.into()))
-        })
-        .await
-    }
-
-    /// Deletes a complete file if it exists. Returns `false` after a failure, which is logged.
+    /// Deletes a complete or damaged file if it exists. Returns `false` after a failure, which is logged.
     pub(super) async fn delete(&self, id: &UploadId) -> bool {
-        remove(&self.path(id)).await
+        let paths = self.paths(id);
+        // The checksums go first, because only the other two are found again after a failure.
+        remove(&paths.checksums).await && remove(&paths.damaged()).await && remove(&paths.content).await
     }
 
-    /// The complete files, with their times.
+    /// The complete and the damaged files, with their times.
     ///
     /// # Errors
     /// An error of the file system.
     pub(super) async fn list_with_times(&self) -> io::Result<Vec<ListedFile>> {
         let mut files = Vec::new();
-        self.visit(|entry| entry.extension().is_none(), |_, file| files.push(file)).await?;
+        let is_wanted = |path: &Path| path.extension().is_none_or(|ending| ending == DAMAGED);
+        self.visit(is_wanted, |_, file| files.push(file)).await?;
         Ok(files)
     }
 
@@ -300,9 +293,10 @@ async fn remove(path: &Path) -> bool {
 /// A file that is being written. It is deleted if this value is dropped before [`Files::finish`] has returned.
 #[derive(Debug)]
 pub(super) struct NewFile {
-    path: PathBuf,
+    paths: Paths,
     part: Part,
     file: File,
+    checksums: Checksums,
 }
 
 impl NewFile {
@@ -311,6 +305,7 @@ impl NewFile {
     /// # Errors
     /// An error of the file system.
     pub(super) async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.checksums.update(bytes);
         self.file.write_all(bytes).await
     }
 }
@@ -363,7 +358,8 @@ mod tests {
         new.write(b"world").await.unwrap();
         assert!(!files.exists(&id).await.unwrap());
         files.finish(new).await.unwrap();
-        eventually(|| count() == 1).await;
+        // The file, and the folder of the checksums.
+        eventually(|| count() == 2).await;
         assert_eq!(files.read(&id, 3, 100).await.unwrap().unwrap(), "lo world");
         assert_eq!(files.read(&id, 0, 5).await.unwrap().unwrap(), "hello");
         let again = files.create(&id, 3).await.unwrap();

@@ -14,6 +14,8 @@
 //! | `headers.rs`    | PURE: the headers of downloads                                  |
 //! | `content.rs`    | reads a file in pieces, wherever it is                          |
 //! | `files.rs`      | the directory with the files of this node                       |
+//! | `checksums.rs`  | the checksums of a file's blocks                                |
+//! | `scrub.rs`      | verifies files in the background, and reports damaged ones      |
 //! | `remote.rs`     | files on the other nodes of a cluster                           |
 //! | `copies.rs`     | copies a new file to the replicas                               |
 //! | `repair.rs`     | makes missing copies, and deletes those that are not needed     |
@@ -22,6 +24,7 @@
 //! | `bucket.rs`     | files in a bucket (S3) instead of a directory                   |
 //! | `applications.rs` | slots and deletions for the HTTP API                          |
 //! | `deletion.rs`   | deletes a file at the request of its owner's client             |
+//! | `attachments.rs` | deletes a file with its retracted message                      |
 //! | `listing.rs`    | lists and finds files for operators                             |
 //! | `expiry.rs`     | applies a lowered `upload.expiry_days` to existing files        |
 //! | `check.rs`      | slots for `althing check`                                       |
@@ -36,9 +39,11 @@
 
 mod admission;
 mod applications;
+mod attachments;
 mod backup;
 mod bucket;
 mod check;
+mod checksums;
 mod claim;
 mod cleanup;
 mod content;
@@ -56,6 +61,7 @@ mod quota;
 mod receive;
 mod remote;
 mod repair;
+mod scrub;
 mod service;
 mod slot;
 #[cfg(test)]
@@ -67,6 +73,7 @@ use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
@@ -80,6 +87,7 @@ use althing_engine::routing::components::host;
 use super::{Module, Spec};
 use admission::Admission;
 pub use applications::{FileError, delete_file, grant_slot};
+pub(crate) use attachments::RemovedMessage;
 pub use backup::{Absence, FileRestore, copy_restored, read_for_backup};
 use bucket::Bucket;
 pub use check::{CHECK_USER_PREFIX, test_slot};
@@ -95,6 +103,7 @@ pub use imported::{imported_file, imported_id};
 #[doc(hidden)]
 pub use legacy::current_request;
 pub use listing::{FilePage, OwnedFile, find_file, list_files};
+use quota::AgedFiles;
 pub use remote::{delete_here, find_here, read_here};
 use repair::Repair;
 pub use repair::lacks;
@@ -140,6 +149,9 @@ struct Uploads {
     copies: Copies,
     repair: Repair,
     surveys: Surveys,
+    aged: AgedFiles,
+    /// The size of the files on this node, once the scrub has counted them.
+    stored_bytes: Mutex<Option<u64>>,
     /// The highest `upload.expiry_days` that the store has recorded; 0 until it is read.
     longest_expiry_days: AtomicU32,
     /// The memory for the downloads of all connections.
@@ -157,6 +169,8 @@ impl Uploads {
             copies: Copies::default(),
             repair: Repair::default(),
             surveys: Surveys::default(),
+            aged: AgedFiles::default(),
+            stored_bytes: Mutex::default(),
             longest_expiry_days: AtomicU32::new(0),
             send_budget: SendBudget::new(NODE_SEND_BYTES),
             bucket: bucket.map(Arc::new).into(),
@@ -175,6 +189,12 @@ pub fn unknown_files(node: &NodeContext) -> Option<UnknownFiles> {
     node.state::<Uploads>().surveys.unknown_files()
 }
 
+/// The size of the files on this node as of the last hour, if it is known yet.
+#[must_use]
+pub fn stored_bytes(node: &NodeContext) -> Option<u64> {
+    *node.state::<Uploads>().stored_bytes.lock()
+}
+
 /// Offers the service to the users of each domain, deletes old files, and makes missing copies. Runs until it is dropped.
 pub async fn run(node: Arc<NodeContext>) {
     let services = host::for_each_domain(&node, |domain| serve(&node, domain));
@@ -183,7 +203,8 @@ pub async fn run(node: Arc<NodeContext>) {
         Box::pin(claim::run(&node, node.state::<Uploads>().directory())),
         Box::pin(cleanup::run(&node)),
         Box::pin(expiry::run(&node)),
-        Box::pin(repair::run(&node))
+        Box::pin(repair::run(&node)),
+        Box::pin(scrub::run(&node))
     );
 }
 

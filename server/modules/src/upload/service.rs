@@ -108,9 +108,11 @@ impl Service {
         node: &Arc<NodeContext>,
     ) -> Result<Granted, StanzaError> {
         let now = node.now();
-        // Users can ask the service of any domain, so the limit is that of their own.
+        // Users can ask the service of any domain, so the limits are those of their own.
         let max_file_bytes = node.config().settings_of(owner.domain().as_str()).upload_max_file_bytes;
-        let request = SlotRequest::read(request, &Settings { max_file_bytes, ..self.settings.clone() }, now)?;
+        let expiry_days = Some(node.config().upload_days(owner.domain().as_str()));
+        let settings = Settings { max_file_bytes, expiry_days, ..self.settings.clone() };
+        let request = SlotRequest::read(request, &settings, now)?;
         let busy = |text: &str| StanzaError::new(StanzaCondition::ResourceConstraint, text);
         let (Some(secret), Some(id)) = (node.stream_secret.get(), node.random()) else {
             return Err(busy("the server has just started: try again soon"));

@@ -274,14 +274,18 @@ mod tests {
 
     fn read(xml: &str) -> Result<SlotRequest, StanzaError> {
         let xml = format!("<request xmlns='urn:xmpp:http:upload:0' {xml}</request>");
-        SlotRequest::read(&xml.parse().unwrap(), &Settings::default(), NOW)
+        SlotRequest::read(&xml.parse().unwrap(), &settings(), NOW)
+    }
+
+    fn settings() -> Settings {
+        Settings { expiry_days: Some(30), ..Settings::default() }
     }
 
     #[test]
     fn a_request_has_a_name_and_a_size() {
         let request = read("filename='très cool.jpg' size='23456' content-type='image/jpeg'>").unwrap();
         assert_eq!((request.name.as_str(), request.size), ("très cool.jpg", 23_456));
-        assert_eq!(request.expires, Settings::default().expires(NOW));
+        assert_eq!(request.expires, settings().expires(NOW));
         for bad in ["size='1'>", "filename='' size='1'>", "filename='a'>", "filename='a' size='0'>"] {
             assert_eq!(read(bad).unwrap_err().condition, StanzaCondition::BadRequest, "{bad}");
         }
@@ -300,7 +304,7 @@ mod tests {
         let purpose = |purpose: &str| {
             read(&format!("filename='a' size='1'><{purpose} xmlns='urn:xmpp:http:upload:purpose:0'/>"))
         };
-        let usual = Settings::default().expires(NOW);
+        let usual = settings().expires(NOW);
         assert_eq!(purpose("message").unwrap().expires, usual);
         let permanent = purpose("permanent").unwrap();
         assert_eq!((permanent.expires, permanent.is_lasting), (None, true));

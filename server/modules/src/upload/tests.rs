@@ -26,12 +26,13 @@ use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::stanza::{Stanza, StanzaCondition};
-use althing_storage::{BeginRestore, DeleteAccount, DropUploads, FinishRestore};
+use althing_proto::time::Timestamp;
+use althing_storage::{BeginRestore, DeleteAccount, DropUploads, FinishRestore, RecordUpload};
 
 use super::admission::MAX_UPLOADS_PER_USER;
 use super::files::{CLAIM_FILE, Files};
 use super::service::Service;
-use super::{Uploads, answer, cleanup, expiry, slot};
+use super::{Uploads, answer, cleanup, expiry, imported_file, quota, slot};
 
 /// A node with the account `juliet@localhost`.
 struct Site {
@@ -320,18 +321,35 @@ async fn a_quota_says_when_there_is_room_again() {
     assert_eq!(site.files(), 1);
 }
 
+#[tokio::test]
+async fn a_file_counts_towards_the_quota_for_30_days_unless_its_expiry_is_set() {
+    let site = Site::new(|config| config.upload.max_bytes_per_user = 150_000).await;
+    let month_ago = Timestamp::from_millis(site.node.now().as_millis() - 31 * 24 * 3_600_000);
+    let upload = imported_file("old", None, 150_000, month_ago, None);
+    let old = RecordUpload { owner: juliet(), id: [7; 16], upload, limit_bytes: None, slot: None };
+    site.node.storage.run(old).await.unwrap();
+
+    let slot = site.slot("a", 70_000, "a/b").await;
+    assert_eq!(site.put(&slot, "", &vec![0; 70_000]).await, 201);
+    let fits = async |size| quota::check(&site.node, &juliet(), size, false).await.unwrap().is_none();
+    assert!(fits(80_000).await && !fits(80_001).await);
+
+    site.node.configure(|config| config.upload.expiry_days = Some(365));
+    assert!(!fits(1).await);
+}
+
 /// Uploads a file under each of the settings, lowers the setting to one day, and returns the number of files after two days.
 async fn files_after_lowering(settings: &[u32], is_recorded: bool) -> usize {
     let site = Site::new(|_| ()).await;
     for days in settings {
-        site.node.configure(|config| config.upload.expiry_days = *days);
+        site.node.configure(|config| config.upload.expiry_days = Some(*days));
         if is_recorded {
             expiry::record_setting(&site.node).await.unwrap();
         }
         let slot = site.slot("a", 5, "a/b").await;
         assert_eq!(site.put(&slot, "", b"hello").await, 201);
     }
-    site.node.configure(|config| config.upload.expiry_days = 1);
+    site.node.configure(|config| config.upload.expiry_days = Some(1));
     expiry::record_setting(&site.node).await.unwrap();
     assert_eq!(cleanup::round(&site.node, site.node.now(), Duration::ZERO).await.unwrap(), 0);
     let later = site.node.now().after(Duration::from_secs(2 * 24 * 60 * 60));

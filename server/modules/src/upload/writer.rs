@@ -10,6 +10,7 @@ use althing_engine::core::context::NodeContext;
 use althing_storage::{DiskFile, UploadId};
 
 use super::Uploads;
+use super::checksums::Checksums;
 use super::files::{Files, NewFile};
 use super::http::Refusal;
 
@@ -163,15 +164,33 @@ impl FileWriter {
 /// # Errors
 /// An error of the file system.
 pub(super) async fn digest_of(files: &Files, id: &UploadId) -> io::Result<Digest> {
-    let (mut hash, mut position) = (Context::new(&SHA256), 0);
-    loop {
-        let piece = files.read(id, position, DIGEST_PIECE_BYTES).await?.ok_or(io::ErrorKind::NotFound)?;
+    Ok(examine(files, id).await?.ok_or(io::ErrorKind::NotFound)?.digest)
+}
+
+/// The result of reading a whole file.
+pub(super) struct Content {
+    pub(super) size: u64,
+    pub(super) digest: Digest,
+    pub(super) checksums: Checksums,
+}
+
+/// Reads a whole file. `None` if it is not on this node, or is damaged.
+///
+/// # Errors
+/// Other errors of the file system.
+pub(super) async fn examine(files: &Files, id: &UploadId) -> io::Result<Option<Content>> {
+    let mut hash = Context::new(&SHA256);
+    let mut checksums = Checksums::default();
+    let mut size = 0;
+    while let Some(piece) = files.read(id, size, DIGEST_PIECE_BYTES).await? {
         hash.update(&piece);
-        position += piece.len() as u64;
+        checksums.update(&piece);
+        size += piece.len() as u64;
         if piece.len() < DIGEST_PIECE_BYTES {
-            return Ok(finish_digest(hash));
+            return Ok(Some(Content { size, digest: finish_digest(hash), checksums }));
         }
     }
+    Ok(None)
 }
 
 fn finish_digest(hash: Context) -> Digest {

@@ -33,7 +33,7 @@ use althing_proto::sasl::anonymous;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_services::backup::{self, awaited};
-use althing_services::events;
+use althing_services::{events, rollback_copies};
 use althing_storage as store;
 use althing_storage::{EmbeddedOptions, Storage};
 
@@ -46,6 +46,7 @@ const AGE: Duration = Duration::from_secs(100 * 86_400);
 /// Longer than the interval of any job.
 const ONE_ROUND: Duration = Duration::from_secs(11 * 60);
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+const ROLLBACK_COPY: &str = "before-rollback-20300131T131500Z";
 const FILE: store::UploadId = [0xab; 16];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,6 +80,8 @@ enum Data {
     PendingMessage,
     PubsubItem,
     RemovedPlugin,
+    Report,
+    RollbackCopy,
     RoomMessage,
     UploadedFile,
 }
@@ -101,6 +104,8 @@ const CASES: &[Case] = cases! {
     "message_expiry", expire_rows, PendingMessage;
     "plugin_values", althing_plugins::purge_values, RemovedPlugin;
     "pubsub_expiry", pubsub::expiry::run, PubsubItem;
+    "report_expiry", expire_rows, Report;
+    "rollback_copies", rollback_copies::run, RollbackCopy;
     "rooms", rooms::supervise, RoomMessage;
     "upload_expiry", upload::run, UploadedFile;
 };
@@ -281,6 +286,11 @@ impl Site {
             Data::Invitation => create_invitation(storage).await,
             Data::PubsubItem => publish_item(storage).await,
             Data::RemovedPlugin => remove_plugin(storage).await,
+            Data::Report => file_report(storage).await,
+            Data::RollbackCopy => {
+                fs::create_dir(site.path(ROLLBACK_COPY)).unwrap();
+                rollback_copies::set_expiry(&site.path(ROLLBACK_COPY), ago(AGE)).unwrap();
+            }
             Data::RoomMessage => store_room_message(&node).await,
             Data::UploadedFile => site.upload_file().await,
         }
@@ -326,12 +336,27 @@ impl Site {
                 storage.ask(query).await.unwrap().unwrap().items > 0
             }
             Data::RemovedPlugin => !storage.ask(store::ListRemovedPlugins).await.unwrap().is_empty(),
+            Data::Report => !storage.ask(store::ReadReports { after: 0 }).await.unwrap().rows.is_empty(),
+            Data::RollbackCopy => self.path(ROLLBACK_COPY).exists(),
             Data::RoomMessage => {
                 !storage.ask(store::GetRoomHead { room: room() }).await.unwrap().unwrap().messages.is_empty()
             }
             Data::UploadedFile => self.file().exists(),
         }
     }
+}
+
+async fn file_report(storage: &Storage) {
+    let report = store::AbuseReport {
+        at: ago(AGE),
+        domain: ann().domain().to_string(),
+        reporter: store::Reporter::Rule { name: "spam".to_owned(), to: ann().into() },
+        about: guest().into(),
+        reason: "rule".to_owned(),
+        text: "buy now".to_owned(),
+        stanzas: Vec::new(),
+    };
+    storage.run(store::FileReport { report, limit: 1 }).await.unwrap();
 }
 
 fn is_backup(data: Data) -> bool {

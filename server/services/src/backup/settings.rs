@@ -45,7 +45,10 @@ static FORMER_DEFAULTS: LazyLock<Vec<FormerDefault>> = LazyLock::new(|| {
         ("invitations.by_users", json!(true)),
         ("limits.account_bytes_per_second", json!(0)),
         ("limits.account_stanzas_per_second", json!(0)),
+        ("offline.expiry_days", json!(30)),
+        ("rooms.default_persistent", json!(false)),
         ("sources.revocation_codes", json!([])),
+        ("upload.expiry_days", json!(30)),
     ];
     until_0_10.into_iter().map(|(key, value)| FormerDefault { key, value, changed_in: 1 }).collect()
 });

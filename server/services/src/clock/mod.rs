@@ -164,9 +164,11 @@ pub async fn checked(node: &NodeContext) {
 }
 
 /// Accepts the system clock on an operator's word. Returns `false` if the cluster contradicts it.
-#[must_use]
-pub fn confirm(node: &NodeContext) -> bool {
-    update(node, |state| state.keeper.confirm(system_offset()))
+pub async fn confirm(node: &NodeContext) -> bool {
+    let is_confirmed = update(node, |state| state.keeper.confirm(system_offset()));
+    // The server may stop before the next round. A failure to write becomes a health condition.
+    let _is_saved = save_if_due(node, &mut None).await.is_ok();
+    is_confirmed
 }
 
 /// This node's response to [`ReadClock`].

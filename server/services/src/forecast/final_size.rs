@@ -30,16 +30,23 @@ pub(super) enum Retention {
 impl Retention {
     /// The longest retention of any domain. The growth of each domain is not known.
     pub(super) fn longest(config: &Config) -> Retention {
-        let pending = Retention::Days(config.offline.expiry_days.into());
+        let pending = Retention::Days(config.offline.pending_days().into());
         if !config.archive.enabled {
             return pending;
         }
 
-        let of_domain = |domain: &String| match config.retention_days(domain) {
-            0 => Retention::Unlimited,
-            days => Retention::Days(days.into()),
-        };
+        let of_domain = |domain: &String| Retention::of_days(config.retention_days(domain));
         config.xmpp.domains.iter().map(of_domain).max().unwrap_or(pending)
+    }
+
+    /// The longest time for which any domain keeps uploaded files.
+    pub(super) fn of_files(config: &Config) -> Retention {
+        let of_domain = |domain: &String| Retention::of_days(config.upload_days(domain));
+        config.xmpp.domains.iter().map(of_domain).max().unwrap_or(Retention::Unlimited)
+    }
+
+    fn of_days(days: u32) -> Retention {
+        if days == 0 { Retention::Unlimited } else { Retention::Days(days.into()) }
     }
 }
 
@@ -97,6 +104,28 @@ impl FinalSize {
         Some(AddedTopic::STORE_SIZE.condition(Severity::Notice, summary, fix).on(node).about("disk"))
     }
 
+    /// The space that is still to be taken.
+    pub(super) fn remaining_bytes(&self) -> u64 {
+        self.bytes.saturating_sub(self.growth.bytes)
+    }
+
+    /// As [`Self::disk_notice`], if this is the forecast for the uploaded files, and their disk has `free_bytes` left.
+    pub(super) fn files_notice(&self, node: &str, free_bytes: u64) -> Option<Condition> {
+        if self.remaining_bytes() <= free_bytes {
+            return None;
+        }
+
+        let summary = format!(
+            "Uploaded files take {} and are growing by {} MB a day. They will reach about {}, and the disk of {node} has room for {}.",
+            in_gb(self.growth.bytes),
+            self.growth.bytes_per_day.div_ceil(1_000_000),
+            in_gb(self.bytes),
+            in_gb(self.growth.bytes.saturating_add(free_bytes))
+        );
+        let fix = "Plan a larger disk or a bucket, or set a lower upload.expiry_days. See docs/operators/upload.md.";
+        Some(AddedTopic::STORE_SIZE.condition(Severity::Notice, summary, fix).on(node).about("files"))
+    }
+
     fn describe(&self) -> String {
         let size = in_gb(self.bytes);
         let outlook = match self.retention {
@@ -128,6 +157,15 @@ fn in_gb(bytes: u64) -> String {
 mod tests {
     use super::super::trend::Trend;
     use super::*;
+
+    #[test]
+    fn a_month_of_files_is_a_twelfth_of_their_final_size() {
+        let growth = Growth { bytes: 30 * GB, bytes_per_day: GB };
+        let forecast = FinalSize::of(growth, Retention::Days(365)).unwrap();
+        assert!(forecast.files_notice("a", 335 * GB).is_none());
+        let summary = forecast.files_notice("a", 100 * GB).unwrap().summary;
+        assert!(summary.contains("about 365 GB, and the disk of a has room for 130 GB"), "{summary}");
+    }
 
     const YEAR: Retention = Retention::Days(365);
 

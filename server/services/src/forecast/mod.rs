@@ -18,6 +18,7 @@ use tracing::info;
 use althing_base::config::{Backend, Config};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
+use althing_modules::upload;
 use althing_storage::Engine;
 use althing_storage::postgres::{MAX_TABLE_BYTES, table_sizes};
 
@@ -37,6 +38,10 @@ const DAY_MS: u64 = 86_400_000;
 const STORE_SUBJECT: &str = "store_size";
 /// The [`Space::subject`] of the disk that holds that store.
 const DATA_DISK_SUBJECT: &str = "data_growth";
+/// The key of the uploaded files' own history.
+const FILES_SUBJECT: &str = "file_size";
+/// The [`Space::subject`] of their disk, if they have their own.
+const UPLOAD_DISK_SUBJECT: &str = "upload_growth";
 
 /// The histories, by [`Space::subject`].
 type Trends = BTreeMap<String, Trend>;
@@ -94,8 +99,12 @@ async fn update(node: &NodeContext, trends: &mut Trends, file: &Path) -> anyhow:
     spaces.extend(spawn_blocking(move || measure_disks(&config, compaction_bytes, log_bytes)).await?);
 
     let (day, before, mut found) = (node.now().as_millis() / DAY_MS, trends.clone(), Vec::new());
-    let data_disk = spaces.iter().find(|space| space.subject == DATA_DISK_SUBJECT);
-    let free_bytes = data_disk.map(|disk| disk.capacity_bytes.saturating_sub(disk.used_bytes));
+    let free_on = |subject: &str| {
+        let disk = spaces.iter().find(|space| space.subject == subject)?;
+        Some(disk.capacity_bytes.saturating_sub(disk.used_bytes))
+    };
+    let free_bytes = free_on(DATA_DISK_SUBJECT);
+    let free_upload_bytes = free_on(UPLOAD_DISK_SUBJECT);
     for space in spaces {
         let trend = trends.entry(space.subject.clone()).or_default();
         if let Some(forecast) = trend.update(day, space.used_bytes, space.capacity_bytes) {
@@ -107,6 +116,8 @@ async fn update(node: &NodeContext, trends: &mut Trends, file: &Path) -> anyhow:
 
     // The disks' histories are saved even if the store cannot be measured.
     let checked = check_final_size(node, trends, day, free_bytes).await;
+    let left_by_store = free_bytes.map(|free| free.saturating_sub(*checked.as_ref().unwrap_or(&0)));
+    check_files(node, trends, day, free_upload_bytes.or(left_by_store));
 
     // A full or failing disk has its own condition.
     if *trends != before
@@ -120,17 +131,17 @@ async fn update(node: &NodeContext, trends: &mut Trends, file: &Path) -> anyhow:
     Ok(next)
 }
 
-/// `free_bytes` is the usable space that is left on the data disk.
+/// `free_bytes` is the usable space that is left on the data disk. Returns the space that the store will still take.
 async fn check_final_size(
     node: &NodeContext,
     trends: &mut Trends,
     day: u64,
     free_bytes: Option<u64>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<u64> {
     let engine = &node.storage.engine;
     // A failed store has its own condition, and a restore would distort the day's lowest size.
     if engine.postgres().is_some() || engine.failure().is_some() || engine.is_restoring() {
-        return Ok(());
+        return Ok(0);
     }
 
     let bytes = engine.size_on_disk().await?;
@@ -147,7 +158,20 @@ async fn check_final_size(
         found.extend(forecast.disk_notice(&node.config().node.name, bytes.saturating_add(free_bytes)));
     }
     AddedTopic::STORE_SIZE.set(node, NAME, found);
-    Ok(())
+    Ok(forecast.map_or(0, |forecast| forecast.remaining_bytes()))
+}
+
+/// `free_bytes` is the space that is left for uploaded files.
+fn check_files(node: &NodeContext, trends: &mut Trends, day: u64, free_bytes: Option<u64>) {
+    let Some(bytes) = upload::stored_bytes(node).filter(|bytes| *bytes > 0) else { return };
+    let trend = trends.entry(FILES_SUBJECT.to_owned()).or_default();
+    trend.record(day, bytes);
+
+    let config = node.config();
+    let forecast = trend.growth().and_then(|growth| FinalSize::of(growth, Retention::of_files(&config)));
+    let notice =
+        forecast.zip(free_bytes).and_then(|(forecast, free)| forecast.files_notice(&config.node.name, free));
+    AddedTopic::STORE_SIZE.set(node, FILES_SUBJECT, Vec::from_iter(notice));
 }
 
 async fn check_copy_time(node: &NodeContext) -> anyhow::Result<()> {

@@ -152,9 +152,9 @@ fn rule_of(config: &Config, domain: &str, topic: Topic) -> Rule {
         }
         Topic::ChatRetention => (archive.enabled, retention()),
         Topic::RoomRetention => (archive.enabled && has_rooms, retention()),
-        Topic::OfflineRetention => (offline.enabled, Rule::days(offline.expiry_days.into())),
+        Topic::OfflineRetention => (offline.enabled, Rule::days(offline.pending_days().into())),
         Topic::OfflineQuota => (offline.enabled, Rule::Limit(offline.messages as u64)),
-        Topic::FileRetention => (upload.enabled, Rule::days(upload.expiry_days.into())),
+        Topic::FileRetention => (upload.enabled, Rule::days(config.upload_days(domain).into())),
         Topic::FileSize => (upload.enabled, Rule::Limit(upload.max_file_bytes)),
         Topic::UploadQuota => (upload.enabled, Rule::limit(upload.max_bytes_per_user)),
         Topic::TotalUploads | Topic::UploadAccess => (upload.enabled, Rule::Open),

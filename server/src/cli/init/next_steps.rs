@@ -54,7 +54,7 @@ pub(super) fn text(plan: &Plan, config: &Config, file: &Path, is_replaced: bool,
     )
 }
 
-/// A line that says how long files and messages last, since few operators expect a difference.
+/// A line that says how long files and messages last.
 fn describe_retention(config: &Config) -> String {
     if !config.upload.enabled || !config.archive.enabled {
         return String::new();
@@ -68,7 +68,7 @@ fn describe_retention(config: &Config) -> String {
     };
     format!(
         "\n   Files are kept {} (upload.expiry_days), and messages {} (archive.retention_days).",
-        period(config.upload.expiry_days),
+        period(config.upload_days("")),
         period(config.archive.retention_days),
     )
 }

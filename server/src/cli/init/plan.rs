@@ -132,7 +132,7 @@ destination = {backups}
 continuous = true
 keep = 3
 
-# Pictures and files. By default they are kept for 30 days (`expiry_days`), and messages for a year (`archive.retention_days`).
+# Pictures and files. By default they are kept as long as messages, for a year (`archive.retention_days`).
 [upload]
 enabled = true
 

@@ -14,6 +14,7 @@ use althing_base::runtime::clock;
 use althing_cluster::durable::{create_private, remove_folder};
 use althing_services::database::ensure_unused;
 use althing_services::identity::ensure_alone;
+use althing_services::rollback_copies;
 use althing_storage::{StorageError, embedded};
 
 use crate::cli::NodeOptions;
@@ -102,7 +103,7 @@ impl Rollback {
         }
 
         let time = clock::now().to_xep0082().replace(['-', ':'], "");
-        let name = format!("before-rollback-{}Z", time.split('.').next().unwrap_or_default());
+        let name = format!("{}{}Z", rollback_copies::PREFIX, time.split('.').next().unwrap_or_default());
         let mut folder = dir.join(&name);
         let mut number = 1;
         while folder.exists() {
@@ -111,6 +112,7 @@ impl Rollback {
         }
 
         create_private(&folder).with_context(|| format!("{} cannot be created", folder.display()))?;
+        rollback_copies::set_expiry(&folder, clock::now())?;
         embedded::move_store(dir, &folder)?;
         Ok(Some(folder))
     }

@@ -154,6 +154,7 @@ added! {
         1741 RotatePassword since PasswordChanges;
         1742 NotePasswordTime since PasswordChanges;
         1900 EndPendingErasure since PendingErasures;
+        1920 SweepMailbox since MailboxSweeps;
         65000 SwapSample since LargeMessages, if test;
     }
     queries {

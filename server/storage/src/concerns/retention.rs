@@ -1,15 +1,26 @@
 //! The deletion of expired messages, and of the messages of a deleted account.
 
+mod strangers;
+
+use std::time::Duration;
+
 use super::archive::{ArchiveRow, FIRST_IMPORTED};
 use super::inbox::{InboxCursor, InboxRow, waiting_after};
-use super::messages::{ARCHIVES, INBOXES, MAILBOXES, MailboxTotals, Scope};
+use super::messages::{ARCHIVES, INBOXES, MAILBOXES, MailboxTotals, Scope, text_key};
 use crate::concern::prelude::*;
 use crate::concern::within;
 use crate::keyspace::Keyspace;
 use crate::outcomes::Swept;
+use strangers::{SHARES, Share};
 
-/// `messages.rs` declares the rows.
-pub(crate) const ROWS: &[Keyspace] = &[];
+/// `messages.rs` declares the other rows.
+pub(crate) const ROWS: &[Keyspace] = &[SHARES];
+
+/// The beginning of the hint of XEP-0334, as the server writes it. Text cannot contain it, because `<` is escaped there.
+const NO_PERMANENT_STORE: &[u8] = b"<no-permanent-store";
+
+/// An inbox with overdue messages that are kept is examined at least this often.
+const MAX_REVIEW_DELAY: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// Maximum number of users that one query examines.
 const MAX_LOOK: u32 = 1_000;
@@ -140,7 +151,7 @@ impl Lookup for FindDueAmong {
     }
 }
 
-/// Deletes expired messages.
+/// Deletes expired messages, while a node does not know [`SweepMailbox`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SweepMessages {
     /// The user.
@@ -157,27 +168,52 @@ impl Apply for SweepMessages {
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Swept, Refusal> {
         Scope::of(rows, |rows| {
-            let SweepMessages { user, rules, limit } = &self;
             let mut swept = Swept::default();
-            if rows.head(user)?.is_some_and(|head| head.waiting > 0 && head.expires <= rules.now) {
-                rows.sweep_inbox(user, rules.now, *limit, &mut swept)?;
+            rows.sweep_inbox(&self, false, &mut swept)?;
+            rows.sweep_archive(&self, &mut Share::default(), &mut swept)?;
+            Ok(swept)
+        })
+    }
+}
+
+/// Deletes expired messages. In an archive that is too large, the excess of strangers goes first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SweepMailbox {
+    /// The user and the limits.
+    pub sweep: SweepMessages,
+    /// Whether a pending message that the user's archive lacks stays for as long as an archived one would.
+    pub keeps_only_copies: bool,
+}
+
+impl Apply for SweepMailbox {
+    type Outcome = Swept;
+    const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Swept, Refusal> {
+        let SweepMailbox { sweep, keeps_only_copies } = self;
+        Scope::of(rows, |rows| {
+            let mut swept = Swept::default();
+            rows.sweep_inbox(&sweep, keeps_only_copies, &mut swept)?;
+
+            // Expired messages go first, since that may be enough.
+            let before = Share::read(rows, &sweep.user)?;
+            let mut share = before;
+            let by_age =
+                SweepMessages { rules: SweepRules { archive_bytes: None, ..sweep.rules }, ..sweep.clone() };
+            rows.sweep_archive(&by_age, &mut share, &mut swept)?;
+
+            if let Some(limit_bytes) = sweep.rules.archive_bytes
+                && !swept.more
+                && rows.head(&sweep.user)?.is_some_and(|head| head.archived_bytes > limit_bytes)
+            {
+                share.delete_excess(rows, &sweep.user, limit_bytes, sweep.limit, &mut swept)?;
+                if !swept.more {
+                    rows.sweep_archive(&sweep, &mut share, &mut swept)?;
+                }
             }
-            // One more than may be deleted shows whether there are more.
-            let most = limit.saturating_sub(swept.inbox) as usize + 1;
-            let mut oldest = rows.numbered::<ArchiveRow>((&ARCHIVES, user), FIRST_IMPORTED - 1, most)?;
-            let own = rows.numbered::<ArchiveRow>((&ARCHIVES, user), 0, most)?;
-            oldest.extend(own.into_iter().filter(|(seq, _)| *seq < FIRST_IMPORTED));
-            oldest.sort_by_key(|(_, row)| row.stamp);
-            for (seq, row) in oldest {
-                if !rows.head(user)?.is_some_and(|head| head.is_archived_too_long(rules, row.stamp)) {
-                    break;
-                }
-                if swept.inbox + swept.archive >= *limit {
-                    swept.more = true;
-                    break;
-                }
-                rows.take_archived(user, seq, &row)?;
-                swept.archive += 1;
+
+            if share != before {
+                rows.put(SHARES.key(&sweep.user), &share)?;
             }
             Ok(swept)
         })
@@ -185,30 +221,93 @@ impl Apply for SweepMessages {
 }
 
 impl Scope<'_, '_, '_> {
+    /// Deletes the oldest messages. The strangers' `share` does not count towards the size limit.
+    fn sweep_archive(
+        &mut self,
+        sweep: &SweepMessages,
+        share: &mut Share,
+        swept: &mut Swept,
+    ) -> Result<(), Fault> {
+        let SweepMessages { user, rules, limit } = sweep;
+        // One more than may be deleted shows whether there are more.
+        let most = limit.saturating_sub(swept.inbox + swept.archive) as usize + 1;
+        let mut oldest = self.numbered::<ArchiveRow>((&ARCHIVES, user), FIRST_IMPORTED - 1, most)?;
+        let own = self.numbered::<ArchiveRow>((&ARCHIVES, user), 0, most)?;
+        oldest.extend(own.into_iter().filter(|(seq, _)| *seq < FIRST_IMPORTED));
+        oldest.sort_by_key(|(_, row)| row.stamp);
+
+        for (seq, row) in oldest {
+            let archive_bytes = rules.archive_bytes.map(|bytes| bytes.saturating_add(share.bytes));
+            let rules = SweepRules { archive_bytes, ..*rules };
+            if !self.head(user)?.is_some_and(|head| head.is_archived_too_long(&rules, row.stamp)) {
+                break;
+            }
+            if swept.inbox + swept.archive >= *limit {
+                swept.more = true;
+                break;
+            }
+            share.release(self, user, seq, &row)?;
+            self.take_archived(user, seq, &row)?;
+            swept.archive += 1;
+        }
+        Ok(())
+    }
+
     /// Examines the whole inbox, whose size is limited.
     fn sweep_inbox(
         &mut self,
-        user: &BareJid,
-        now: Timestamp,
-        limit: u32,
+        sweep: &SweepMessages,
+        keeps_only_copies: bool,
         swept: &mut Swept,
     ) -> Result<(), Fault> {
-        let (mut inbox, mut earliest) = (InboxCursor::after(0), Timestamp::from_millis(u64::MAX));
+        let SweepMessages { user, rules, limit } = sweep;
+        if !self.head(user)?.is_some_and(|head| head.waiting > 0 && head.expires <= rules.now) {
+            return Ok(());
+        }
+
+        let mut inbox = InboxCursor::after(0);
+        let mut earliest = Timestamp::from_millis(u64::MAX);
         while let Some((seq, row)) = inbox.next(self, user)? {
-            if row.expires > now {
+            if row.expires > rules.now {
                 earliest = earliest.min(row.expires);
-            } else if swept.inbox < limit {
-                self.take_waiting(user, seq, &row)?;
-                swept.inbox += 1;
-            } else {
+            } else if swept.inbox >= *limit {
                 swept.more = true;
                 return Ok(());
+            } else if keeps_only_copies
+                && let Some(due) = rules.next_review(row.stamp)
+                && self.is_only_copy(user, seq, &row)?
+            {
+                earliest = earliest.min(due);
+            } else {
+                self.take_waiting(user, seq, &row)?;
+                swept.inbox += 1;
             }
         }
         if let Some(head) = self.head(user)? {
             head.expires = earliest;
         }
         Ok(())
+    }
+
+    /// Whether the user could not get this message anywhere else, and its sender has not asked to keep it only briefly.
+    fn is_only_copy(&self, user: &BareJid, seq: u64, row: &InboxRow) -> Result<bool, Fault> {
+        if row.is_receipt() || row.is_event() || self.has(&ARCHIVES.numbered(user, seq))? {
+            return Ok(false);
+        }
+        let Some(text) = self.get(&text_key(row.id))? else { return Ok(false) };
+        Ok(!text.windows(NO_PERMANENT_STORE.len()).any(|window| window == NO_PERMANENT_STORE))
+    }
+}
+
+impl SweepRules {
+    /// When to look again at a message with this time, if it is within the retention. The retention may be lowered meanwhile.
+    fn next_review(&self, stamp: Timestamp) -> Option<Timestamp> {
+        let left = match self.archive_before {
+            Some(before) if stamp < before => return None,
+            Some(before) => stamp.since(before) + Duration::from_millis(1),
+            None => MAX_REVIEW_DELAY,
+        };
+        Some(self.now.after(left.min(MAX_REVIEW_DELAY)))
     }
 }
 
@@ -234,38 +333,4 @@ pub(crate) fn take_messages(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<boo
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::conformance::messages::{JULIET, ROMEO, message};
-    use crate::conformance::{jid, on_every_backend, with_users};
-    use crate::tagged::assert_golden;
-    use crate::{Query, Storage};
-
-    fn rules(archive_bytes: Option<u64>) -> SweepRules {
-        SweepRules { now: Timestamp::from_millis(0), archive_before: None, archive_bytes }
-    }
-
-    on_every_backend!(mailboxes_are_listed_and_examined_separately,);
-
-    async fn mailboxes_are_listed_and_examined_separately(storage: Storage) {
-        with_users(&storage).await;
-        storage.store_message(message(1, 0)).await.unwrap();
-        let list =
-            |after, limit| storage.ask(ListMailboxes { domain: "example.com".to_owned(), after, limit });
-        assert_eq!(list(None, 1).await, Ok(Page { rows: vec![jid(JULIET)], more: true }));
-        assert_eq!(list(Some(jid(JULIET)), 9).await, Ok(Page { rows: vec![jid(ROMEO)], more: false }));
-        for (limit, due) in [(None, Vec::new()), (Some(1), vec![jid(ROMEO)])] {
-            let users = vec![jid("nobody@example.com"), jid(ROMEO)];
-            assert_eq!(storage.ask(FindDueAmong { users, rules: rules(limit) }).await, Ok(due));
-        }
-    }
-
-    #[test]
-    fn encodings_stay() {
-        let queries: [(&str, Query); 2] = [
-            ("003a01640009", ListMailboxes { domain: "d".to_owned(), after: None, limit: 9 }.into()),
-            ("003b01036a4064000000", FindDueAmong { users: vec![jid("j@d")], rules: rules(None) }.into()),
-        ];
-        assert_golden!(Query, queries);
-    }
-}
+mod tests;

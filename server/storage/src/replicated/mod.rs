@@ -54,7 +54,7 @@
 //! - `MoveToInbox` puts the message into the inbox again, even if it was received since.
 //! - `PurgeInbox` and `PurgeArchived` also remove messages that arrived since.
 //! - `RecordDevice` and `SetArchivePreferences` write the same data again.
-//! - `SweepMessages` deletes further expired messages.
+//! - `SweepMessages` and `SweepMailbox` delete further expired messages.
 //! - `StoreStreamMessage` leaves the number of handled stanzas unchanged. A message with the same position in its stream is
 //!   not stored again, even if it was deleted since. Otherwise it has the effect of `StoreMessage`.
 //! - `StoreOfflineMessage`, `StoreReceipt` and `StoreDeduplicated` have the effect of one of these two.

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
-use althing_proto::time::Timestamp;
 use althing_storage::{GetAccountStatus, ListDeletions, StorageError};
 
 use super::{ARCHIVE, EXTENSION, Export, PAGE_BYTES, PIE, Stage};
@@ -47,8 +46,6 @@ struct Cursor {
     stage: Stage,
     /// The number of open elements.
     depth: usize,
-    /// The time of the earliest message to export.
-    start: Option<Timestamp>,
 }
 
 impl Cursor {
@@ -97,7 +94,7 @@ pub(crate) fn write_page(
     time: Duration,
 ) -> anyhow::Result<PersonalPage> {
     // A release that changes `Cursor` or `Stage` must change this label.
-    let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), b"export cursors 1");
+    let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), b"export cursors 2");
     let key = UnboundKey::new(&CHACHA20_POLY1305, key.as_ref()).map_err(anyhow::Error::msg)?;
     let (key, began, mut xml) = (LessSafeKey::new(key), Instant::now(), Vec::new());
     let unknown = || StorageError::UnknownUser { user: user.clone() };
@@ -105,8 +102,8 @@ pub(crate) fn write_page(
     let mut export = Export { is_personal: true, ..Export::new(store, &mut xml) };
     let mut stage = if let Some(text) = after {
         let cursor = Cursor::open(text, &key).filter(|it| it.user == *user && it.holder == holder);
-        let Cursor { stage, depth, start, .. } = cursor.ok_or(InvalidCursor)?;
-        (export.out.open, export.period.start) = (open_elements(&stage, depth), start);
+        let Cursor { stage, depth, .. } = cursor.ok_or(InvalidCursor)?;
+        export.out.open = open_elements(&stage, depth);
         export.continue_user(user, stage)?
     } else {
         let standing = export.store.ask(GetAccountStatus { user: user.clone() })?.ok_or_else(unknown)?;
@@ -122,12 +119,12 @@ pub(crate) fn write_page(
     {
         return Err(unknown().into());
     }
-    let (depth, start) = (export.out.open.len(), export.period.start);
+    let depth = export.out.open.len();
     let next = if matches!(stage, Stage::Done) {
         (0..depth).try_for_each(|_| export.out.end())?;
         None
     } else {
-        Some(Cursor { user: user.clone(), holder, stage, depth, start }.seal(&key)?)
+        Some(Cursor { user: user.clone(), holder, stage, depth }.seal(&key)?)
     };
     export.out.file.flush()?;
     drop(export);

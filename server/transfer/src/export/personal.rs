@@ -7,12 +7,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 
+use althing_modules::rooms::erasure::OccupantIds;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 use althing_services::backup::partial::PartialFile;
-use althing_storage::{GetAccount, GetImportState, ImportState, Upload, UploadId};
+use althing_storage::{
+    GetAccount, GetImportState, GetTokenHistory, ImportState, RoomMessage, Upload, UploadId,
+};
 
 use super::{EXTENSION, Export, Selection, Stage, write_all};
 use crate::store::Store;
@@ -35,15 +39,72 @@ impl UploadedFile {
     }
 }
 
+/// The time in which the name has been the user's.
+#[derive(Clone, Copy)]
+pub(super) struct Holding {
+    /// All messages from this time on are the user's.
+    since: Option<Timestamp>,
+    /// The last deletion of an account with the name.
+    deleted_at: Option<Timestamp>,
+}
+
+/// Tells the user's messages in a room from those of an earlier holder of the name.
+pub(super) struct Author<'u> {
+    pub(super) user: &'u BareJid,
+    holding: Holding,
+    /// The user's ids in the room, if an import may have attributed earlier messages to the user.
+    imported_ids: Option<OccupantIds>,
+}
+
+impl Author<'_> {
+    /// No earlier message can be the user's.
+    pub(super) fn start(&self) -> Option<Timestamp> {
+        let Holding { since, deleted_at } = self.holding;
+        if self.imported_ids.is_some() { deleted_at.min(since) } else { since }
+    }
+
+    pub(super) fn has_written(&self, message: &RoomMessage) -> bool {
+        Some(message.archived.stamp) >= self.holding.since
+            || self
+                .imported_ids
+                .as_ref()
+                .is_some_and(|ids| ids.has_imported(message, self.holding.deleted_at))
+    }
+}
+
 impl Export<'_, '_> {
-    /// Finds the next room to search. Messages from before the account are of an earlier holder of its name, unless it was imported.
-    pub(super) fn choose_room(&mut self, user: &BareJid, after: Option<BareJid>) -> anyhow::Result<Stage> {
-        if after.is_none() {
-            let state = self.store.ask(GetImportState { owner: user.clone(), is_room: false })?;
-            let account = self.store.ask(GetAccount { user: user.clone() })?;
-            let created = account.filter(|_| state != ImportState::Imported).map(|account| account.created);
-            self.period.start = self.period.start.max(created);
+    fn author<'u>(&mut self, user: &'u BareJid, room: &BareJid) -> anyhow::Result<Author<'u>> {
+        let holding = match self.holding {
+            Some(holding) => holding,
+            None => self.read_holding(user)?,
+        };
+        self.holding = Some(holding);
+
+        let mut imported_ids = None;
+        if self.store.ask(GetImportState { owner: room.clone(), is_room: true })? == ImportState::Imported {
+            imported_ids =
+                self.store.room_settings(room)?.map(|settings| OccupantIds::new(settings.secret, user));
         }
+        Ok(Author { user, holding, imported_ids })
+    }
+
+    fn read_holding(&mut self, user: &BareJid) -> anyhow::Result<Holding> {
+        let mut deleted_at = None;
+        if self.store.server.has_deleted_names()? {
+            deleted_at = self.store.ask(GetTokenHistory { user: user.clone() })?.deletion.map(|it| it.time);
+        }
+
+        // An imported account is older than its creation here.
+        let state = self.store.ask(GetImportState { owner: user.clone(), is_room: false })?;
+        if state == ImportState::Imported {
+            return Ok(Holding { since: deleted_at, deleted_at });
+        }
+        let account = self.store.ask(GetAccount { user: user.clone() })?;
+        Ok(Holding { since: account.map(|account| account.created), deleted_at })
+    }
+
+    /// Finds the next room to search.
+    pub(super) fn choose_room(&mut self, after: Option<BareJid>) -> anyhow::Result<Stage> {
         let next = self.next_room(after)?;
         Ok(next.map_or(Stage::Files { after: None }, |room| Stage::Room { room, after: None }))
     }
@@ -55,8 +116,10 @@ impl Export<'_, '_> {
         room: BareJid,
         after: Option<StanzaId>,
     ) -> anyhow::Result<Stage> {
-        let after =
-            self.room_archive(&room, Some(user), after).with_context(|| format!("cannot export {room}"))?;
+        let author = self.author(user, &room)?;
+        let after = self
+            .room_archive(&room, Some(&author), after)
+            .with_context(|| format!("cannot export {room}"))?;
         Ok(if after.is_some() { Stage::Room { room, after } } else { Stage::NextRoom { after: Some(room) } })
     }
 

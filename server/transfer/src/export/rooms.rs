@@ -20,6 +20,7 @@ use althing_storage::{
     ReadRoomRows, RoomPart,
 };
 
+use super::personal::Author;
 use super::{ARCHIVE, EXTENSION, Export, result, stored};
 
 /// A member's subscription (MucSub). Its nickname is the member's.
@@ -76,7 +77,7 @@ impl Export<'_, '_> {
         else {
             return Ok(false);
         };
-        if is_moved && !settings.is_persistent {
+        if self.domain.is_some() && !settings.is_persistent {
             self.store.note(format_args!("not exported: the temporary room {room}"));
             return Ok(true);
         }
@@ -125,15 +126,19 @@ impl Export<'_, '_> {
     pub(super) fn room_archive(
         &mut self,
         room: &BareJid,
-        author: Option<&BareJid>,
+        author: Option<&Author<'_>>,
         after: Option<StanzaId>,
     ) -> anyhow::Result<Option<StanzaId>> {
-        let with = author.cloned().map(Into::into);
-        let query = ArchiveQuery { with, after: Vec::from_iter(after), ..self.period.clone() };
+        let with = author.map(|author| author.user.clone().into());
+        let start = self.period.start.max(author.and_then(Author::start));
+        let query = ArchiveQuery { with, start, after: Vec::from_iter(after), ..self.period.clone() };
         // An unknown id belongs to a message that has expired meanwhile, together with all earlier ones.
-        let Ok(page) = self.store.ask(ReadRoomArchive { room: room.clone(), query })? else {
+        let Ok(mut page) = self.store.ask(ReadRoomArchive { room: room.clone(), query })? else {
             return self.room_archive(room, author, None);
         };
+        let last = page.looked.or(page.messages.last().map(|message| message.archived.id));
+        page.messages.retain(|message| author.is_none_or(|author| author.has_written(message)));
+
         // A personal export names only the rooms in which the user has written.
         if !page.messages.is_empty() && !self.out.open.contains(&("room", EXTENSION)) {
             self.out.start("room", EXTENSION, &[("jid", room.as_str())])?;
@@ -148,7 +153,6 @@ impl Export<'_, '_> {
             self.out.child_of("archive", ARCHIVE, &element)?;
         }
         (self.progress)(&|| format!("{}, at {room}", self.counts));
-        let last = page.looked.or(page.messages.last().map(|message| message.archived.id));
         if last.is_some() && !page.complete {
             return Ok(last);
         }

@@ -240,7 +240,6 @@ impl<'a> Loader<'a> {
             || (affiliation_of(&current, &domain) == Affiliation::Outcast
                 && affiliation_of(&earlier, &domain) != Affiliation::Outcast);
         let refusal = match self.store.room_settings(room)? {
-            None if !settings.is_persistent => "this temporary room has ended",
             None => "this room does not exist: `althing restore --room` brings it back",
             Some(here) if here.secret != settings.secret => "another room has this address now",
             Some(_) if affiliation >= Affiliation::Member => {

@@ -369,6 +369,7 @@ pub const OTHER_JOBS: &[(&str, &str)] = &[
     ("source_sessions", "ends sessions, and deletes the push registrations of a few leavers"),
     ("undelivered_events", "deletes nothing"),
     ("unserved_domains", "deletes nothing"),
+    ("upload_checksums", "only renames damaged files"),
     ("upload_directory", "deletes nothing"),
     ("upload_expiry_setting", "deletes nothing"),
 ];

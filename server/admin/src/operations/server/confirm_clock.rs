@@ -51,7 +51,7 @@ impl Operation for ConfirmClock {
         if time.since(noon).max(noon.since(time)) > MAX_DISTANCE_FROM_NOON {
             return Err(conflict(&self.date));
         }
-        if !althing_services::clock::confirm(call.node) {
+        if !althing_services::clock::confirm(call.node).await {
             return Err(conflict("the cluster's time"));
         }
         tracing::info!("clock confirmed by {}", call.caller.role);

@@ -7,11 +7,13 @@ use althing_cluster::routes::BindIndex;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 use althing_storage::{AccountId, RoomMessage};
 
 use super::{Room, Settings};
+use crate::archive::results::archived_id;
 
 /// The occupant ids that one room gives to the holders of one address.
 ///
@@ -23,6 +25,22 @@ pub struct OccupantIds {
 }
 
 impl OccupantIds {
+    /// The ids of `user` in the room with this secret.
+    #[must_use]
+    pub fn new(secret: [u8; 32], user: &BareJid) -> Self {
+        OccupantIds { secret, user: user.clone() }
+    }
+
+    /// Whether an import has attributed the message to this address, and it belongs to the current holder. The import knew no
+    /// account, so the message does unless it is from before the last deletion of the name.
+    #[must_use]
+    pub fn has_imported(&self, message: &RoomMessage, deleted_at: Option<Timestamp>) -> bool {
+        message.author.as_ref() == Some(&self.user)
+            && deleted_at.is_none_or(|deleted_at| message.archived.stamp > deleted_at)
+            && is_imported(message)
+            && author_id(message) == Some(self.of(AccountId::default()).to_string())
+    }
+
     /// The id of one account. Remote users, and accounts of earlier releases, have the default account id.
     pub(crate) fn of(&self, account: AccountId) -> StanzaId {
         let user = self.user.as_str().as_bytes();
@@ -67,9 +85,16 @@ pub(crate) fn author_id(message: &RoomMessage) -> Option<String> {
     Some(stanza.element().get_child("occupant-id", ns::OCCUPANT_ID)?.attr("id")?.to_owned())
 }
 
+/// Whether a stored message has the id that it had on another server.
+pub(crate) fn is_imported(message: &RoomMessage) -> bool {
+    let stanza = own_xml::read_stanza(&message.archived.xml);
+    archived_id(message.archived.id, stanza.as_ref().map(|stanza| stanza.element()))
+        != message.archived.id.to_string()
+}
+
 impl Settings {
     pub(crate) fn occupant_ids(&self, user: &BareJid) -> OccupantIds {
-        OccupantIds { secret: self.secret, user: user.clone() }
+        OccupantIds::new(self.secret, user)
     }
 }
 

@@ -16,6 +16,7 @@ use althing_storage::{RoomChange, RoomTombstone};
 
 use super::applications::form_in;
 use super::messages::Subject;
+use super::non_posts::NonPosts;
 use super::occupants::Cause;
 use super::rights::{AffiliationChange, Membership, check_reason, reason_in};
 use super::{Handled, Requester, Room, Sender, bad_request, not_found, require, text_element};
@@ -52,6 +53,11 @@ pub(crate) struct Settings {
     /// The digest of the password that an import has set. A later import replaces only that password.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) imported_password: Option<u64>,
+    /// Whether the room is persistent only by the built-in default, and so ends once it has nothing to lose.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) ends_when_unused: bool,
+    #[serde(skip_serializing_if = "NonPosts::is_empty")]
+    pub(super) non_posts: NonPosts,
 }
 
 impl Settings {
@@ -185,6 +191,7 @@ impl Room {
             return Err(StanzaError::new(StanzaCondition::NotAllowed, text));
         }
         self.begin(Some(owner.clone()))?;
+        self.settings.ends_when_unused = self.facts.config.extensions().rooms.default_persistent.is_none();
         self.draft
             .changes
             .push(RoomChange::Created { by: owner.clone(), limit: is_limited.then_some(limit) });
@@ -279,6 +286,7 @@ impl Room {
                 // Before the options, so that new admins stay in a room that becomes members-only.
                 let actor = self.nicks.get(&sender.jid).cloned();
                 self.change_affiliations(&changes, actor.as_deref())?;
+                self.settings.ends_when_unused &= form.field(&format!("{PREFIX}persistentroom")).is_none();
                 self.configure(options);
             }
         }
@@ -354,8 +362,16 @@ impl Room {
                 Phase::Open => {
                     !self.settings.options.is_persistent && self.subscribers.is_empty()
                         || self.settings.needs_members() && self.members.values().all(Membership::is_banned)
+                        || self.settings.ends_when_unused && self.is_unused()
                 }
             }
+    }
+
+    /// Whether the room has no history, no subscribers, and no affiliation but its creator's.
+    fn is_unused(&self) -> bool {
+        self.head.messages.is_empty()
+            && self.subscribers.is_empty()
+            && self.members.keys().all(|user| Some(user) == self.settings.creator.as_ref())
     }
 
     /// Deletes an affiliation of an abandoned room, or else the rest.
@@ -379,7 +395,15 @@ impl Room {
 
     /// Makes the change of an operator. Only the text of the error reaches the sender, so it names the condition too.
     pub(crate) fn apply_change(&mut self, change: Change) -> Handled {
-        self.make_change(change).map_err(with_condition)
+        let is_configured = match &change {
+            Change::Create { .. } | Change::Configure(_) => true,
+            Change::Update(update) | Change::UpdateWithNick(update, _) => !update.options.is_empty(),
+            _ => false,
+        };
+        self.make_change(change).map_err(with_condition)?;
+        // An operator expects a room to stay after configuring it.
+        self.settings.ends_when_unused &= !is_configured;
+        Ok(())
     }
 
     /// As [`Self::apply_change`].

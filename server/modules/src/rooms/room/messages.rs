@@ -239,7 +239,10 @@ impl Room {
         let is_wanted = self.is_archived() || is_history && self.history_limit() > 0;
         // Moderators can retract only what is stored, so a room that is open to everybody ignores the hints of XEP-0334.
         let is_required = is_history && self.is_logged() || new_subject(&element).is_some();
-        let is_stored = is_wanted && (is_required || is_archived_in_room(&element));
+        let is_post = element.has_child("body", ns::CLIENT) || new_subject(&element).is_some();
+        let limit = self.facts.config.rooms.archive_messages;
+        let has_space = is_post || is_history || self.settings.non_posts.count() < limit;
+        let is_stored = is_wanted && has_space && (is_required || is_archived_in_room(&element));
         let id = match is_stored {
             true => RoomMessage::id_for(self.head.messages.end, self.unique_id().as_bytes()),
             false => self.unique_id(),
@@ -275,6 +278,9 @@ impl Room {
         let stamp = self.last_stamp.map_or(self.facts.now, |last| last.max(self.facts.now));
         self.last_stamp = Some(stamp);
         self.head.oldest_message.get_or_insert(stamp);
+        if !is_post {
+            self.settings.non_posts.add(self.head.messages.end, limit);
+        }
         self.head.messages.end += 1;
         let (archived, author) =
             (ArchivedMessage { id, stamp, xml, retracted: false }, author.map(|author| author.user.clone()));
@@ -354,7 +360,9 @@ impl Room {
         // Not `is_archived`: an operator who turns archives off for a while does not delete them.
         let end = self.head.messages.end;
         let first = match self.settings.options.is_archived {
-            true => end.saturating_sub(self.facts.config.rooms.archive_messages),
+            true => {
+                end.saturating_sub(self.facts.config.rooms.archive_messages + self.settings.non_posts.count())
+            }
             // By the history and not by a count, which would include the markers between its messages.
             false => self
                 .history
@@ -371,6 +379,7 @@ impl Room {
     pub(super) fn remove_messages_before(&mut self, number: u64) {
         self.head.messages.start = self.head.messages.start.max(number);
         self.history.retain(|message| message.number() >= number);
+        self.settings.non_posts.remove_before(if self.head.messages.is_empty() { u64::MAX } else { number });
         self.head.oldest_message.take_if(|_| self.head.messages.is_empty());
     }
 

@@ -40,7 +40,8 @@ impl Room {
                 .set(name!("id"), message.archived.id.to_string())
                 .append(Element::bare("retract", ns::RETRACTION))
                 .append_all(reason.map(|reason| text_element("reason", ns::MODERATION, reason)));
-            incoming.found.retracted = Some(Retracted { message, versions: Vec::new() });
+            incoming.found.retracted =
+                Some(Retracted { message, versions: Vec::new(), author_deleted_at: None });
             self.moderate(&incoming, &moderation.build())?;
             if self.is_step_full() {
                 break;

@@ -8,6 +8,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, Stanza, StanzaCondition};
 use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 use althing_storage::{RoomChange, RoomMessage};
@@ -16,6 +17,7 @@ use super::rights::reason_in;
 use super::{
     Handled, Incoming, MAX_ID_BYTES, Room, bad_request, filtered, limit_size, require, text_element,
 };
+use crate::upload::RemovedMessage;
 
 /// XEP-0422, which XEP-0425 used before version 0.3.
 pub(super) const FASTENING: &str = "urn:xmpp:fasten:0";
@@ -26,6 +28,8 @@ pub(crate) struct Retracted {
     pub(crate) message: RoomMessage,
     /// Its corrections, and the message that it corrects.
     pub(crate) versions: Vec<RoomMessage>,
+    /// For an imported message: when an account with its author's name was last deleted.
+    pub(crate) author_deleted_at: Option<Timestamp>,
 }
 
 /// The id of the message that a stanza to a room retracts.
@@ -74,10 +78,15 @@ impl Room {
     }
 
     /// Whether the sender can retract a message.
-    pub(crate) fn may_retract(&self, incoming: &Incoming<'_>, message: &RoomMessage) -> bool {
+    pub(crate) fn may_retract(&self, incoming: &Incoming<'_>, retracted: &Retracted) -> bool {
+        let Retracted { message, author_deleted_at, .. } = retracted;
+        let user = &incoming.sender.user;
         match incoming.stanza.kind() {
             Kind::Iq(_) => self.is_moderator(&incoming.sender),
-            _ => self.is_author(&incoming.sender.user, message),
+            _ => {
+                self.is_author(user, message)
+                    || self.settings.occupant_ids(user).has_imported(message, *author_deleted_at)
+            }
         }
     }
 
@@ -90,7 +99,7 @@ impl Room {
     /// lost its subject.
     pub(super) fn retract_own(&mut self, incoming: &Incoming<'_>) -> Handled<bool> {
         let Some(retracted) = self.retracted(incoming) else { return Ok(false) };
-        let is_author = self.may_retract(incoming, &retracted.message);
+        let is_author = self.may_retract(incoming, retracted);
         require(is_author, StanzaCondition::Forbidden, "only its author can retract a message")?;
         // Each version gets a copy of the id.
         limit_size("the id of a retraction", incoming.stanza.id().map_or(0, str::len), MAX_ID_BYTES)?;
@@ -164,6 +173,11 @@ impl Room {
                 own_xml::read_stanza(&message.archived.xml).filter(|_| !message.archived.retracted);
             let Some(original) = original else { continue };
             has_lost_subject |= self.retract_subject(original.element(), message.author.as_ref());
+            if let Some(author) = message.author.clone() {
+                let original = message.archived.clone();
+                self.draft.removed.push(RemovedMessage { author, room: Some(self.jid.clone()), original });
+            }
+
             let mut tombstone = RoomMessage { is_history: false, ..message.clone() };
             tombstone.archived.retracted = true;
             tombstone.archived.xml = tombstone_of(&original, &self.jid, marks);

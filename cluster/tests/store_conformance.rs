@@ -164,7 +164,7 @@ async fn victim() {
     let mut log = open(Path::new(&dir));
     let mut out = io::stdout();
     let first = log.get_log_state().await.unwrap().last_log_id.map_or(0, |last| last.index + 1);
-    for index in first.. {
+    for index in first..=u64::MAX {
         // The third process is killed at about the time of its conversion.
         if index == first.max(110) {
             let converter = log.converter();

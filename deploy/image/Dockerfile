@@ -2,7 +2,7 @@
 #
 #   docker build --file deploy/image/Dockerfile .    compiles in a container, as compose.yaml does
 #   deploy/image/build                               skips the first stage, and takes a binary from this machine
-FROM docker.io/library/rust:1.95-bookworm AS compile
+FROM docker.io/library/rust:1.100-bookworm AS compile
 
 # `dist` gives a somewhat faster server, but needs much more time and memory to build.
 ARG PROFILE=release

@@ -71,7 +71,7 @@ async fn measure(name: &str, size: u64, work: impl AsyncFnOnce(&Storage)) {
     let chat = async {
         // The messages do not wait for each other, so a long wait counts for all that arrive during it.
         let mut interval = tokio::time::interval(INTERVAL);
-        for number in 0.. {
+        for number in 0..=u64::MAX {
             let due = interval.tick().await;
             let storing = storage.store_message(message(number, "nurse", "peter"));
             others.push(tokio::spawn(async move { storing.await.map(|_| due.elapsed()) }));

@@ -9,7 +9,7 @@ test-comparison: $(SERVER) $(VENV)/.installed ## compare what clients receive fr
 test-comparison-migrated: $(SERVER) $(VENV)/.installed ## compare Prosody and ejabberd each with the Althing that init --from makes of it (root); PEER, ONLY
 	$(WITH_HARNESS) tests/interop/comparison/migrated.py $(if $(PEER),--peer $(PEER)) $(ONLY) $(OPTIONS)
 
-test-web: server/web/node_modules/.package-lock.json ## check the browser library and web chat with ESLint, tsc, unit tests and Vite (Node 20)
+test-web: server/web/node_modules/.package-lock.json ## check the browser library and web chat with ESLint, tsc, unit tests and Vite (Node 26)
 	cd server/web && npm run --silent lint && npm test --silent
 
 test-web-library: $(SERVER) $(VENV)/.installed ## test the browser library in Chromium, with a failing node (root; installs it)

@@ -4,7 +4,7 @@ description: Installs the Rust toolchain for all later steps.
 inputs:
   toolchain:
     description: The version. It is pinned here, because the new lints of a Rust release would fail unrelated changes.
-    default: 1.95.0
+    default: 1.100.1
 
 runs:
   using: composite

@@ -1,6 +1,6 @@
 //! Forms: their token, the equivalent command, and the question before what cannot be undone.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::visit::Visit;
 use crate::{permissions, ui};
@@ -11,7 +11,7 @@ pub(crate) struct Form {
     action: &'static str,
     label: String,
     hidden: Vec<(String, String)>,
-    fields: Markup,
+    fields: Html,
     command: String,
     options: Vec<&'static str>,
     question: Option<String>,
@@ -29,7 +29,7 @@ impl Form {
         self
     }
 
-    pub(crate) fn fields(self, fields: Markup) -> Self {
+    pub(crate) fn fields(self, fields: Html) -> Self {
         Form { fields, ..self }
     }
 
@@ -62,12 +62,12 @@ impl Form {
     }
 
     /// The form in a card of its own.
-    pub(crate) fn card(&self, visit: &Visit, title: &str) -> Markup {
+    pub(crate) fn card(&self, visit: &Visit, title: &str) -> Html {
         html! { @if self.is_offered(visit) { (ui::card(title, self.render(visit, false))) } }
     }
 
     /// A button that opens the form.
-    pub(crate) fn dialog(&self, visit: &Visit) -> Markup {
+    pub(crate) fn dialog(&self, visit: &Visit) -> Html {
         html! {
             @if self.is_offered(visit) {
                 button.quiet.danger[self.question.is_some()] type="button" aria-haspopup="dialog" { (self.label) }
@@ -77,12 +77,12 @@ impl Form {
     }
 
     /// The form as a part of the page.
-    pub(crate) fn inline(&self, visit: &Visit) -> Markup {
+    pub(crate) fn inline(&self, visit: &Visit) -> Html {
         html! { @if self.is_offered(visit) { (self.render(visit, false)) } }
     }
 
     /// A button that acts at once, unless there is a question.
-    pub(crate) fn button(&self, visit: &Visit) -> Markup {
+    pub(crate) fn button(&self, visit: &Visit) -> Html {
         if self.question.is_some() || !self.is_offered(visit) {
             return self.dialog(visit);
         }
@@ -97,14 +97,14 @@ impl Form {
         }
     }
 
-    fn hidden_fields(&self, visit: &Visit) -> Markup {
+    fn hidden_fields(&self, visit: &Visit) -> Html {
         html! {
             input type="hidden" name="token" value=(visit.session.token());
             @for (name, value) in &self.hidden { input type="hidden" name=(name) value=(value); }
         }
     }
 
-    fn render(&self, visit: &Visit, is_dialog: bool) -> Markup {
+    fn render(&self, visit: &Visit, is_dialog: bool) -> Html {
         // A browser that restored earlier input into a reloaded form would make it look like an edit.
         html! {
             form method="post" action=(self.action) autocomplete="off" {
@@ -126,7 +126,7 @@ impl Form {
         }
     }
 
-    fn render_command(&self, command: &str) -> Markup {
+    fn render_command(&self, command: &str) -> Html {
         let is_name =
             |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_lowercase() || c == '_');
         let mut parts = command.split('{');

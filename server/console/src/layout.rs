@@ -1,6 +1,6 @@
 //! The frame of all pages.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use althing_base::config::ConsoleRole;
 
@@ -11,7 +11,7 @@ use crate::router::HOME;
 use crate::ui::{self, Tone};
 use crate::visit::Visit;
 
-fn document(title: &str, body: &Markup) -> Markup {
+fn document(title: &str, body: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -37,17 +37,17 @@ fn title_of(role: ConsoleRole) -> &'static str {
     }
 }
 
-fn brand() -> Markup {
+fn brand() -> Html {
     html! { a.brand href=(HOME) { img src=(ICON_PATH) alt="" width="28" height="28"; "Althing" } }
 }
 
 /// A page for a visitor without a session. It says nothing about the server.
-pub(crate) fn bare(title: &str, body: &Markup) -> Markup {
+pub(crate) fn bare(title: &str, body: &Html) -> Html {
     document(title, &html! { main.bare { (brand()) section.card { h1 { (title) } (body) } } })
 }
 
 /// A page with the navigation, in which the section with the path `current` is marked.
-pub(crate) fn full(visit: &Visit, current: &str, title: &str, actions: &Markup, body: &Markup) -> Markup {
+pub(crate) fn full(visit: &Visit, current: &str, title: &str, actions: &Html, body: &Html) -> Html {
     let notice = visit.fields.get("done");
     let has_notice = !notice.is_empty() && visit.session.seal(notice) == visit.fields.get("seal");
     let name = visit.node.config().node.name.clone();

@@ -26,7 +26,7 @@ use althing_engine::core::context::NodeContext;
 mod prelude {
     pub(crate) use althing_admin::operations::Error;
     pub(crate) use althing_admin::operations::values::Limit;
-    pub(crate) use maud::{Markup, html};
+    pub(crate) use maud::{Html, html};
 
     pub(crate) use crate::form::Form;
     pub(crate) use crate::permissions::{ALL, READ_SERVER};

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::time::timeout;
 use tracing::{debug, info};
 
@@ -35,7 +35,7 @@ const SESSIONS_PER_ACCOUNT: Rate = Rate::per_hour(4, 20);
 static NEW_SESSIONS: LazyLock<Limiter> = LazyLock::new(Limiter::default);
 
 /// The page. A link needs a click, so that a program that fetches a preview does not use it up.
-pub(crate) fn page(node: &NodeContext, link: &str, error: Option<&Error>) -> Markup {
+pub(crate) fn page(node: &NodeContext, link: &str, error: Option<&Error>) -> Html {
     let config = node.config();
     let providers = &config.extensions().sources.oidc;
     let form = html! {

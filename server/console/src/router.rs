@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tracing::{Instrument as _, info_span};
 
 use althing_admin::api::read_body;
@@ -194,7 +194,7 @@ fn show(visit: &Visit, section: &str, answer: Answer) -> Response<Bytes> {
             let body = ui::failure(&error);
             page(
                 status_of(&error),
-                layout::full(visit, section, "That did not work", &Markup::default(), &body),
+                layout::full(visit, section, "That did not work", &Html::default(), &body),
             )
         }
     }
@@ -212,12 +212,12 @@ pub(crate) fn with(mut response: Response<Bytes>, name: HeaderName, value: &str)
     response
 }
 
-pub(crate) fn page(status: StatusCode, markup: Markup) -> Response<Bytes> {
+pub(crate) fn page(status: StatusCode, markup: Html) -> Response<Bytes> {
     let mut response = Response::new(Bytes::from(markup.into_string()));
     *response.status_mut() = status;
     with(response, header::CONTENT_TYPE, "text/html; charset=utf-8")
 }
 
 pub(crate) fn redirect(location: &str) -> Response<Bytes> {
-    with(page(StatusCode::SEE_OTHER, Markup::default()), header::LOCATION, location)
+    with(page(StatusCode::SEE_OTHER, Html::default()), header::LOCATION, location)
 }

@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use maud::Markup;
+use maud::Html;
 use tokio::time::timeout;
 
 use althing_admin::operations::{AnyOperation, AnyOutput, Error, ErrorKind, Operation, Operations};
@@ -131,17 +131,17 @@ pub(crate) type Answer = Result<Reply, Error>;
 
 /// The next thing that the browser shows.
 pub(crate) enum Reply {
-    Page { title: String, actions: Markup, body: Markup },
+    Page { title: String, actions: Html, body: Html },
     Done { location: String, notice: String },
 }
 
 impl Reply {
-    pub(crate) fn page(title: impl AsRef<str>, body: Markup) -> Self {
-        Reply::Page { title: title.as_ref().to_owned(), actions: Markup::default(), body }
+    pub(crate) fn page(title: impl AsRef<str>, body: Html) -> Self {
+        Reply::Page { title: title.as_ref().to_owned(), actions: Html::default(), body }
     }
 
     /// Adds buttons beside the title of a page.
-    pub(crate) fn actions(self, actions: Markup) -> Self {
+    pub(crate) fn actions(self, actions: Html) -> Self {
         match self {
             Reply::Page { title, body, .. } => Reply::Page { title, actions, body },
             done @ Reply::Done { .. } => done,

@@ -104,8 +104,7 @@ pub const ADMIN_POSITION: usize = Position::commands as usize + 1;
 
 /// Returns the beginning of a text: at most `most` bytes, and only whole characters.
 fn truncate_to_bytes(text: &str, most: usize) -> &str {
-    let end = (0..=text.len().min(most)).rev().find(|end| text.is_char_boundary(*end));
-    &text[..end.unwrap_or(0)]
+    &text[..text.floor_char_boundary(most)]
 }
 
 /// Whether rooms and the upload service may answer in the legacy namespaces of XEP-0313 and XEP-0363.

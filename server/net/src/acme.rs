@@ -4,7 +4,6 @@
 //! The answer comes from the store, so the authority may reach any node. The host of the request does not count, because a
 //! proxy may have replaced it.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,7 +73,7 @@ pub(super) async fn serve(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr) 
             if let Some(redirect) = redirect {
                 return Ok(redirect.map(Full::new));
             }
-            Ok::<_, Infallible>(answer(&node, token, peer).await)
+            Ok::<_, !>(answer(&node, token, peer).await)
         }
     });
     let connection = http1::Builder::new()

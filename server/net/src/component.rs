@@ -543,8 +543,7 @@ impl<W: AsyncWrite + Send + Sync + Unpin + 'static> External<W> {
                     return Err(Ending::LeaseLost);
                 }
                 self.write_some(self.stall).await.map_err(|error| self.broken(&error))?;
-                while self.ends.front().is_some_and(|end| *end <= self.written) {
-                    self.ends.pop_front();
+                while self.ends.pop_front_if(|end| *end <= self.written).is_some() {
                     if let Some(QueuedStanza { stanza, .. }) = items.pop_front() {
                         debug!(stop = "stream.component", direction = "out", id = stanza.id(), jid = %self.handle.jid);
                         node.metrics.component_stanza(stanza.kind(), Direction::Out);

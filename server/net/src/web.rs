@@ -14,7 +14,6 @@ pub mod request;
 pub(crate) mod site;
 
 use std::cell::{Cell, OnceCell};
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::net::IpAddr;
@@ -241,7 +240,7 @@ impl Exchange {
     async fn respond(
         self: Rc<Self>,
         request: Request<Incoming>,
-    ) -> Result<Response<TrackedBody>, Infallible> {
+    ) -> Result<Response<TrackedBody>, !> {
         let open = self.progress.begin();
         let is_first = self.is_first.replace(false);
         let Accepted { peer, proxied, .. } = self.accepted;

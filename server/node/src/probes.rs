@@ -2,7 +2,6 @@
 //!
 //! The server has its own thread, so it answers probes even if the sessions are busy.
 
-use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,7 +148,7 @@ impl Service {
         let deadline = Mutex::new(Instant::now() + self.request_timeout);
         let answer = service_fn(|request| {
             *deadline.lock() = Instant::now() + self.keep_alive;
-            std::future::ready(Ok::<_, Infallible>(self.answer(&request, access)))
+            std::future::ready(Ok::<_, !>(self.answer(&request, access)))
         });
         let mut connection = std::pin::pin!(
             http1::Builder::new()

@@ -48,12 +48,12 @@ pub(crate) enum RowContent {
 
 /// The key of a row, or a prefix of keys. A stored message needs about twenty of them, so usual ones are not on the heap.
 #[derive(Clone, Default)]
-pub(crate) struct Key(SmallVec<[u8; 96]>);
+pub(crate) struct Key(SmallVec<u8, 96>);
 
 impl Key {
     /// Appends bytes.
     pub(crate) fn with_bytes(mut self, bytes: &[u8]) -> Self {
-        self.0.extend_from_slice(bytes);
+        self.0.extend_from_slice_copy(bytes);
         self
     }
 
@@ -64,10 +64,10 @@ impl Key {
 
     /// Appends a user, without the resource.
     pub(crate) fn with_user(mut self, user: &Jid) -> Self {
-        self.0.extend_from_slice(user.domain().stored().as_bytes());
+        self.0.extend_from_slice_copy(user.domain().stored().as_bytes());
         self.0.push(0);
         if let Some(node) = user.node() {
-            self.0.extend_from_slice(node.stored().as_bytes());
+            self.0.extend_from_slice_copy(node.stored().as_bytes());
         }
         self.0.push(0);
         self

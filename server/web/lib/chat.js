@@ -37,9 +37,6 @@ async function readArchiveEnd(stream) {
 
 /** @type {typeof import("../althing.js").connect} */
 export async function connect(options) {
-  if (!globalThis.WebSocket) {
-    throw new ChatError("feature-not-implemented", "WebSocket is missing: use Node 22, or --experimental-websocket");
-  }
   /** @type {Chat | undefined} */
   let chat;
   const stream = new Stream(options, {

@@ -159,7 +159,7 @@ async fn write_letters(endpoint: Endpoint, answered: Shared) -> Result<()> {
         letters.len() - 1
     };
     let text = "x".repeat(LETTER);
-    for letter in 0.. {
+    for letter in 0..=usize::MAX {
         let message = format!("<message to='{to}' type='chat' id='m{letter}'><body>{text}</body></message>");
         writer.client.send(&message).await?;
         writer.has_written(1);

@@ -302,7 +302,7 @@ async fn a_repeated_message_of_a_remote_room_is_shown_once_and_its_history_again
 /// Sends numbered messages until `event` is over. Returns their number.
 async fn send_during(client: &mut Client, first: usize, event: impl Future<Output = ()>) -> usize {
     let (mut event, mut pace) = (Box::pin(event), tokio::time::interval(Duration::from_millis(20)));
-    for index in first.. {
+    for index in first..=usize::MAX {
         tokio::select! {
             () = &mut event => return index,
             _ = pace.tick() => {}

@@ -1,5 +1,5 @@
 // The library in Node, without polyfills: profiles, groups, search, deleted text, files and passwords. library.mjs starts it.
-// Usage: node --experimental-websocket bot.mjs ADDRESS TLS_PORT API_URL API_KEY
+// Usage: node bot.mjs ADDRESS TLS_PORT API_URL API_KEY
 
 import assert from "node:assert/strict";
 import { connect } from "../../../server/web/althing.js";

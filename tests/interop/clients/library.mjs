@@ -169,7 +169,7 @@ async function followTutorial() {
 }
 
 async function runBot() {
-  const words = ["--experimental-websocket", "--no-warnings", join(import.meta.dirname, "bot.mjs"), nodes[0].address, nodes[0].webTls, API, key];
+  const words = [join(import.meta.dirname, "bot.mjs"), nodes[0].address, nodes[0].webTls, API, key];
   const [code] = await once(spawn(process.execPath, words, { stdio: "inherit", timeout: 2 * STEP_MS }), "exit");
   assert.equal(code, 0);
 }

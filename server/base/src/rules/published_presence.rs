@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, MutexGuard, RecursiveRwLock, RecursiveRwLockReadGuard, RwLock};
 use serde::{Deserialize, Serialize};
 
 use althing_proto::jid::{BareJid, FullJid, Jid};
@@ -117,7 +117,8 @@ impl PresenceView {
 /// The presence that a session publishes now. Empty while the session is not available.
 #[derive(Debug, Default)]
 pub struct PublishedPresence {
-    visible: RwLock<Option<PresenceView>>,
+    // Recursive, because a caller that holds guards of several sessions may already hold this one.
+    visible: RecursiveRwLock<Option<PresenceView>>,
     fetches: AtomicBool,
     /// The time of the client's last message or presence in milliseconds, or 0.
     spoke: AtomicU64,
@@ -328,9 +329,8 @@ impl PublishedPresence {
     }
 
     /// The published presence. It cannot change while the guard exists.
-    pub fn get(&self) -> RwLockReadGuard<'_, Option<PresenceView>> {
-        // Recursive, because a caller that holds guards of several sessions may already hold this one.
-        self.visible.read_recursive()
+    pub fn get(&self) -> RecursiveRwLockReadGuard<'_, Option<PresenceView>> {
+        self.visible.read()
     }
 }
 

@@ -71,7 +71,7 @@ fn start_form(schedule: &BackupSchedule, repository: Option<&BackupRepository>) 
     Form::new(PATH, "Back up now").command("althing backup").fields(html! { p { (question) } })
 }
 
-fn describe(backups: &Backups, repository: Option<&BackupRepository>, job: Option<&BackupJob>) -> Markup {
+fn describe(backups: &Backups, repository: Option<&BackupRepository>, job: Option<&BackupJob>) -> Html {
     let columns = ["Started", "Result", "Node", "Contents", "Location"];
     html! {
         @if let Some((repository, schedule)) = repository.zip(backups.schedule.as_ref()) {
@@ -87,7 +87,7 @@ fn describe(backups: &Backups, repository: Option<&BackupRepository>, job: Optio
     }
 }
 
-fn continuous_card(repository: &BackupRepository, schedule: &BackupSchedule) -> Markup {
+fn continuous_card(repository: &BackupRepository, schedule: &BackupSchedule) -> Html {
     let newest = html! {
         @if let Some(age) = repository.age_s { strong { (describe_point_age(age)) } ", " }
         @if repository.restorable_at.is_some() { (time(repository.restorable_at)) } @else { "none yet" }
@@ -119,7 +119,7 @@ fn continuous_card(repository: &BackupRepository, schedule: &BackupSchedule) -> 
     ui::card("Continuous backups", html! { (ui::facts(facts)) (hint(advice)) })
 }
 
-fn periods_card(repository: &BackupRepository) -> Markup {
+fn periods_card(repository: &BackupRepository) -> Html {
     let columns = ["From", "Until", "Points", "Size", "Location"];
     let if_empty =
         "This node finds no periods in the destination. The first one begins when a base is complete.";
@@ -140,7 +140,7 @@ fn periods_card(repository: &BackupRepository) -> Markup {
 }
 
 /// A bar for each period, on an axis from the first point to the last. It is empty with fewer than two points.
-fn timeline(periods: &[BackupPeriod]) -> Markup {
+fn timeline(periods: &[BackupPeriod]) -> Html {
     let first = periods.iter().filter_map(|period| period.from).map(|time| time.0).min();
     let last = periods.iter().filter_map(|period| period.until).map(|time| time.0).max();
     let Some((first, last)) = first.zip(last).filter(|(first, last)| first < last) else { return html! {} };
@@ -163,7 +163,7 @@ fn timeline(periods: &[BackupPeriod]) -> Markup {
     }
 }
 
-fn period_row(period: &BackupPeriod) -> Markup {
+fn period_row(period: &BackupPeriod) -> Html {
     html! {
         @if period.from.is_some() {
             td { (time(period.from)) } td { (time(period.until)) }
@@ -179,7 +179,7 @@ fn period_row(period: &BackupPeriod) -> Markup {
     }
 }
 
-fn schedule_card(backups: &Backups, job: Option<&BackupJob>) -> Markup {
+fn schedule_card(backups: &Backups, job: Option<&BackupJob>) -> Html {
     let mut facts = vec![("Last success", time(backups.last_success))];
     if let Some(schedule) = &backups.schedule {
         facts.extend(schedule.next.map(|next| ("Next backup", time(Some(next)))));
@@ -205,7 +205,7 @@ fn schedule_card(backups: &Backups, job: Option<&BackupJob>) -> Markup {
     ui::card("Schedule", html! { (ui::facts(facts)) (hint(advice)) })
 }
 
-fn deleted_card(deleted: &[DeletedBackup]) -> Markup {
+fn deleted_card(deleted: &[DeletedBackup]) -> Html {
     if deleted.is_empty() {
         return html! {};
     }
@@ -214,7 +214,7 @@ fn deleted_card(deleted: &[DeletedBackup]) -> Markup {
     ui::card("Deleted by rotation", listing(&["Deleted", "Location"], rows, ""))
 }
 
-fn row(run: &ListedBackup) -> Markup {
+fn row(run: &ListedBackup) -> Html {
     let (tone, result) = match run.status {
         BackupStatus::Running => (Tone::Plain, "running"),
         BackupStatus::Complete => (Tone::Good, "complete"),

@@ -25,7 +25,7 @@ const PARTS: &[(&str, &str)] = &[
     ("database", "Database"),
 ];
 
-fn page(visit: &Visit, results: &Markup) -> Reply {
+fn page(visit: &Visit, results: &Html) -> Reply {
     let form = Form::new("/console/check", "Run the check")
         .fields(ui::select("What to test", "part", PARTS, &visit.field("part")))
         .command("althing check {part}");
@@ -37,7 +37,7 @@ fn page(visit: &Visit, results: &Markup) -> Reply {
 }
 
 async fn show(visit: Visit) -> Answer {
-    Ok(page(&visit, &Markup::default()))
+    Ok(page(&visit, &Html::default()))
 }
 
 async fn run(visit: Visit) -> Answer {
@@ -55,13 +55,13 @@ async fn run(visit: Visit) -> Answer {
         @if report.works { (ui::notice(Tone::Good, format!("No steps failed. {}", report.summary))) }
         @else { (ui::notice(Tone::Bad, &report.summary)) }
         @for findings in report.findings.chunk_by(|one, next| one.domain == next.domain) {
-            (ui::card(&findings[0].domain, ui::table(&head, findings.iter().map(row), Markup::default())))
+            (ui::card(&findings[0].domain, ui::table(&head, findings.iter().map(row), Html::default())))
         }
     };
     Ok(page(&visit, &results))
 }
 
-fn row(finding: &CheckFinding) -> Markup {
+fn row(finding: &CheckFinding) -> Html {
     let tone = match finding.verdict {
         Verdict::Ok => Tone::Good,
         Verdict::Off => Tone::Plain,

@@ -71,7 +71,7 @@ async fn show(visit: Visit) -> Answer {
     Ok(Reply::page("Cluster", body).actions(replicas.unwrap_or_default()))
 }
 
-fn incomplete_copy(copy: &StoreCopy) -> Markup {
+fn incomplete_copy(copy: &StoreCopy) -> Html {
     let summary = format!("The node is {}.", copy.summary);
     let content = html! {
         @if let Some(fix) = &copy.fix {
@@ -85,7 +85,7 @@ fn incomplete_copy(copy: &StoreCopy) -> Markup {
     ui::card(format!("{} has no current copy of the store", copy.name), content)
 }
 
-fn node(visit: &Visit, status: &ClusterStatus, copies: &[StoreCopy], member: &MemberStatus) -> Markup {
+fn node(visit: &Visit, status: &ClusterStatus, copies: &[StoreCopy], member: &MemberStatus) -> Html {
     let lacks_copy = copies.iter().any(|copy| copy.id == member.id && copy.is_incomplete());
     let (tone, state) = match member.state {
         MemberState::Down => (Tone::Bad, "down"),

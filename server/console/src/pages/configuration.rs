@@ -41,7 +41,7 @@ async fn show(visit: Visit) -> Answer {
     let empty = ui::empty("No such key", "Search for part of a key name, such as `limits`.");
     let body = html! {
         p.muted { (ui::prose("To change a key, edit the configuration file on each node and run `althing reload`.")) }
-        (ui::search(&visit, "key", "Search all keys", &Markup::default()))
+        (ui::search(&visit, "key", "Search all keys", &Html::default()))
         (ui::card(title, ui::table(&["Key", "Value", "Meaning"], rows, empty)))
     };
     Ok(Reply::page(SECTION.title, body))

@@ -43,7 +43,7 @@ async fn show(visit: Visit) -> Answer {
     Ok(Reply::page(SECTION.title, body))
 }
 
-fn row(visit: &Visit, file: &UploadedFile) -> Markup {
+fn row(visit: &Visit, file: &UploadedFile) -> Html {
     let form = post_form(PATH, "delete", "Delete")
         .hidden("id", &file.id)
         .confirm(format!("Delete {} of {}? This cannot be undone.", file.name, file.owner))

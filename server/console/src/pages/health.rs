@@ -36,15 +36,15 @@ pub(super) fn card(
     title: &str,
     report: &HealthReport,
     select: fn(&Condition) -> bool,
-) -> Markup {
+) -> Html {
     let selected: Vec<&Condition> = report.conditions.iter().filter(|found| select(found)).collect();
     if selected.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
     ui::card(title, html! { @for found in selected { (describe(visit, found)) } })
 }
 
-fn describe(visit: &Visit, found: &Condition) -> Markup {
+fn describe(visit: &Visit, found: &Condition) -> Html {
     let tone = tone_of(found.severity);
     let may_open = visit.may(ALL) || !(found.is(Topic::Webhook) || found.is(Topic::Plugin));
     let details = DETAILS.iter().find(|(topic, path, _)| may_open && found.is(*topic) && *path != visit.path);

@@ -63,7 +63,7 @@ async fn show(visit: Visit) -> Answer {
     ))
 }
 
-fn row(visit: &Visit, invitation: &Invitation) -> Markup {
+fn row(visit: &Visit, invitation: &Invitation) -> Html {
     let Invitation { max_uses, uses, rooms, .. } = invitation;
     let is_open = invitation.state == "open";
     let revoke = post_form("/console/invitations", "revoke", "Revoke")

@@ -75,7 +75,7 @@ async fn show(visit: Visit) -> Answer {
     ))
 }
 
-fn report_row(visit: &Visit, report: &Report) -> Markup {
+fn report_row(visit: &Visit, report: &Report) -> Html {
     let close = post_form("/console/moderation", "close", "Close report")
         .hidden("id", &report.id)
         .hidden("domain", &report.domain)
@@ -93,7 +93,7 @@ fn report_row(visit: &Visit, report: &Report) -> Markup {
     }
 }
 
-async fn filters(visit: &Visit) -> Result<Markup, Error> {
+async fn filters(visit: &Visit) -> Result<Html, Error> {
     let config = visit.node.config().clone();
     let rules = &config.filters.rules;
     let statistics = if rules.is_empty() { None } else { Some(visit.read(GetStatistics {}).await?) };
@@ -130,7 +130,7 @@ fn counts<'a>(statistics: &'a StatisticsReport, rule: &str) -> BTreeMap<&'a str,
 }
 
 /// Without the URL, which can have a secret.
-fn conditions(rule: &FilterRule) -> Markup {
+fn conditions(rule: &FilterRule) -> Html {
     let conditions = [
         ("from", rule.from.as_ref().map(|from| from.join(", "))),
         ("to", rule.to.as_ref().map(|to| to.join(", "))),

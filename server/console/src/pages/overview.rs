@@ -64,7 +64,7 @@ async fn show(visit: Visit) -> Answer {
 }
 
 /// Gives the all-clear only if every node has reported.
-fn coverage(report: &HealthReport) -> Markup {
+fn coverage(report: &HealthReport) -> Html {
     if !report.silent_nodes.is_empty() {
         let names = report.silent_nodes.join(", ");
         ui::notice(
@@ -74,15 +74,15 @@ fn coverage(report: &HealthReport) -> Markup {
     } else if report.status == HealthStatus::Ok {
         ui::notice(Tone::Good, "Nothing needs attention.")
     } else {
-        Markup::default()
+        Html::default()
     }
 }
 
-pub(super) fn tile(tone: Tone, label: &str, value: &str, detail: &str) -> Markup {
+pub(super) fn tile(tone: Tone, label: &str, value: &str, detail: &str) -> Html {
     html! { section class={ "card tile " (tone.class()) } { h2 { (label) } strong { (value) } p.muted { (ui::prose(detail)) } } }
 }
 
-fn service(status: &ClusterStatus, report: &HealthReport) -> Markup {
+fn service(status: &ClusterStatus, report: &HealthReport) -> Html {
     let (tone, value) = match report.status {
         HealthStatus::Ok => (Tone::Good, "Serving users"),
         HealthStatus::Warning => (Tone::Warning, "Serving users"),
@@ -95,7 +95,7 @@ fn service(status: &ClusterStatus, report: &HealthReport) -> Markup {
     tile(tone, "Service", value, &detail)
 }
 
-fn objective_tiles(last_hour: &objectives::Report) -> Markup {
+fn objective_tiles(last_hour: &objectives::Report) -> Html {
     let silent_nodes = last_hour.silent_nodes.join(", ");
     html! {
         div.tiles {
@@ -108,7 +108,7 @@ fn objective_tiles(last_hour: &objectives::Report) -> Markup {
     }
 }
 
-fn objective(label: &str, events: &str, score: Score) -> Markup {
+fn objective(label: &str, events: &str, score: Score) -> Html {
     let Some(share) = score.share() else {
         return tile(Tone::Plain, label, &format!("No {events}"), "In the last hour.");
     };
@@ -123,7 +123,7 @@ fn objective(label: &str, events: &str, score: Score) -> Markup {
     tile(tone, label, &format!("{percent}%"), &detail)
 }
 
-pub(super) fn redundancy(status: &ClusterStatus, copies: &[StoreCopy], report: &HealthReport) -> Markup {
+pub(super) fn redundancy(status: &ClusterStatus, copies: &[StoreCopy], report: &HealthReport) -> Html {
     let up =
         status.members.iter().filter(|member| member.state == MemberState::Up && member.connected).count();
     let mut detail = format!("{up} of {} nodes are up", status.members.len());
@@ -149,7 +149,7 @@ pub(super) fn redundancy(status: &ClusterStatus, copies: &[StoreCopy], report: &
     tile(tone.unwrap_or(usual), "Nodes", &value, &detail)
 }
 
-fn certificate(certificates: Option<&CertificatesReport>, report: &HealthReport, now: Timestamp) -> Markup {
+fn certificate(certificates: Option<&CertificatesReport>, report: &HealthReport, now: Timestamp) -> Html {
     let tone = health::tone(report, &[Topic::Certificate]);
     let show =
         |usual: Tone, value: &str, detail: &str| tile(tone.unwrap_or(usual), "Certificates", value, detail);
@@ -166,7 +166,7 @@ fn certificate(certificates: Option<&CertificatesReport>, report: &HealthReport,
     show(Tone::Good, &format!("{left} left"), &format!("The certificate for {name} expires next."))
 }
 
-fn backup(time: Option<Timestamp>, report: &HealthReport, now: Timestamp) -> Markup {
+fn backup(time: Option<Timestamp>, report: &HealthReport, now: Timestamp) -> Html {
     let (usual, value, detail) = match time {
         None => (Tone::Plain, "None yet".to_owned(), "The Backups page shows the schedule."),
         Some(time) if time.is_future(now) => {
@@ -180,7 +180,7 @@ fn backup(time: Option<Timestamp>, report: &HealthReport, now: Timestamp) -> Mar
     tile(health::tone(report, &[Topic::Backup]).unwrap_or(usual), "Last backup", &value, detail)
 }
 
-fn restorable_point(time: Option<Timestamp>, report: &HealthReport, now: Timestamp) -> Markup {
+fn restorable_point(time: Option<Timestamp>, report: &HealthReport, now: Timestamp) -> Html {
     let Some(past) = time.filter(|time| !time.is_future(now)) else { return backup(time, report, now) };
     let tone = health::tone(report, &[Topic::Backup]).unwrap_or(Tone::Good);
     let age = describe_point_age(now.since(past).as_secs());

@@ -2,9 +2,6 @@
 
 use std::collections::HashMap;
 
-use maud::PreEscaped;
-use qrcode::QrCode;
-use qrcode::render::svg;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
@@ -13,6 +10,7 @@ pub(super) use althing_admin::control::copies::size;
 use althing_admin::operations::ErrorKind;
 use althing_admin::operations::users::display_names;
 use althing_admin::operations::values::Time;
+use althing_modules::invitations::qr_code;
 use althing_proto::jid::{self, BareJid, Jid};
 use althing_proto::time::Timestamp;
 
@@ -34,7 +32,7 @@ fn visible_account(visit: &Visit, address: &str) -> Option<BareJid> {
 }
 
 /// An address, with a link if it is that of an account that the visitor may see.
-pub(super) fn user_link(visit: &Visit, address: &str) -> Markup {
+pub(super) fn user_link(visit: &Visit, address: &str) -> Html {
     match visible_account(visit, address) {
         Some(user) => html! { a href=(url("/console/user", &[("user", user.as_str())])) { (address) } },
         None => html! { (address) },
@@ -64,17 +62,17 @@ impl Names {
     }
 
     /// Users choose their names, so each is isolated from the direction of the surrounding text.
-    pub(super) fn of(&self, address: &str) -> Markup {
+    pub(super) fn of(&self, address: &str) -> Html {
         html! { @if let Some(name) = self.0.get(address) { bdi { (name) } } }
     }
 }
 
-pub(super) fn room_link(room: &str) -> Markup {
+pub(super) fn room_link(room: &str) -> Html {
     html! { a href=(url("/console/room", &[("room", room)])) { (room) } }
 }
 
 /// The links that page through one of several lists. `cursor` is its parameter, and `kept` are the others that stay.
-pub(super) fn more(visit: &Visit, path: &str, kept: &[&str], cursor: &str, next: Option<&str>) -> Markup {
+pub(super) fn more(visit: &Visit, path: &str, kept: &[&str], cursor: &str, next: Option<&str>) -> Html {
     let values = Vec::from_iter(kept.iter().map(|name| visit.field(name)));
     let kept = Vec::from_iter(kept.iter().copied().zip(values.iter().map(String::as_str)));
     let is_first = visit.optional(cursor).is_none();
@@ -89,17 +87,17 @@ pub(super) fn more(visit: &Visit, path: &str, kept: &[&str], cursor: &str, next:
 }
 
 /// A table with a row for each group of cells. Without any, the first sentence of the text is a title, and the rest its hint.
-pub(super) fn listing(columns: &[&str], rows: impl Iterator<Item = Markup>, if_empty: &str) -> Markup {
+pub(super) fn listing(columns: &[&str], rows: impl Iterator<Item = Html>, if_empty: &str) -> Html {
     let (title, advice) = if_empty.split_at(if_empty.find(". ").map_or(if_empty.len(), |end| end + 1));
     ui::table(columns, rows, ui::empty(title, advice.trim_start()))
 }
 
 /// A part of a page, or the reason why its data is missing.
-pub(super) fn if_read<T>(data: &Result<T, Error>, part: Markup) -> Markup {
+pub(super) fn if_read<T>(data: &Result<T, Error>, part: Html) -> Html {
     data.as_ref().map_or_else(|error| ui::notice(Tone::Warning, &error.detail), |_| part)
 }
 
-pub(super) fn hint(text: &str) -> Markup {
+pub(super) fn hint(text: &str) -> Html {
     html! { p.hint.muted { (ui::prose(text)) } }
 }
 
@@ -108,32 +106,29 @@ pub(super) fn word(value: &impl Serialize) -> String {
     serde_json::to_value(value).ok().and_then(|word| word.as_str().map(str::to_owned)).unwrap_or_default()
 }
 
-pub(super) fn time(time: Option<Time>) -> Markup {
+pub(super) fn time(time: Option<Time>) -> Html {
     time.map_or_else(|| html! { span.muted { "never" } }, |Time(time)| ui::time(time))
 }
 
 /// A time that an operation has written as text.
-pub(super) fn text_time(text: Option<&str>) -> Markup {
+pub(super) fn text_time(text: Option<&str>) -> Html {
     time(text.and_then(Timestamp::from_xep0082).map(Time))
 }
 
 /// The result of a form, with a link back.
-pub(super) fn shown_once(title: &str, content: &Markup, back: &str) -> Reply {
+pub(super) fn shown_once(title: &str, content: &Html, back: &str) -> Reply {
     Reply::page(title, html! { section.card { (content) } p { a href=(back) { "Back" } } })
 }
 
-pub(super) fn secret(about: &Markup, secret: &str) -> Markup {
+pub(super) fn secret(about: &Html, secret: &str) -> Html {
     html! { p { (about) " Copy it now: it will not be shown again." } (ui::secret(secret)) }
 }
 
 /// A secret link with its QR code.
-pub(super) fn shared_link(about: &Markup, link: &str) -> Markup {
-    let image = QrCode::new(link).ok().map(|code| code.render::<svg::Color<'_>>().build());
-    // HTML has no XML declaration.
-    let image = image.as_deref().and_then(|image| image.get(image.find("<svg")?..));
+pub(super) fn shared_link(about: &Html, link: &str) -> Html {
     html! {
         (secret(about, link))
-        @if let Some(image) = image { .qr role="img" aria-label="The link as a QR code" { (PreEscaped(image)) } }
+        @if let Some(image) = qr_code(link) { .qr role="img" aria-label="The link as a QR code" { (image) } }
     }
 }
 
@@ -147,7 +142,7 @@ pub(super) fn unknown_action() -> Error {
 }
 
 /// The field `domain`, which is shown only if there is a choice.
-pub(super) fn domain_field(visit: &Visit, permission: &str) -> Markup {
+pub(super) fn domain_field(visit: &Visit, permission: &str) -> Html {
     match visit.domains(permission).as_slice() {
         [only] => html! { input type="hidden" name="domain" value=(only); },
         all => ui::select(

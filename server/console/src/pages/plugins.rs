@@ -39,7 +39,7 @@ async fn show(visit: Visit) -> Answer {
     ))
 }
 
-fn describe(visit: &Visit, plugin: &PluginStatus) -> Markup {
+fn describe(visit: &Visit, plugin: &PluginStatus) -> Html {
     let name = plugin.name.as_str();
     let form = |action, label| {
         post_form(PATH, action, label)
@@ -68,7 +68,7 @@ fn describe(visit: &Visit, plugin: &PluginStatus) -> Markup {
             ("Lag", html! { (plugin.lag) " events" }),
             ("Log", html! { a href=(url(LOG_PATH, &[("name", name)])) { "View the log" } }),
         ]))
-        (ui::table(&["Node", "State", "Calls", "Failures"], nodes, Markup::default()))
+        (ui::table(&["Node", "State", "Calls", "Failures"], nodes, Html::default()))
         .actions {
             @if plugin.enabled || plugin.refusing {
                 (form("disable", "Disable").confirm(format!("Disable {name}? Its hooks will stop checking stanzas and actions.")).dialog(visit))
@@ -82,7 +82,7 @@ fn describe(visit: &Visit, plugin: &PluginStatus) -> Markup {
     }
 }
 
-fn node_row(plugin: &PluginStatus, node: &PluginNode) -> Markup {
+fn node_row(plugin: &PluginStatus, node: &PluginNode) -> Html {
     let state = match (&node.problem, plugin.enabled) {
         (Some(problem), _) => html! { (ui::badge(Tone::Bad, "problem")) " " (problem) },
         (None, true) => ui::badge(Tone::Good, "running"),
@@ -108,7 +108,7 @@ async fn show_log(visit: Visit) -> Answer {
     Ok(Reply::page(format!("Log of {name}"), body))
 }
 
-fn log_row(line: &PluginLogLine) -> Markup {
+fn log_row(line: &PluginLogLine) -> Html {
     let level =
         if line.warning { ui::badge(Tone::Warning, "warning") } else { ui::badge(Tone::Plain, "info") };
     html! { td { (ui::time(line.time.0)) } td { (line.node) } td { (level) } td { pre { (line.text) } } }

@@ -17,11 +17,11 @@ pub(super) const SECTION: Section = Section {
 };
 
 async fn show(_: Visit) -> Answer {
-    static PAGE: LazyLock<Markup> = LazyLock::new(|| render(&openapi::document()));
+    static PAGE: LazyLock<Html> = LazyLock::new(|| render(&openapi::document()));
     Ok(Reply::page(SECTION.title, PAGE.clone()))
 }
 
-fn render(document: &Value) -> Markup {
+fn render(document: &Value) -> Html {
     html! {
         p {
             "Send a key as " code { "Authorization: Bearer KEY" } ". To generate a client, use "
@@ -33,7 +33,7 @@ fn render(document: &Value) -> Markup {
     }
 }
 
-fn operation(document: &Value, spec: &Spec) -> Markup {
+fn operation(document: &Value, spec: &Spec) -> Html {
     let operation = &document["paths"][spec.path][spec.method.name().to_lowercase()];
     let body = &operation["requestBody"]["content"]["application/json"];
     let answer = &operation["responses"]["200"]["content"]["application/json"]["schema"];
@@ -60,7 +60,7 @@ fn operation(document: &Value, spec: &Spec) -> Markup {
 }
 
 /// The rows for the fields of an object, and of the objects in it.
-fn fields(document: &Value, schema: &Value, prefix: &str, is_request: bool) -> Vec<Markup> {
+fn fields(document: &Value, schema: &Value, prefix: &str, is_request: bool) -> Vec<Html> {
     const MAX_DEPTH: usize = 3;
     let schema = resolve(document, schema);
     let is_required =
@@ -85,7 +85,7 @@ fn resolve<'a>(document: &'a Value, schema: &'a Value) -> &'a Value {
     schema["$ref"].as_str().and_then(|path| document.pointer(path.strip_prefix('#')?)).unwrap_or(schema)
 }
 
-fn row(name: &str, schema: &Value, is_required: bool, about: &Value) -> Markup {
+fn row(name: &str, schema: &Value, is_required: bool, about: &Value) -> Html {
     let constants = schema["oneOf"].as_array().into_iter().flatten().map(|case| &case["const"]);
     let words = Vec::from_iter(
         schema["enum"].as_array().into_iter().flatten().chain(constants).filter_map(Value::as_str),

@@ -90,7 +90,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
     ))
 }
 
-fn occupant_row(visit: &Visit, room: &str, occupant: &Occupant) -> Markup {
+fn occupant_row(visit: &Visit, room: &str, occupant: &Occupant) -> Html {
     let kick = form(room, "kick", "Kick")
         .hidden("nick", &occupant.nick)
         .confirm(format!("Kick {} out of the room? They can join again.", occupant.nick))
@@ -111,7 +111,7 @@ fn occupant_row(visit: &Visit, room: &str, occupant: &Occupant) -> Markup {
     }
 }
 
-fn member_row(visit: &Visit, room: &str, member: &RoomMember, names: &Names) -> Markup {
+fn member_row(visit: &Visit, room: &str, member: &RoomMember, names: &Names) -> Html {
     let is_banned = member.affiliation == RoomAffiliation::Outcast;
     let (user, affiliation) = (&member.user, word(&member.affiliation));
     let question = match is_banned {

@@ -7,7 +7,7 @@ use super::parts::{choice, word};
 use crate::confirmation::Consequence;
 use crate::prelude::*;
 
-pub(super) fn fields(options: &RoomOptions) -> Markup {
+pub(super) fn fields(options: &RoomOptions) -> Html {
     let senders = [
         ("anyone", "Everybody"),
         ("participants", "Participants"),
@@ -31,19 +31,19 @@ pub(super) fn fields(options: &RoomOptions) -> Markup {
     }
 }
 
-fn text_field(label: &str, name: &str, value: &str) -> Markup {
+fn text_field(label: &str, name: &str, value: &str) -> Html {
     // Browsers strip line breaks from a text input, which would look like an edit.
     let value = value.replace(['\r', '\n'], " ");
     html! { (ui::original(name, &value)) (ui::input(label, name, "text", &value)) }
 }
 
-fn flag_field(label: &str, name: &str, is_checked: bool) -> Markup {
+fn flag_field(label: &str, name: &str, is_checked: bool) -> Html {
     let value = if is_checked { "on" } else { "" };
     html! { (ui::original(name, value)) (ui::checkbox(label, name, "on", is_checked)) }
 }
 
 /// The options for a read-only session.
-pub(super) fn list(options: &RoomOptions) -> Markup {
+pub(super) fn list(options: &RoomOptions) -> Html {
     let options = serde_json::to_value(options).unwrap_or_default();
     let options = options.as_object().into_iter().flatten();
     ui::facts(options.map(|(name, value)| (name.as_str(), html! { code { (value.to_string()) } })).collect())

@@ -24,7 +24,7 @@ async fn show(visit: Visit) -> Answer {
         }
         Err(error) => ui::failure(&error),
     };
-    let body = html! { (ui::search(&visit, "domain", "Domain", &Markup::default())) section.card id="servers" data-live { (list) } };
+    let body = html! { (ui::search(&visit, "domain", "Domain", &Html::default())) section.card id="servers" data-live { (list) } };
     Ok(Reply::page(SECTION.title, body))
 }
 
@@ -32,7 +32,7 @@ fn waiting(link: &Link) -> u64 {
     u64::from(link.stored) + link.unstored
 }
 
-fn list(ServersReport { mut links, silent_nodes }: ServersReport) -> Markup {
+fn list(ServersReport { mut links, silent_nodes }: ServersReport) -> Html {
     links.sort_by_key(|link| Reverse((waiting(link), link.failure.is_some())));
     let head = ["Server", "Local domain", "Outgoing", "Incoming streams", "Queued stanzas", "Last failure"];
     let empty = ui::empty(
@@ -48,7 +48,7 @@ fn list(ServersReport { mut links, silent_nodes }: ServersReport) -> Markup {
     }
 }
 
-fn row(link: &Link) -> Markup {
+fn row(link: &Link) -> Html {
     let outgoing = match (&link.outgoing, &link.failure) {
         (Some(stream), _) => ui::badge(Tone::Good, format!("open, by {}", stream.authentication)),
         (None, Some(_)) => ui::badge(Tone::Bad, "failing"),

@@ -35,7 +35,7 @@ const COLUMNS: [Column; 5] = [
 ];
 
 /// The state of balancing in the whole cluster. Empty for a single server.
-pub(super) fn tile(shares: &Shares) -> Markup {
+pub(super) fn tile(shares: &Shares) -> Html {
     if shares.items.is_empty() {
         return html! {};
     }
@@ -53,7 +53,7 @@ pub(super) fn tile(shares: &Shares) -> Markup {
 }
 
 /// Each node's shares as bars. Empty for a single server.
-pub(super) fn card(shares: &Shares) -> Markup {
+pub(super) fn card(shares: &Shares) -> Html {
     if shares.items.is_empty() {
         return html! {};
     }
@@ -86,7 +86,7 @@ pub(super) fn card(shares: &Shares) -> Markup {
     ui::card("Shares of the load", content)
 }
 
-fn cell(shares: &Shares, node: &NodeShare, column: &Column) -> Markup {
+fn cell(shares: &Shares, node: &NodeShare, column: &Column) -> Html {
     let Some(load) = &node.load else { return html! { span.muted { "unknown" } } };
     let value = (column.format)((column.measure)(load));
     let Some(share) = shares.share_of(load, column.measure) else { return html! { (value) } };

@@ -60,7 +60,7 @@ fn block_form(label: &str, server: &str) -> Form {
         .command("althing spam block {domain}")
 }
 
-fn source_row(visit: &Visit, source: &SpamSource) -> Markup {
+fn source_row(visit: &Visit, source: &SpamSource) -> Html {
     let block = block_form("Block", &source.domain).hidden("domain", &source.domain);
     html! {
         td { (source.domain) } td { (source.messages) } td { (source.room_messages) } td { (source.requests) }
@@ -68,7 +68,7 @@ fn source_row(visit: &Visit, source: &SpamSource) -> Markup {
     }
 }
 
-fn blocked_row(visit: &Visit, server: &BlockedServer) -> Markup {
+fn blocked_row(visit: &Visit, server: &BlockedServer) -> Html {
     let unblock = post_form(PATH, "unblock", "Unblock")
         .hidden("domain", &server.domain)
         .command("althing spam unblock {domain}");

@@ -27,7 +27,7 @@ const CHARTS: &[(&str, &str, Measure)] = &[
     ("free", "Lowest free disk space, GiB", |sum| sum.free_bytes.map(|bytes| bytes as f64 / GIB)),
 ];
 
-pub(super) fn charts(visit: &Visit, nodes: &[Usage]) -> Markup {
+pub(super) fn charts(visit: &Visit, nodes: &[Usage]) -> Html {
     let end_s = common_end(nodes, visit.node.now().as_millis() / 1_000);
     let recent = add_up(nodes.iter().flat_map(|node| &node.recent), Span::HALF_HOUR, end_s);
     let day = add_up(nodes.iter().flat_map(|node| &node.day), Span::DAY, end_s);
@@ -69,7 +69,7 @@ fn value(sum: &Period, measure: Measure) -> Option<f64> {
     Some(sum).filter(|sum| sum.samples > 0).and_then(measure).map(|value| (value * 100.0).round() / 100.0)
 }
 
-fn chart(id: &str, title: &str, measure: Measure, sums: &[Period], latest: Option<&Period>) -> Markup {
+fn chart(id: &str, title: &str, measure: Measure, sums: &[Period], latest: Option<&Period>) -> Html {
     let times: Vec<u64> = sums.iter().map(|sum| sum.start_s).collect();
     let values: Vec<Option<f64>> = sums.iter().map(|sum| value(sum, measure)).collect();
     let latest = latest.and_then(|sum| value(sum, measure));
@@ -85,10 +85,10 @@ fn chart(id: &str, title: &str, measure: Measure, sums: &[Period], latest: Optio
 }
 
 /// The disks of the data directories, starting with the least free space.
-pub(super) fn disks(visit: &Visit, nodes: &[Usage], report: &HealthReport) -> Markup {
+pub(super) fn disks(visit: &Visit, nodes: &[Usage], report: &HealthReport) -> Html {
     let mut disks: Vec<_> = nodes.iter().filter_map(|node| Some((&node.name, node.disk?))).collect();
     if disks.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
     // Rounded, so that the rows of similar replicas do not swap places at each refresh.
     disks.sort_by_key(|(name, disk)| (disk.free_bytes >> 30, *name));
@@ -109,7 +109,7 @@ pub(super) fn disks(visit: &Visit, nodes: &[Usage], report: &HealthReport) -> Ma
         }
     });
     let store = if visit.node.config().storage.backend == Backend::Postgres { "Database" } else { "Store" };
-    ui::card("Disk use", ui::table(&["Node", "Used", "Free", store], rows, Markup::default()))
+    ui::card("Disk use", ui::table(&["Node", "Used", "Free", store], rows, Html::default()))
 }
 
 #[cfg(test)]

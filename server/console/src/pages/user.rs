@@ -27,7 +27,7 @@ use crate::prelude::*;
 
 const LIMIT: Limit = Limit(50);
 
-pub(super) fn state(is_disabled: bool, holds: &[UserHold], sessions: usize) -> Markup {
+pub(super) fn state(is_disabled: bool, holds: &[UserHold], sessions: usize) -> Html {
     match (is_disabled, sessions) {
         (true, _) => ui::badge(Tone::Bad, "disabled"),
         _ if holds.iter().any(UserHold::is_suspension) => ui::badge(Tone::Warning, "suspended"),
@@ -37,7 +37,7 @@ pub(super) fn state(is_disabled: bool, holds: &[UserHold], sessions: usize) -> M
 }
 
 /// A line for each hold, with its cause and time.
-pub(super) fn hold_list(holds: &[UserHold]) -> Markup {
+pub(super) fn hold_list(holds: &[UserHold]) -> Html {
     html! { @for hold in holds { div.muted { (hold.hold) ": " (hold.cause) ", " (time(Some(hold.since))) } } }
 }
 
@@ -132,7 +132,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
 }
 
 /// The forms that set and clear holds.
-fn hold_forms(visit: &Visit, user: &str, holds: &[UserHold]) -> Markup {
+fn hold_forms(visit: &Visit, user: &str, holds: &[UserHold]) -> Html {
     let has_operator_hold = holds.iter().any(UserHold::is_from_operator);
     let has_source_hold = holds.iter().any(UserHold::is_from_source);
     let enable = |label| form(user, "enable", label).command("althing user enable {user}");
@@ -156,7 +156,7 @@ fn hold_forms(visit: &Visit, user: &str, holds: &[UserHold]) -> Markup {
     }
 }
 
-fn summary(visit: &Visit, account: &User, name: Markup) -> Markup {
+fn summary(visit: &Visit, account: &User, name: Html) -> Html {
     let holds = &account.holds;
     let user = account.user.as_str();
     let domain = user.split_once('@').map_or("", |(_, domain)| domain);
@@ -191,7 +191,7 @@ fn summary(visit: &Visit, account: &User, name: Markup) -> Markup {
     }
 }
 
-fn waiting(delivery: &UserDelivery) -> Markup {
+fn waiting(delivery: &UserDelivery) -> Html {
     let rows = delivery.messages.iter().map(|message| {
         html! {
                 td { (message.from) }
@@ -216,7 +216,7 @@ fn waiting(delivery: &UserDelivery) -> Markup {
     }
 }
 
-fn push(visit: &Visit, user: &str, delivery: &UserDelivery) -> Markup {
+fn push(visit: &Visit, user: &str, delivery: &UserDelivery) -> Html {
     if !delivery.push_enabled {
         return hint("Push notifications are off. Set `push.enabled` to wake sleeping phones.");
     }
@@ -247,7 +247,7 @@ fn push(visit: &Visit, user: &str, delivery: &UserDelivery) -> Markup {
     }
 }
 
-fn session_row(visit: &Visit, session: &Session) -> Markup {
+fn session_row(visit: &Visit, session: &Session) -> Html {
     let kick = form(&session.user, "kick", "Kick")
         .hidden("resource", &session.resource)
         .confirm("End this session? The client can log in again.")

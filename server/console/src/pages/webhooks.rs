@@ -37,7 +37,7 @@ async fn show(visit: Visit) -> Answer {
     ))
 }
 
-fn describe(visit: &Visit, webhook: &WebhookStatus) -> Markup {
+fn describe(visit: &Visit, webhook: &WebhookStatus) -> Html {
     let name = webhook.name.as_str();
     let form = |action, label| {
         post_form("/console/webhooks", action, label)

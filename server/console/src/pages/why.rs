@@ -10,9 +10,9 @@ use crate::prelude::*;
 const MAX_ROWS: usize = 50;
 
 /// The card for a user or room. It is empty if the visitor's roles do not permit it.
-pub(super) async fn card(visit: &Visit, subject: &str) -> Markup {
+pub(super) async fn card(visit: &Visit, subject: &str) -> Html {
     if !visit.may_at(Explain::SPEC.name, subject) {
-        return Markup::default();
+        return Html::default();
     }
 
     let explain = Explain { subject: Some(subject.to_owned()), is_for_page: true, ..Explain::default() };
@@ -23,7 +23,7 @@ pub(super) async fn card(visit: &Visit, subject: &str) -> Markup {
     ui::card("What happened", body)
 }
 
-fn timeline(explanation: &Explanation) -> Markup {
+fn timeline(explanation: &Explanation) -> Html {
     let rows = explanation.records.iter().rev().take(MAX_ROWS).map(|record| {
         html! {
             td { (time(Some(record.last))) }

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use hyper::{Response, StatusCode};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use althing_admin::operations::Error;
 use althing_engine::auth::devices::{DeviceList, DeviceState, ListedDevice};
@@ -33,7 +33,7 @@ impl Exchange {
     }
 
     /// The translation of a text with one placeholder.
-    fn text_with(&self, english: &str, name: &str, value: Markup) -> Markup {
+    fn text_with(&self, english: &str, name: &str, value: Html) -> Html {
         self.language.fill_english(english, &[(name, value)])
     }
 
@@ -43,11 +43,11 @@ impl Exchange {
     }
 }
 
-fn logo() -> Markup {
+fn logo() -> Html {
     html! { img.logo src={ (PATH) "/icon.svg" } alt=""; }
 }
 
-fn document(exchange: &Exchange, title: &str, next: Option<&str>, body: &Markup) -> Markup {
+fn document(exchange: &Exchange, title: &str, next: Option<&str>, body: &Html) -> Html {
     let base = if exchange.is_console { HOME } else { PATH };
     html! {
         (DOCTYPE)
@@ -70,7 +70,7 @@ fn document(exchange: &Exchange, title: &str, next: Option<&str>, body: &Markup)
 }
 
 /// A page with a single card.
-fn dialog(exchange: &Exchange, title: &str, error: Option<&Error>, body: &Markup) -> Response<Bytes> {
+fn dialog(exchange: &Exchange, title: &str, error: Option<&Error>, body: &Html) -> Response<Bytes> {
     let card = html! {
         main.bare tabindex="-1" {
             section.card {
@@ -108,15 +108,15 @@ pub(super) fn trial_done(exchange: &Exchange) -> Response<Bytes> {
     )
 }
 
-fn password_field(exchange: &Exchange) -> Markup {
+fn password_field(exchange: &Exchange) -> Html {
     html! { label { (exchange.text("Password")) input name="password" type="password" required autocomplete="current-password"; } }
 }
 
-fn hidden(name: &str, value: &str) -> Markup {
+fn hidden(name: &str, value: &str) -> Html {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
-fn notice(exchange: &Exchange) -> Markup {
+fn notice(exchange: &Exchange) -> Html {
     html! { @if exchange.fields.get("done") == REVOKED { (ui::notice(Tone::Good, exchange.text("Access was revoked."))) } }
 }
 
@@ -218,7 +218,7 @@ pub(super) fn account(exchange: &Exchange, session: &Session, list: &DeviceList)
 }
 
 /// The script opens it before a logout that would delete messages of the web chat.
-fn unsent_messages_dialog(exchange: &Exchange) -> Markup {
+fn unsent_messages_dialog(exchange: &Exchange) -> Html {
     html! {
         dialog id="unsent" aria-labelledby="unsent-title" {
             article.card {
@@ -233,7 +233,7 @@ fn unsent_messages_dialog(exchange: &Exchange) -> Markup {
     }
 }
 
-fn device(exchange: &Exchange, device: &ListedDevice, token: &Markup) -> Markup {
+fn device(exchange: &Exchange, device: &ListedDevice, token: &Html) -> Html {
     let name =
         device.device.as_deref().or(device.software.as_deref()).unwrap_or(exchange.text("Unnamed device"));
     let time = |text: &Option<String>| text.as_deref().and_then(Timestamp::from_xep0082).map(ui::time);

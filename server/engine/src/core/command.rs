@@ -133,7 +133,6 @@ impl Step {
     }
 
     /// Converts the step to the return type of [`Command::next`].
-    #[must_use]
     pub fn ready(self) -> NextStep {
         Box::pin(std::future::ready(Ok(self)))
     }

@@ -101,7 +101,6 @@ pub enum Slow {
 
 impl Slow {
     /// Waits until the receiver keeps up again, or until a timeout.
-    #[must_use]
     pub fn pause(self) -> BoxFuture<'static, ()> {
         match self {
             Slow::Here(session) => Box::pin(async move { session.pressure().brake().await }),

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
-use maud::Markup;
+use maud::Html;
 use ring::digest;
 use serde::{Deserialize, Serialize};
 
@@ -167,7 +167,7 @@ impl Visit<'_> {
     }
 
     fn redirect(&self, outcome: Outcome, login: Option<&ChatLogin>) -> Response<String> {
-        let mut response = html(StatusCode::SEE_OTHER, Markup::default());
+        let mut response = html(StatusCode::SEE_OTHER, Html::default());
         let handover = login.and_then(|login| Handover::new(self.node, login));
         if let Some(handover) = &handover {
             add_cookie(&mut response, &handover.cookie());
@@ -289,7 +289,7 @@ fn domain_of(user: &BareJid) -> &str {
 }
 
 /// The page that a link opens.
-fn opened(page: Markup, uri: Option<&str>) -> Response<String> {
+fn opened(page: Html, uri: Option<&str>) -> Response<String> {
     let mut response = html(StatusCode::OK, page);
     if let Some(uri) = uri {
         // Conversations reads this header when it scans the QR code of the page's URL.
@@ -318,7 +318,7 @@ fn notice_of(error: &InvitationError) -> Notice {
 }
 
 /// The URL contains the token, so it must not reach caches, search engines or the sites that the page links to.
-fn html(status: StatusCode, page: Markup) -> Response<String> {
+fn html(status: StatusCode, page: Html) -> Response<String> {
     let mut response = Response::new(page.into_string());
     *response.status_mut() = status;
     let length = response.body().len().to_string();

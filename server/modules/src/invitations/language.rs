@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use maud::{Markup, PreEscaped, Render as _};
+use maud::{Html, ToHtml as _};
 use serde_json::Value;
 
 use super::texts::Text;
@@ -51,26 +51,26 @@ impl Language {
     }
 
     /// A text in which each `{name}` is replaced by its value. Placeholders within values stay as they are.
-    pub(super) fn fill(self, text: Text, values: &[(&str, Markup)]) -> Markup {
+    pub(super) fn fill(self, text: Text, values: &[(&str, Html)]) -> Html {
         self.fill_english(text.english(), values)
     }
 
     /// As `fill`, for the English text of another page.
     #[must_use]
-    pub fn fill_english(self, english: &str, values: &[(&str, Markup)]) -> Markup {
+    pub fn fill_english(self, english: &str, values: &[(&str, Html)]) -> Html {
         let mut filled = String::new();
         let mut rest = self.translate(english);
         while let Some((before, after)) = rest.split_once('{')
             && let Some((name, after)) = after.split_once('}')
         {
-            before.render_to(&mut filled);
+            filled.push_str(&before.to_html().into_string());
             let value = values.iter().find(|(known, _)| *known == name);
             debug_assert!(value.is_some(), "{english:?} needs {name}");
-            filled.extend(value.map(|(_, value)| value.0.as_str()));
+            filled.extend(value.map(|(_, value)| value.clone().into_string()));
             rest = after;
         }
-        rest.render_to(&mut filled);
-        PreEscaped(filled)
+        filled.push_str(&rest.to_html().into_string());
+        Html::from_already_escaped(filled)
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn a_value_stays_text() {
         let filled = Language::ENGLISH.fill(Text::InvitedBy, &[("name", html! { "<{name}>" })]);
-        assert_eq!(filled.0, "&lt;{name}&gt; invites you to chat");
+        assert_eq!(filled.into_string(), "&lt;{name}&gt; invites you to chat");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! PURE. The HTML of an invitation (XEP-0401 §5.2) and of a link that resets a password. Its readers may never have heard of XMPP.
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use qrcode::QrCode;
 use qrcode::render::svg;
 use serde::{Deserialize, Serialize};
@@ -130,7 +130,7 @@ pub(super) enum Notice {
 
 impl Frame<'_> {
     /// The page that explains why the visitor gets no form, and what to do.
-    pub(super) fn notice(self, notice: Notice) -> Markup {
+    pub(super) fn notice(self, notice: Notice) -> Html {
         let (title, advice) = match notice {
             Notice::Unknown => (Text::Unknown, Text::UnknownAdvice),
             Notice::Expired => (Text::Expired, Text::ExpiredAdvice),
@@ -142,7 +142,7 @@ impl Frame<'_> {
     }
 
     /// The page after the form has created an account that is disabled.
-    pub(super) fn awaits_approval(self, user: &BareJid) -> Markup {
+    pub(super) fn awaits_approval(self, user: &BareJid) -> Html {
         let content = html! {
             section {
                 h2 { (self.text(Text::YourAddress)) }
@@ -154,12 +154,7 @@ impl Frame<'_> {
     }
 
     /// The page after the form has created the account.
-    pub(super) fn account_created(
-        self,
-        platform: Platform,
-        user: &BareJid,
-        device_id: Option<&str>,
-    ) -> Markup {
+    pub(super) fn account_created(self, platform: Platform, user: &BareJid, device_id: Option<&str>) -> Html {
         let web_chat = self.web_chat_offer(&login_link(user, device_id));
         let content = html! {
             @if self.leads_with_web_chat() { (web_chat) }
@@ -175,7 +170,7 @@ impl Frame<'_> {
     }
 
     /// The page after the form has set the password.
-    pub(super) fn password_set(self, user: &BareJid, device_id: Option<&str>) -> Markup {
+    pub(super) fn password_set(self, user: &BareJid, device_id: Option<&str>) -> Html {
         let content = html! {
             (self.web_chat_offer(&login_link(user, device_id)))
             section {
@@ -186,7 +181,7 @@ impl Frame<'_> {
         self.document(&self.text(Text::PasswordChanged), &self.text(Text::EnterNewPassword), &content)
     }
 
-    fn install_step(self, platform: Platform) -> Markup {
+    fn install_step(self, platform: Platform) -> Html {
         let (own, others): (Vec<&App>, Vec<&App>) =
             APPS.iter().partition(|app| app.platforms.contains(&platform));
         let list = html! { a href="https://xmpp.org/software/" { (self.text(Text::XmppApp)) } };
@@ -204,7 +199,7 @@ impl Frame<'_> {
         }
     }
 
-    fn offer(self, app: &App) -> Markup {
+    fn offer(self, app: &App) -> Html {
         html! {
             div class="app" {
                 p { (self.text_about(app.caption, "app", app.name)) }
@@ -220,7 +215,7 @@ impl Frame<'_> {
     }
 
     /// Links to the web chat, if it is on.
-    fn web_chat_offer(self, link: &str) -> Markup {
+    fn web_chat_offer(self, link: &str) -> Html {
         let (class, limits) = match self.mode {
             Mode::Private => ("button", Text::BrowserCannotDecrypt),
             Mode::Team => ("button main", Text::AppsMakeCalls),
@@ -235,27 +230,27 @@ impl Frame<'_> {
         }
     }
 
-    fn text(self, text: Text) -> Markup {
+    fn text(self, text: Text) -> Html {
         self.language.fill(text, &[])
     }
 
     /// A text with one placeholder.
-    fn text_with(self, text: Text, name: &str, value: Markup) -> Markup {
+    fn text_with(self, text: Text, name: &str, value: Html) -> Html {
         self.language.fill(text, &[(name, value)])
     }
 
     /// A text whose placeholder is a name or an address in bold.
-    fn text_about(self, text: Text, name: &str, value: &str) -> Markup {
+    fn text_about(self, text: Text, name: &str, value: &str) -> Html {
         self.text_with(text, name, html! { b { (value) } })
     }
 
-    fn problem(self, problem: Text) -> Markup {
+    fn problem(self, problem: Text) -> Html {
         html! {
             p class="problem" role="alert" { (self.text_with(problem, "count", html! { (MIN_PASSWORD_CHARS) })) }
         }
     }
 
-    fn password_fields(self, is_remembered: bool) -> Markup {
+    fn password_fields(self, is_remembered: bool) -> Html {
         html! {
             label for="password" { (self.text(Text::Password)) }
             input id="password" name="password" type="password" required minlength=(MIN_PASSWORD_CHARS)
@@ -273,12 +268,12 @@ impl Frame<'_> {
     }
 
     /// Offers a client's link beside a form.
-    fn app_hint(self, uri: &str) -> Markup {
+    fn app_hint(self, uri: &str) -> Html {
         self.text_with(Text::IfAppAccepts, "link", html! { a href=(uri) { (self.text(Text::OpenThisLink)) } })
     }
 
     /// Says until when the link works.
-    fn footer(self, text: Text, expires: Timestamp) -> Markup {
+    fn footer(self, text: Text, expires: Timestamp) -> Html {
         let nanos = i128::from(expires.as_millis()) * 1_000_000;
         let Ok(at) = OffsetDateTime::from_unix_timestamp_nanos(nanos) else { return html! {} };
         let mut months = Text::Months.translation(self.language).split(' ');
@@ -293,7 +288,7 @@ impl Frame<'_> {
     }
 
     /// `title` has no elements.
-    fn document(self, title: &Markup, lead: &Markup, content: &Markup) -> Markup {
+    fn document(self, title: &Html, lead: &Html, content: &Html) -> Html {
         html! {
             (DOCTYPE)
             html lang=(self.language.tag()) {
@@ -303,7 +298,7 @@ impl Frame<'_> {
                     title { (title) @if let Some(server) = self.server { " · " (server) } }
                     // Without an icon, browsers request one.
                     link rel="icon" href="data:,";
-                    style { (PreEscaped(STYLE)) }
+                    style { (Html::from_already_escaped_const(STYLE)) }
                 }
                 body {
                     main {
@@ -338,7 +333,7 @@ pub(super) struct LandingPage<'a> {
 
 impl LandingPage<'_> {
     /// The page that the link opens.
-    pub(super) fn page(&self) -> Markup {
+    pub(super) fn page(&self) -> Html {
         let Invitation { purpose, domain, user, contact, expires, .. } = self.invitation;
         let (frame, inviter) = (self.frame, self.invitation.inviter());
         let title = match inviter.and_then(|inviter| inviter.node()) {
@@ -397,7 +392,7 @@ impl LandingPage<'_> {
     }
 
     /// A line with the names of the groups or rooms, if there are any.
-    fn names(&self, text: Text, names: &[&str]) -> Markup {
+    fn names(&self, text: Text, names: &[&str]) -> Html {
         let list = html! {
             @for (index, name) in names.iter().enumerate() {
                 @if index > 0 { ", " }
@@ -409,7 +404,7 @@ impl LandingPage<'_> {
     }
 
     /// It precedes the form, so that a user does not create a second account.
-    fn existing_account_offer(&self) -> Markup {
+    fn existing_account_offer(&self) -> Html {
         let frame = self.frame;
         let Some(token) = self.acceptable_token else { return html! {} };
         html! {
@@ -434,26 +429,26 @@ impl LandingPage<'_> {
     }
 
     /// The form alone, with the submitted values and what is wrong.
-    pub(super) fn form_again(&self, entered: &Entered, problem: Text) -> Markup {
+    pub(super) fn form_again(&self, entered: &Entered, problem: Text) -> Html {
         self.form_below(entered, &self.frame.problem(problem))
     }
 
     /// The form after a plug-in has refused the registration, with its reason.
-    pub(super) fn form_after_veto(&self, entered: &Entered, reason: Option<&str>) -> Markup {
+    pub(super) fn form_after_veto(&self, entered: &Entered, reason: Option<&str>) -> Html {
         self.form_below(
             entered,
             &html! { @if let Some(reason) = reason { p class="problem" role="alert" { (reason) } } },
         )
     }
 
-    fn form_below(&self, entered: &Entered, problem: &Markup) -> Markup {
+    fn form_below(&self, entered: &Entered, problem: &Html) -> Html {
         let frame = self.frame;
         let lead = frame.text_about(Text::NotCreated, "domain", self.invitation.domain.as_str());
         let content = html! { section { (problem) (self.form(entered)) } };
         frame.document(&frame.text(Text::TryAgain), &lead, &content)
     }
 
-    fn accept_step(&self) -> Markup {
+    fn accept_step(&self) -> Html {
         let frame = self.frame;
         let sign_up = if frame.has_web_chat { Text::SignUpForBrowser } else { Text::SignUpHere };
         html! {
@@ -474,7 +469,7 @@ impl LandingPage<'_> {
     }
 
     /// The page that follows the form recommends a client.
-    fn sign_up_step(&self) -> Markup {
+    fn sign_up_step(&self) -> Html {
         let frame = self.frame;
         let next = if frame.leads_with_web_chat() { Text::BrowserComesNext } else { Text::AppComesNext };
         html! {
@@ -487,7 +482,7 @@ impl LandingPage<'_> {
     }
 
     /// Unlike a computer, a phone is rarely shared, so it stays logged in by default.
-    fn empty_form(&self) -> Markup {
+    fn empty_form(&self) -> Html {
         self.form(&Entered {
             user_name: String::new(),
             display_name: None,
@@ -495,7 +490,7 @@ impl LandingPage<'_> {
         })
     }
 
-    fn form(&self, entered: &Entered) -> Markup {
+    fn form(&self, entered: &Entered) -> Html {
         let (frame, domain) = (self.frame, html! { (self.invitation.domain.as_str()) });
         let prescribed = self.invitation.user.as_ref().and_then(|user| user.node()).map(|name| name.as_str());
         html! {
@@ -529,7 +524,7 @@ pub(super) struct ResetPage<'a> {
 
 impl ResetPage<'_> {
     /// The form, with what was wrong with the last attempt.
-    pub(super) fn form(&self, problem: Option<Text>, is_remembered: bool) -> Markup {
+    pub(super) fn form(&self, problem: Option<Text>, is_remembered: bool) -> Html {
         let frame = self.frame;
         let content = html! {
             section {
@@ -568,8 +563,8 @@ fn login_link(user: &BareJid, device_id: Option<&str>) -> String {
 
 /// The QR code of `text` as SVG. `None` if the text is too long for one.
 #[must_use]
-pub fn qr_code(text: &str) -> Option<Markup> {
+pub fn qr_code(text: &str) -> Option<Html> {
     let image = QrCode::new(text).ok()?.render::<svg::Color<'_>>().module_dimensions(1, 1).build();
     // HTML has no XML declaration.
-    Some(PreEscaped(image.get(image.find("<svg")?..)?.to_owned()))
+    Some(Html::from_already_escaped(image.get(image.find("<svg")?..)?.to_owned()))
 }

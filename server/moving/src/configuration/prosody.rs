@@ -487,17 +487,11 @@ impl Host<'_> {
         listen(server, "s2s", Some(5269), false, "federation.listen", out);
         listen(server, "s2s_direct_tls", None, false, "federation.listen_tls", out);
         let domains = |name| {
-            Some(
-                scope
-                    .get(name)
-                    .into_iter()
-                    .flat_map(Node::items)
-                    .filter_map(|item| item.convert(domain))
-                    .collect::<Vec<_>>(),
-            )
-            .filter(|_| self.has(name))
+            let items = scope.get(name).into_iter().flat_map(Node::items);
+            self.has(name).then(|| items.filter_map(|item| item.convert(domain)).collect::<Vec<_>>())
         };
-        let (allowed, denied) = (domains("s2s_whitelist"), domains("s2s_blacklist"));
+        let allowed = domains("s2s_whitelist");
+        let denied = domains("s2s_blacklist");
         let is_listening =
             ["federation.listen", "federation.listen_tls"].iter().any(|key| !out.listeners(key).is_empty());
         let is_closed = scope.flag("disallow_s2s", false) || allowed.as_ref().is_some_and(Vec::is_empty);

@@ -4,7 +4,6 @@
 //! not waiting for the client is boxed, and needs memory only while it runs.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -358,7 +357,7 @@ impl Established {
 
     /// Reads on whenever the outbox needs an acknowledgement (XEP-0198). A session that waits until its client has read enough
     /// would otherwise wait forever, because the acknowledgement is behind the stanza that waits. Cancel safe.
-    async fn read_acknowledgements(&mut self) -> Infallible {
+    async fn read_acknowledgements(&mut self) -> ! {
         while self.uncharged_bytes < MAX_READ_AHEAD_BYTES && !self.machine.is_ended() {
             self.outbox.stalled().await;
             if !self.read_on().await {
@@ -366,7 +365,7 @@ impl Established {
             }
         }
         if self.uncharged_bytes < MAX_READ_AHEAD_BYTES {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
         // The acknowledgements are out of reach, behind more stanzas than are buffered.
         loop {

@@ -7,7 +7,6 @@ mod output;
 mod plugins;
 mod ready;
 
-use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -252,7 +251,7 @@ async fn begin(
 
 /// Does what `althing cluster init` does, if the first node was a single server. Failures need no report: either the
 /// cluster exists, or the node is not ready and says why.
-async fn init_cluster(nodes: &[NodeFiles]) -> Infallible {
+async fn init_cluster(nodes: &[NodeFiles]) -> ! {
     if let Some(first) = nodes.first().filter(|first| first.was_single) {
         loop {
             if let Ok(Some(mut client)) = AdminClient::connect(&first.config.node.data_dir).await

@@ -1,6 +1,5 @@
 //! `althing dev --plugin`: installs plug-ins, and reinstalls them when their files change.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -71,7 +70,7 @@ impl Plugins {
     }
 
     /// Keeps installing changes.
-    pub(super) async fn follow(&mut self, nodes: &[NodeFiles]) -> Infallible {
+    pub(super) async fn follow(&mut self, nodes: &[NodeFiles]) -> ! {
         while !self.0.is_empty() {
             tokio::time::sleep(POLL_INTERVAL).await;
             self.install(nodes).await;

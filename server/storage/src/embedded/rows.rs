@@ -39,6 +39,9 @@ pub struct Rows {
     /// Locked for writing while a batch is applied, and for reading while several rows are read. Otherwise a range scan
     /// could see half of a batch.
     batch: RwLock<()>,
+    /// Locked for writing inside `batch`, and for reading by those who may hold `batch` already. Locking `batch` again
+    /// would wait behind the writer, which in turn waits for the first lock.
+    inside_batch: RwLock<()>,
     /// The open snapshots, oldest first.
     open: Mutex<Vec<Arc<Snapshot>>>,
     /// Old values that exceed the limit in memory.
@@ -104,6 +107,7 @@ impl Rows {
             is_backed_up: |_| true,
             open_changes: Mutex::default(),
             batch: RwLock::new(()),
+            inside_batch: RwLock::default(),
             open: Mutex::new(Vec::new()),
             spill,
             // The number of a snapshot is the prefix of its keys in `spill`. Keys that begin with a zero byte are
@@ -148,13 +152,14 @@ impl Rows {
     }
 
     fn write_tree(&self, batch: &Batch) -> Result<(), Fault> {
+        let lock = || (self.batch.write(), self.inside_batch.write());
         match (&self.tree, &self.disk) {
             (Tree::Memory(rows), _) => {
-                let _writing = self.batch.write();
+                let _writing = lock();
                 tree::write(rows, batch);
                 Ok(())
             }
-            (tree, Some(disk)) => disk.apply(tree, batch, || self.batch.write()),
+            (tree, Some(disk)) => disk.apply(tree, batch, lock),
             (_, None) => Err(Fault::Row("the rows have no database".to_owned())),
         }
     }

@@ -28,7 +28,7 @@ type Replaced = (Slice, Option<Option<Slice>>);
 pub struct Tx<'a, 'v> {
     view: &'a mut View<'v>,
     /// The previous writes of the group for each key that the change has written, in order.
-    replaced: SmallVec<[Replaced; 16]>,
+    replaced: SmallVec<Replaced, 16>,
     /// The name of the API key that the events of the change name.
     pub(crate) cause: Option<String>,
     /// Whether the change writes no events.

@@ -242,7 +242,7 @@ impl Loader<'_> {
             domain = moved.as_deref();
         }
         let mut name = wanted.name.to_owned();
-        for number in 2.. {
+        for number in 2..=u32::MAX {
             if let Err(error) = check_name(&name) {
                 self.report.skip(origin, &error.to_string());
                 return Ok(None);

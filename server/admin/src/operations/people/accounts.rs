@@ -191,7 +191,7 @@ impl<'a> People<'a> {
             return Ok(None);
         };
         let is_namesake = self.has_other_id(&second, new.external_id.as_ref()).await?;
-        Ok(Some(second).filter(|_| !is_namesake))
+        Ok((!is_namesake).then_some(second))
     }
 
     /// The unlinked account that a directory has, or would create, under the name of a renamed person. Its password is theirs too.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::RwLockReadGuard;
+use parking_lot::RecursiveRwLockReadGuard;
 use tracing::debug;
 
 use althing_base::rules::published_presence::PresenceView;
@@ -171,7 +171,7 @@ pub fn count_shown(node: &NodeContext, sessions: &[BindIndex], to: &Jid) -> u64 
 fn while_shown<R>(
     node: &NodeContext,
     sessions: &[BindIndex],
-    then: impl FnOnce(&[(usize, RwLockReadGuard<'_, Option<PresenceView>>)]) -> R,
+    then: impl FnOnce(&[(usize, RecursiveRwLockReadGuard<'_, Option<PresenceView>>)]) -> R,
 ) -> R {
     let found = sessions.iter().enumerate();
     let found: Vec<(usize, Arc<SessionHandle>)> =

@@ -42,7 +42,7 @@ pub fn ping(node: &Arc<NodeContext>, pair: &Pair) {
 
 /// Begins a round over the node's sessions twice within `federation.idle_timeout_s`. Never returns.
 pub async fn run(node: Arc<NodeContext>) {
-    for number in 1_u64.. {
+    for number in 1..=u64::MAX {
         let idle_timeout = Duration::from_secs(node.config().federation.idle_timeout_s);
         sleep(idle_timeout / 2).await;
         if !is_active(&node) {

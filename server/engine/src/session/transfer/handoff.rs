@@ -127,7 +127,6 @@ fn order_targets(rotation: &[Target], targets: &[Target], number: usize) -> Vec<
 }
 
 /// Whether disconnected sessions would survive a move to this node.
-#[must_use]
 pub fn can_take_sleepers(node: &NodeContext) -> BoxFuture<'_, bool> {
     Box::pin(async move {
         let has_store = node.storage.ask(ListStreams { after: None, limit: 1 }).await.is_ok();

@@ -106,7 +106,6 @@ pub async fn locate(
 
 /// Attaches a connection to a session of this node. Returns the number of the client's stanzas that are handled, or `None` if the
 /// session has to be [moved](resume) instead.
-#[must_use]
 pub fn attach(
     node: Arc<NodeContext>,
     jid: FullJid,

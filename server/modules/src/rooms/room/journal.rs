@@ -104,8 +104,7 @@ impl Journal {
         changes: &mut Vec<RoomChange>,
     ) {
         for _ in 0..STEP_ROWS {
-            let is_due = self.entries.front().is_some_and(|entry| is_due(entry, self.bytes));
-            let Some(entry) = is_due.then(|| self.entries.pop_front()).flatten() else { return };
+            let Some(entry) = self.entries.pop_front_if(|entry| is_due(entry, self.bytes)) else { return };
             self.bytes -= entry.bytes;
             for fingerprint in &entry.fingerprints {
                 self.senders.remove(fingerprint);

@@ -16,7 +16,7 @@ use super::support::{Client, Node, cluster, message};
 /// Takes all store permits, so that no other message can be stored.
 async fn all_permits(node: &NodeContext) -> Vec<StorePermit> {
     let mut permits = Vec::new();
-    for number in 0.. {
+    for number in 0..=u32::MAX {
         let sender = Jid::new(&format!("other{number}@localhost/x")).unwrap();
         let before = permits.len();
         while let Some(permit) = unconstrained(node.routing().permits.next(Some(&sender))).now_or_never() {

@@ -204,7 +204,7 @@ impl Reader<'_> {
         let mut new = next_compared(&mut new_rows, to, self.keys)?;
 
         let mut differences = LaterRows::new();
-        for count in 0u64.. {
+        for count in 0..=u64::MAX {
             let order = match (&old, &new) {
                 (None, None) => break,
                 (Some(_), None) => Ordering::Less,

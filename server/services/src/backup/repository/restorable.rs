@@ -192,10 +192,6 @@ impl Seek for Restorable {
     }
 }
 
-fn pop_front_if<T>(queue: &mut VecDeque<T>, is_wanted: impl FnOnce(&T) -> bool) -> Option<T> {
-    if queue.front().is_some_and(is_wanted) { queue.pop_front() } else { None }
-}
-
 /// One reading of the point.
 struct Pass {
     /// `None` after the end.
@@ -226,7 +222,7 @@ impl Pass {
         } else if !self.files.is_empty() {
             let parts: Vec<_> = self.files.drain(..PARALLEL_READS.min(self.files.len())).collect();
             let broken = source.copy_parts(&parts, writer)?;
-            while pop_front_if(&mut self.files, |(file, _)| Some(*file) == broken).is_some() {}
+            while self.files.pop_front_if(|(file, _)| Some(*file) == broken).is_some() {}
         } else {
             return Ok(self.writer.take().map(Writer::finish).transpose()?.map(|(bytes, _)| bytes));
         }
@@ -270,13 +266,13 @@ impl PointRows {
         loop {
             self.fill_base_rows(point, keys)?;
             let changed = self.changes.next_key();
-            let is_first = |(key, _): &(Bytes, Bytes)| changed.is_none_or(|changed| key < changed);
-            if let Some(row) = pop_front_if(&mut self.base_rows, is_first) {
+            let is_first = |(key, _): &mut (Bytes, Bytes)| changed.is_none_or(|changed| *key < *changed);
+            if let Some(row) = self.base_rows.pop_front_if(is_first) {
                 return Ok(Some(row));
             }
 
             let Some((key, value)) = self.changes.next()? else { return Ok(None) };
-            pop_front_if(&mut self.base_rows, |(replaced, _)| *replaced == key);
+            self.base_rows.pop_front_if(|(replaced, _)| *replaced == key);
             if let Some(value) = untagged_value(&value) {
                 return Ok(Some((key, value)));
             }

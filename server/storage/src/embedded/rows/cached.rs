@@ -41,7 +41,7 @@ impl Rows {
         let mut value = self.tree.value(key)?;
         if self.tree.may_be_mixed(value.as_deref()) {
             // The caller may be reading several rows between two batches.
-            let _reading = self.batch.read_recursive();
+            let _reading = self.inside_batch.read();
             value = self.tree.value(key)?;
         }
         if let Some(mut recent) = self.try_recent_at(version) {

@@ -202,8 +202,7 @@ impl HandledCounter {
             stanza.last &= !own;
         }
         let before = self.handled;
-        while self.unhandled.front().is_some_and(|stanza| stanza.outstanding == 0) {
-            self.unhandled.pop_front();
+        while self.unhandled.pop_front_if(|stanza| stanza.outstanding == 0).is_some() {
             self.handled = self.handled.next();
         }
         self.handled != before

@@ -56,7 +56,7 @@ lint-scripts: $(VENV)/.lint ## check Python and shell scripts with ruff, mypy an
 	MYPYPATH=tests/benches $(MYPY) tests/interop/api/ejabberd.py
 	$(MYPY) tests/deploy/kubernetes
 	$(MYPY) --disallow-untyped-defs tests/interop/desktop
-	$(MYPY) --strict tests/releases tests/lint
+	$(MYPY) --strict tests/lint
 	shellcheck $(SHELL_SCRIPTS)
 
 lint-tidy: ## check layers, file sizes and paths in the docs

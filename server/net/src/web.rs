@@ -237,10 +237,7 @@ impl Exchange {
         }
     }
 
-    async fn respond(
-        self: Rc<Self>,
-        request: Request<Incoming>,
-    ) -> Result<Response<TrackedBody>, !> {
+    async fn respond(self: Rc<Self>, request: Request<Incoming>) -> Result<Response<TrackedBody>, !> {
         let open = self.progress.begin();
         let is_first = self.is_first.replace(false);
         let Accepted { peer, proxied, .. } = self.accepted;

@@ -10,6 +10,7 @@ use tokio::task::spawn_blocking;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::time::Timestamp;
+use althing_storage::{ListAccounts, StorageError};
 
 /// The beginning of the names of these folders, in the data directory.
 pub const PREFIX: &str = "before-rollback-";
@@ -34,12 +35,26 @@ pub fn set_expiry(folder: &Path, now: Timestamp) -> io::Result<()> {
 /// Runs until it is dropped.
 pub async fn run(node: Arc<NodeContext>) {
     let round = async || {
+        // An empty store may have replaced a lost one, and then these folders have the only data that is left.
+        if !has_accounts(&node).await? {
+            return Ok(Next::Interval);
+        }
+
         let dir = node.config().node.data_dir.clone();
         let now = node.expiry_time();
         spawn_blocking(move || delete_expired(&dir, now)).await??;
         Ok(Next::Interval)
     };
     Job::cleanup("rollback_copies", INTERVAL, Scope::EveryNode).run(&node, round).await;
+}
+
+async fn has_accounts(node: &NodeContext) -> Result<bool, StorageError> {
+    for domain in node.config().xmpp.domains.clone() {
+        if !node.storage.ask(ListAccounts::of(&domain, None, 1)).await?.rows.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn delete_expired(dir: &Path, now: Timestamp) -> io::Result<()> {

@@ -84,16 +84,15 @@ def test_a_missed_encrypted_backup_is_made_and_sets_up_a_new_server(node, tmp_pa
 def test_a_backup_that_has_lost_its_content_replaces_no_good_one(node, tmp_path, options):
     folder = tmp_path / "backups"
     backups = lambda: {path for path in folder.iterdir() if path.suffix != ".json"}
-    back_up = lambda code=0: node.execute("backup", "--keep", 1, folder, *options, code=code).stderr
+    back_up = lambda: node.execute("backup", "--keep", 1, folder, *options).stderr
     file = node.directory / "data/uploads" / upload(available(node, *ADMIN), bytes(1000)).split("/")[-2]
     node.run("backup", tmp_path / "single")
     back_up()
     (good,) = backups()
 
     file.write_bytes(b"truncated")
-    assert file.name in back_up(code=1)
-    node.until_logged(file.name, "cannot be read")
-    file.unlink()
+    assert "not in the backup: 1 uploaded file" in back_up()
+    node.until_logged(file.name, "damaged")
     assert "uploaded files has dropped from 1 to 0" in back_up()
     node.run("user", "delete", ADMIN.jid)
     assert "accounts has dropped from 1 to 0" in back_up()

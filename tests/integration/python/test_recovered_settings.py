@@ -144,7 +144,7 @@ def test_a_restore_first_names_the_settings_that_differ(backup, tmp_path, target
         lines = node.execute("restore", backup).stderr.splitlines()
     finally:
         node.end()
-    assert lines[1].startswith("point in time") and lines[2].startswith("note: a restore undoes")
+    assert lines[1].startswith("point in time") and lines[2].startswith("warning: no later point is known")
     assert lines[3].startswith("warning: these settings differ") and lines[-1].startswith("restored")
     assert lines[4:-1] == [
         '  federation.allow: was ["partner.test"], is now []',
@@ -153,7 +153,7 @@ def test_a_restore_first_names_the_settings_that_differ(backup, tmp_path, target
 
 
 def test_a_restore_says_that_an_older_backup_cannot_be_compared(backup, tmp_path):
-    assert "warning" not in Node(tmp_path / "same", RESTRICTED).execute("restore", backup).stderr
+    assert "settings differ" not in Node(tmp_path / "same", RESTRICTED).execute("restore", backup).stderr
     older = without_settings(backup, tmp_path / "older")
     assert "has no settings" in Node(tmp_path / "new", RESTRICTED).execute("restore", older).stderr
 

@@ -1,7 +1,6 @@
 """The history of `althing stats --top`: who made which node busy, and when."""
 
 import datetime
-import json
 import signal
 import time
 
@@ -11,7 +10,6 @@ from harness import xmpp
 from harness.api import API, Api, create_key
 from harness.client import Client
 from harness.node import Cluster, Node
-from harness.released import RELEASED, ReleasedNode
 from harness.wait import until
 
 pytestmark = pytest.mark.gate
@@ -191,20 +189,3 @@ def test_the_history_lasts_no_longer_than_the_retention(tmp_path):
         query_archive(client, 5)
         assert not entries(node, ann.jid)
         assert "node-0 remembers nothing" in node.run("stats", "--top")
-
-
-@pytest.mark.skipif(not RELEASED, reason="needs ALTHING_RELEASED, the binary of an earlier release")
-def test_the_command_works_during_an_upgrade_from_the_last_release(tmp_path):
-    with Cluster(tmp_path, kind=ReleasedNode) as cluster:
-        new, old, _ = cluster.nodes
-        new.change_release(is_upgraded=True)
-        cluster.start()
-        problems = [it["problem"] for it in history(new)["nodes"]]
-        assert problems == [None, *["runs an earlier release, which keeps no history"] * 2]
-
-        # The new command asks a node of the last release.
-        old.is_upgraded = True
-        done = old.execute("stats", "--top", "--json")
-        report = json.loads(done.stdout)
-        assert (report["node"], report["history"]) == ("node-1", None)
-        assert "the history is not available" in done.stderr

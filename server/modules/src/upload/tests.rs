@@ -89,6 +89,12 @@ fn juliet() -> BareJid {
 }
 
 impl Site {
+    /// When a file that is uploaded now expires.
+    fn expiry(&self) -> Timestamp {
+        let days = self.node.config().upload_days("localhost");
+        self.node.now().after(Duration::from_hours(24) * days)
+    }
+
     async fn new(change: impl FnOnce(&mut Config)) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut node = crate::testing::context();
@@ -404,7 +410,7 @@ async fn a_restored_store_keeps_unknown_files_and_still_expires_its_own() {
     let after_backup = stray_file(&site, 1);
     let slot = site.slot("a", 5, "a/b").await;
     assert_eq!(site.put(&slot, "", b"hello").await, 201);
-    let expired = site.node.config().upload.expires(site.node.now()).unwrap();
+    let expired = site.expiry();
     assert_eq!(round(expired).await, 1);
     assert_eq!((site.files(), after_backup.exists(), unknown()), (1, true, Some(1)));
 
@@ -575,7 +581,7 @@ async fn a_named_component_has_one_quota_for_all_its_addresses() {
     let refusal = async |from| site.ask(from, request).await.error_condition();
     assert_eq!(refusal("other@irc.localhost").await, Some(StanzaCondition::ResourceConstraint));
     assert_eq!(refusal("bot.localhost").await, Some(StanzaCondition::Forbidden));
-    let expired = site.node.config().upload.expires(site.node.now()).unwrap();
+    let expired = site.expiry();
     assert_eq!(cleanup::round(&site.node, expired, Duration::ZERO).await.unwrap(), 2);
     assert_eq!(refusal("other@irc.localhost").await, None);
 }

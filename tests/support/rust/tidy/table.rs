@@ -207,7 +207,7 @@ pub const DIRECT_READS: &[(&str, &str, &str)] = &[
     ("server/admin/src/control/operator.rs", "", "files of the operating system"),
     ("server/admin/src/control/recovery.rs", "", "the node's own state"),
     ("server/base/src/tls/certificate.rs", "unwrap_or_default", "a hash that detects changes"),
-    ("server/modules/src/upload/files.rs", "", "uploads"),
+    ("server/modules/src/upload/files", "", "uploads"),
     ("server/moving/src/readers/", "File::open", "dumps of any size, streamed through `proto::foreign`"),
     ("server/node/src/memory_limit.rs", "", "files of the operating system"),
     ("server/node/src/rejoin.rs", "SEEDS", "the node's own state"),
@@ -217,6 +217,7 @@ pub const DIRECT_READS: &[(&str, &str, &str)] = &[
     ("server/services/src/clock/saved.rs", "", "the node's own state"),
     ("server/services/src/database/claim.rs", "", "the node's own state"),
     ("server/services/src/identity.rs", "", "the node's own state"),
+    ("server/services/src/rollback_copies.rs", "", "the node's own state"),
     ("server/src/cli/destruction.rs", "", "the terminal"),
     ("server/services/src/state_file.rs", "", "the node's own state"),
     ("server/src/cli/announce.rs", "stdin()", "decoded in the next line"),
@@ -250,6 +251,8 @@ pub const BLOCKING_CALLS: &[(&str, &str, &str)] = &[
 
 /// Code that looks like a queue, but that others cannot fill: file, word in the line, reason.
 pub const NOT_QUEUES: &[(&str, &str, &str)] = &[
+    ("cluster/src/raft/running_hash.rs", "hashes", "the hashes of the last `REMEMBERED_ENTRIES` entries"),
+    ("server/modules/src/rooms/room/non_posts.rs", "runs", "about `RUNS_PER_LIMIT` counts"),
     ("server/transfer/src/pipeline.rs", "QUEUED_PARTS", "a command reads its own backup, and waits"),
     (
         "server/net/src/servers/outgoing.rs",

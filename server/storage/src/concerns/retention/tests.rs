@@ -1,3 +1,5 @@
+//! Tests of what a sweep of a mailbox deletes, and what it spares.
+
 use althing_proto::stanza_id::StanzaId;
 
 use super::*;

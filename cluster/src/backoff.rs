@@ -17,13 +17,11 @@ pub struct Backoff {
 
 impl Backoff {
     /// Delays from `first` to `max`.
-    #[must_use]
     pub const fn new(first: Duration, max: Duration) -> Self {
         Backoff { first, max, failures: 0 }
     }
 
     /// The delay after this many consecutive failures, for callers that keep their own count. No failure counts as one.
-    #[must_use]
     pub fn delay_after(&self, failures: u32) -> Duration {
         let factor = 2_u32.checked_pow(failures.saturating_sub(1));
         factor.map_or(self.max, |factor| self.first.saturating_mul(factor).min(self.max))
@@ -47,7 +45,6 @@ impl Backoff {
 }
 
 /// PURE: between half of `delay` and all of it, so that callers that failed together do not retry together.
-#[must_use]
 pub fn jitter(delay: Duration, random: u64) -> Duration {
     delay / 2 + (delay / 2).saturating_mul(random as u32 % JITTER_STEPS) / JITTER_STEPS
 }

@@ -219,31 +219,26 @@ impl Cluster {
     }
 
     /// This node's ID.
-    #[must_use]
     pub fn node(&self) -> NodeId {
         self.parts.links.node()
     }
 
     /// The route table.
-    #[must_use]
     pub fn routes(&self) -> Arc<dyn Routes> {
         self.routes.clone()
     }
 
     /// The links, which send tasks to other nodes.
-    #[must_use]
     pub fn links(&self) -> &Arc<Links> {
         &self.parts.links
     }
 
     /// The lease of this node.
-    #[must_use]
     pub fn lease(&self) -> &Lease {
         &self.parts.lease
     }
 
     /// The group `store`.
-    #[must_use]
     pub fn store_log(&self) -> Arc<dyn StoreLog> {
         let (group, routes) = (self.parts.store_group.clone(), self.parts.route_group.clone());
         let (table, low, links) =
@@ -272,7 +267,6 @@ impl Cluster {
     }
 
     /// The runtime of tasks, which delays neither Raft nor leases; `None` after the cluster was stopped.
-    #[must_use]
     pub fn runtime(&self) -> Option<Handle> {
         self.runtimes.lock().as_ref().map(|runtimes| runtimes.tasks.handle().clone())
     }
@@ -282,7 +276,6 @@ impl Cluster {
     }
 
     /// The reason why the node does not serve yet; `None` if it does.
-    #[must_use]
     pub fn waiting_for(&self) -> Option<String> {
         if *self.controller.membership_state.borrow() == MembershipState::Removed {
             return Some(
@@ -308,14 +301,11 @@ impl Cluster {
     }
 
     /// The links that a starting node is still waiting for, as text for the operator.
-    #[doc(hidden)]
-    #[must_use]
     pub fn missing_links(&self) -> Option<String> {
         self.parts.first_links.missing()
     }
 
     /// Reports why the node can never serve any more. The process should log the reason and exit.
-    #[must_use]
     pub fn failure(&self) -> watch::Receiver<Option<String>> {
         self.parts.links.supervisor().failure()
     }

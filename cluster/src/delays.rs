@@ -25,7 +25,6 @@ pub use schedule::{draw, size};
 /// No delay.
 #[cfg(not(feature = "delays"))]
 #[inline]
-#[must_use]
 pub const fn draw(_: Seam) -> Option<std::time::Duration> {
     None
 }
@@ -33,7 +32,6 @@ pub const fn draw(_: Seam) -> Option<std::time::Duration> {
 /// The usual size.
 #[cfg(not(feature = "delays"))]
 #[inline]
-#[must_use]
 pub const fn size(usual: usize) -> usize {
     usual
 }

@@ -18,7 +18,6 @@ use crate::raft::{AppliedRoutes, Group, GroupHandle};
 use crate::routes::{ClusterMetadata, NodeState, RouteTable};
 
 impl AppliedRoutes {
-    #[doc(hidden)]
     #[deprecated(since = "0.4.0", note = "renamed to `metadata`")]
     pub fn roster(&self) -> (ClusterMetadata, BTreeMap<NodeId, NodeState>) {
         self.metadata()
@@ -26,25 +25,21 @@ impl AppliedRoutes {
 }
 
 impl Cluster {
-    #[doc(hidden)]
     #[deprecated(since = "0.4.0", note = "renamed to `request`")]
     pub async fn petition(&self, request: MemberRequest) -> MemberReply {
         self.request(request).await
     }
 
-    #[doc(hidden)]
     #[deprecated(since = "0.4.0", note = "renamed to `membership_state`")]
     pub fn fate(&self) -> watch::Receiver<MembershipState> {
         self.membership_state()
     }
 
-    #[doc(hidden)]
     #[deprecated(since = "0.4.0", note = "renamed to `set_replica_data`")]
     pub fn set_holdings(&self, data: Arc<dyn ReplicaData>) {
         self.set_replica_data(data)
     }
 
-    #[doc(hidden)]
     #[deprecated(since = "0.4.0", note = "renamed to `end_incarnation`")]
     pub async fn retreat(&self) {
         self.end_incarnation().await
@@ -52,13 +47,11 @@ impl Cluster {
 }
 
 impl ClusterState {
-    #[doc(hidden)]
     #[deprecated(since = "0.4.0", note = "renamed to `is_removed`")]
     pub fn is_banned(&self, node: NodeId) -> bool {
         self.is_removed(node)
     }
 
-    #[doc(hidden)]
     #[deprecated(since = "0.4.0", note = "renamed to `is_being_removed`")]
     pub fn is_going(&self, node: NodeId) -> bool {
         self.is_being_removed(node)
@@ -66,7 +59,6 @@ impl ClusterState {
 }
 
 impl Founder {
-    #[doc(hidden)]
     #[deprecated(since = "0.4.0", note = "renamed to `bootstrap`")]
     pub async fn settle(self, bootstrap: &Bootstrap) -> Result<Bootstrapped, BootstrapError> {
         self.bootstrap(bootstrap).await
@@ -74,13 +66,11 @@ impl Founder {
 }
 
 impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
-    #[doc(hidden)]
     #[deprecated(since = "0.4.0", note = "renamed to `transfer_leadership`")]
     pub async fn hand_on(&self) {
         self.transfer_leadership().await
     }
 
-    #[doc(hidden)]
     #[deprecated(since = "0.4.0", note = "renamed to `transfer_leadership_to`")]
     pub async fn hand_on_to(&self, may_lead: impl Fn(NodeId, Duration, u64) -> bool) {
         self.transfer_leadership_to(may_lead).await
@@ -88,7 +78,6 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
 }
 
 impl Lease {
-    #[doc(hidden)]
     #[deprecated(since = "0.4.0", note = "renamed to `state`")]
     pub fn standing(&self) -> LeaseState {
         self.state()
@@ -96,7 +85,6 @@ impl Lease {
 }
 
 impl RouteTable {
-    #[doc(hidden)]
     #[deprecated(since = "0.4.0", note = "renamed to `metadata`")]
     pub fn roster(&self) -> &ClusterMetadata {
         self.metadata()

@@ -21,7 +21,6 @@ pub enum Connection {
 impl Connection {
     /// Whether enough file descriptors are free to serve `socket`, which was just accepted. The kernel assigns the
     /// lowest free number, so all lower numbers are in use.
-    #[must_use]
     pub fn admits(self, socket: &impl AsRawFd) -> bool {
         usize::try_from(socket.as_raw_fd()).is_ok_and(|number| number < self.end(limit()))
     }
@@ -36,7 +35,6 @@ impl Connection {
 }
 
 /// The number of file descriptors that this process may have: its soft limit (`ulimit -n`).
-#[must_use]
 pub fn limit() -> usize {
     getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
@@ -53,14 +51,12 @@ pub fn raise_limit() -> std::io::Result<()> {
 }
 
 /// Maximum number of client connections: the limit minus [`reserve`].
-#[must_use]
 pub fn most_clients() -> usize {
     Connection::Client.end(limit())
 }
 
 /// PURE: the number of file descriptors that client connections leave free for the store, the logs, links between
 /// nodes, metrics and administration.
-#[must_use]
 pub fn reserve(limit: usize) -> usize {
     (limit / 4).clamp(64, 1_024)
 }

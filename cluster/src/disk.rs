@@ -36,7 +36,6 @@ pub trait Disk: Send + Sync + 'static {
     fn spare(&self, least: SpaceLevel) -> u64;
 
     /// Records the size of the store's log, which shrinks when other data needs the space.
-    #[doc(hidden)]
     fn set_log_bytes(&self, _bytes: u64) {}
 }
 
@@ -49,13 +48,11 @@ pub struct Gate {
 
 impl Gate {
     /// Creates a gate that is open while `disk` has at least the level `least`. Without a disk it is always open.
-    #[must_use]
     pub fn new(disk: Option<Arc<dyn Disk>>, least: SpaceLevel) -> Self {
         Gate { disk, least }
     }
 
     /// Whether the gate was open at the latest check.
-    #[must_use]
     pub fn is_open(&self) -> bool {
         self.disk.as_ref().is_none_or(|disk| *disk.watch().borrow() >= self.least)
     }
@@ -134,7 +131,6 @@ impl LowNodes {
     }
 
     /// Whether this node has low disk space.
-    #[must_use]
     pub fn has(&self, node: NodeId) -> bool {
         self.0.lock().low.contains(&node)
     }
@@ -145,7 +141,6 @@ impl LowNodes {
     }
 
     /// Whether no node has low disk space.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.lock().low.is_empty()
     }
@@ -168,7 +163,6 @@ pub(crate) fn have_space(replicas: &[ReplicaSpace]) -> bool {
         || !replicas.iter().any(|replica| replica.is_low)
 }
 
-#[doc(hidden)]
 #[deprecated(since = "0.4.0", note = "renamed to `SpaceLevel`")]
 pub type Room = SpaceLevel;
 

@@ -60,7 +60,6 @@ impl<R: Send + 'static> Begun<R> {
     ///
     /// # Errors
     /// The rest has failed.
-    #[doc(hidden)]
     pub async fn finish(self) -> Result<R, TaskRefusal> {
         match self {
             Begun::Done(reply) => Ok(reply),
@@ -102,7 +101,6 @@ pub trait TaskExecutor: Send + Sync + 'static {
     ///
     /// # Errors
     /// As [`execute`](Self::execute). The default passes a [`ClusterTask`] to the methods above, and refuses other tasks as unknown.
-    #[doc(hidden)]
     async fn dispatch(&self, source: TaskSource, task: Task, run: Run) -> Result<Begun<Reply>, TaskRefusal> {
         let task = ClusterTask::try_from(task).map_err(|row| TaskRefusal::Unknown(row.tag))?;
         let begun = match run {

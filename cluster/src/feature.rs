@@ -27,7 +27,6 @@ macro_rules! features {
 
         impl Feature {
             /// The first protocol version that has the feature. It never changes.
-            #[must_use]
             pub const fn since(self) -> u16 {
                 match self { $(Feature::$name => $since,)* }
             }
@@ -268,7 +267,6 @@ features! {
 
 impl Feature {
     /// Whether a protocol version has the feature.
-    #[must_use]
     pub const fn is_in(self, version: u16) -> bool {
         version >= self.since()
     }
@@ -276,8 +274,6 @@ impl Feature {
 
 /// Whether a task, change or query with this first version is newer than release 0.6.0. The public enums of that release are
 /// exhaustive and cannot grow, so newer kinds belong in the tables of added kinds.
-#[doc(hidden)]
-#[must_use]
 pub const fn is_added(since: u16) -> bool {
     since > 7
 }

@@ -116,7 +116,6 @@ impl Incidents {
     }
 
     /// The failures that are neither resolved nor outdated.
-    #[must_use]
     pub fn current(&self) -> Vec<Report> {
         self.0.lock().values().flatten().filter(|report| report.at.elapsed() < LIFETIME).cloned().collect()
     }

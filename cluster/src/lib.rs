@@ -36,7 +36,6 @@
 
 pub mod backoff;
 mod blocking;
-#[doc(hidden)]
 pub mod boxed;
 #[cfg(not(feature = "simulated"))]
 mod bugs;
@@ -44,7 +43,6 @@ mod bugs;
 pub mod bugs;
 pub mod cluster;
 pub mod controller;
-#[doc(hidden)]
 pub mod delays;
 mod deprecated;
 pub mod descriptors;
@@ -52,7 +50,6 @@ pub mod disk;
 pub mod durable;
 pub mod executor;
 pub mod feature;
-#[doc(hidden)]
 pub mod incidents;
 pub mod lease;
 pub mod link;
@@ -61,25 +58,19 @@ mod machine;
 pub mod members;
 pub mod node_id;
 pub mod origin;
-#[doc(hidden)]
 pub mod placement;
-#[doc(hidden)]
 pub mod platform;
-#[doc(hidden)]
 pub mod priority;
 pub mod raft;
-#[doc(hidden)]
 pub mod redundancy;
 pub mod routes;
 pub mod store_log;
 pub mod supervisor;
 pub mod task;
-#[doc(hidden)]
 pub mod tick;
 mod upkeep;
 pub mod wire;
 
-#[doc(hidden)]
 #[deprecated(since = "0.4.0", note = "renamed to `controller`")]
 pub mod steward {
     pub use crate::controller::{MemberLimits, ReplicaData as Holdings};

@@ -17,7 +17,6 @@ use crate::platform;
 pub(crate) use std::net::TcpListener as BoundListener;
 
 /// The time since the machine was started, including the time while it slept or the process was stopped.
-#[must_use]
 pub fn boot_time() -> Duration {
     let now = clock_gettime(platform::BOOT_CLOCK);
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);

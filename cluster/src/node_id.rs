@@ -9,13 +9,11 @@ pub struct NodeId(u64);
 
 impl NodeId {
     /// Creates the ID with this number, without its top bit.
-    #[must_use]
     pub const fn new(number: u64) -> Self {
         NodeId(number & (u64::MAX >> 1))
     }
 
     /// The ID as a number.
-    #[must_use]
     pub const fn get(self) -> u64 {
         self.0
     }

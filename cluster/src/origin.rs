@@ -45,7 +45,6 @@ impl<R> Default for Answered<R> {
 
 impl<R: Clone> Answered<R> {
     /// Whether the batch with this `origin` was applied before.
-    #[must_use]
     pub fn seen(&self, origin: Origin) -> Seen<R> {
         match self.0.get(&origin.node) {
             _ if Bug::BatchAppliedTwice.is_active() => Seen::New,

@@ -53,7 +53,6 @@ struct Host {
 
 impl Placement {
     /// The placement that `table` gives.
-    #[must_use]
     pub fn of(table: &RouteTable, store: StoreType) -> Self {
         let metadata = table.metadata();
         let stopping = table.stopping_nodes();
@@ -83,13 +82,11 @@ impl Placement {
     }
 
     /// The nodes that are up, by ascending ID. Idle connections are spread evenly over them.
-    #[must_use]
     pub fn nodes(&self) -> &[NodeId] {
         &self.nodes
     }
 
     /// The part of the work that belongs to `node`. The shares of all nodes add up to 1.
-    #[must_use]
     pub fn work_share(&self, node: NodeId) -> f64 {
         match self.hosts.iter().find(|host| host.node == node) {
             Some(host) => host.weight as f64 / self.total_weight() as f64,
@@ -98,7 +95,6 @@ impl Placement {
     }
 
     /// The nodes whose share is not 0, by ascending ID.
-    #[must_use]
     pub fn workers(&self) -> Vec<NodeId> {
         self.hosts.iter().filter(|host| host.weight > 0).map(|host| host.node).collect()
     }
@@ -107,7 +103,6 @@ impl Placement {
     ///
     /// The node with the highest score for the key gets it (rendezvous hashing), so few keys move when a node comes or goes. To give
     /// each node its [share](Self::work_share), replicas only compete for some of the keys.
-    #[must_use]
     pub fn host_of(&self, key: u64) -> Option<NodeId> {
         let lowest_weight = self.hosts.iter().map(|host| host.weight).min()?;
 
@@ -122,7 +117,6 @@ impl Placement {
 
     /// This placement without the nodes that are stopping, unless all are. It differs only before [`Feature::Placement`], when
     /// such nodes keep their rooms, but no federation senders or sessions.
-    #[must_use]
     pub fn without_stopping_nodes(&self) -> Self {
         let mut placement = self.clone();
         prefer(&mut placement.hosts, |host| !host.is_stopping);
@@ -130,7 +124,6 @@ impl Placement {
     }
 
     /// The part of `0..count` that belongs to `node`, for work that is stored in numbered buckets. Each bucket has one node.
-    #[must_use]
     pub fn buckets_of(&self, node: NodeId, count: u16) -> Range<u16> {
         let Some(position) = self.hosts.iter().position(|host| host.node == node) else { return 0..0 };
 
@@ -142,7 +135,6 @@ impl Placement {
     }
 
     /// One round of a weighted round-robin: each node occurs in proportion to its share.
-    #[must_use]
     pub fn rotation(&self) -> Vec<NodeId> {
         let pass = |number: u64| self.hosts.iter().filter(move |host| host.weight > number);
         (0..FULL_WEIGHT).flat_map(pass).map(|host| host.node).collect()
@@ -162,7 +154,6 @@ fn prefer(hosts: &mut Vec<Host>, is_preferred: impl Fn(&Host) -> bool) {
 }
 
 /// Spreads differences in a few bits over all bits (the finalizer of SplitMix64). It is the same in every release.
-#[must_use]
 pub const fn mix(mut bits: u64) -> u64 {
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

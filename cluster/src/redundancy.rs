@@ -43,7 +43,6 @@ impl CopyState {
     pub const LABELS: [&str; 6] = ["current", "down", "unknown", "behind", "filling", "stuck"];
 
     /// The name in metrics.
-    #[must_use]
     pub const fn label(&self) -> &'static str {
         match self {
             CopyState::Current => "current",
@@ -105,7 +104,6 @@ pub struct TransferReport {
 
 impl TransferReport {
     /// The completed share. It stays below 1, because the size is an estimate.
-    #[must_use]
     pub fn ratio(&self) -> f64 {
         if self.total_bytes == 0 { 0.0 } else { (self.done_bytes as f64 / self.total_bytes as f64).min(0.99) }
     }

@@ -86,7 +86,6 @@ pub trait StoreLog: Send + Sync {
 
     /// Waits up to `max_wait` to share the next [`barrier`](Self::barrier) of another read. Returns whether that has passed, with the
     /// same guarantee for the caller.
-    #[doc(hidden)]
     async fn join_next_barrier(&self, _max_wait: Duration) -> bool {
         false
     }
@@ -110,7 +109,6 @@ pub trait StoreLog: Send + Sync {
         self.has_room()
     }
 
-    #[doc(hidden)]
     #[deprecated(since = "0.4.0", note = "renamed to `has_space`")]
     fn has_room(&self) -> bool {
         true
@@ -205,7 +203,6 @@ pub trait Replica: Send + Sync + 'static {
 }
 
 /// An estimate of how far a [`RowReader`] is, in bytes on disk.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RowProgress {
     /// The size of the rows that were read.

@@ -60,14 +60,11 @@ impl Supervisor {
     }
 
     /// The reason why the node has failed, once it has. The process should log it and exit.
-    #[must_use]
     pub fn failure(&self) -> watch::Receiver<Option<String>> {
         self.failure.subscribe()
     }
 
     /// The failures that the node survives.
-    #[doc(hidden)]
-    #[must_use]
     pub fn incidents(&self) -> &Incidents {
         &self.incidents
     }

@@ -24,18 +24,14 @@ use bytes::Bytes;
 use crate::routes::BindIndex;
 use table::task_table;
 
-#[doc(hidden)]
 pub use load::{BalanceObstacle, Balancing, NodeLoad};
 pub use table::Run;
-#[doc(hidden)]
 pub use table::{Request, TaskRow};
 pub use values::{
     Activation, ClockReading, NodeFigure, NodeNumbers, SessionDetails, SessionEnding, SessionFound,
     SessionInfo, StreamTaken, TaskAudience, UploadCopy, UploadsFound,
 };
-#[doc(hidden)]
 pub use values::{DeviceState, Reception};
-#[doc(hidden)]
 pub use values::{WatchBatch, WatchDirection, WatchLine};
 
 task_table! {

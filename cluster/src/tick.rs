@@ -7,7 +7,6 @@ use tokio::time::{Instant, Sleep};
 use crate::lease::boot_time;
 
 /// The next multiple of `interval` on the boot clock. Intervals should be multiples of 250 ms, so that their ticks coincide.
-#[must_use]
 pub fn next(interval: Duration) -> Instant {
     let passed = boot_time().as_nanos() % interval.as_nanos().max(1);
     Instant::now() + interval - Duration::from_nanos(u64::try_from(passed).unwrap_or(0))

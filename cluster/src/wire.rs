@@ -40,7 +40,6 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, WireError> {
 ///
 /// # Errors
 /// As [`encode`].
-#[doc(hidden)]
 pub fn encode_borrowed<T: Serialize>(value: &T) -> Result<Encoded, WireError> {
     encode_after(&[], value)
 }
@@ -54,7 +53,6 @@ thread_local! {
 }
 
 /// An encoded value in the thread's buffer. Dropping it returns the buffer.
-#[doc(hidden)]
 pub struct Encoded(Vec<u8>);
 
 impl Encoded {
@@ -121,7 +119,6 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
 ///
 /// # Errors
 /// As [`decode`].
-#[doc(hidden)]
 pub fn decode_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, WireError> {
     match split_value(bytes) {
         Ok((value, [])) => Ok(value),

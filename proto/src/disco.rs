@@ -32,13 +32,11 @@ pub struct Identity {
 
 impl Identity {
     /// An identity without a name.
-    #[must_use]
     pub fn new(category: &str, kind: &str) -> Self {
         Identity { category: category.to_owned(), kind: kind.to_owned(), lang: None, name: None }
     }
 
     /// Adds a name.
-    #[must_use]
     pub fn named(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
         self
@@ -58,7 +56,6 @@ pub struct Info {
 
 impl Info {
     /// Reads an answer. `None` if it is none, or if something occurs twice: then its hash proves nothing (XEP-0115 §5.4).
-    #[must_use]
     pub fn parse(query: &Element) -> Option<Self> {
         let mut info = Info::default();
         for child in query.children().filter(|_| query.is("query", ns::DISCO_INFO)) {
@@ -85,7 +82,6 @@ impl Info {
     }
 
     /// The `<query/>` element for `node`, or for the entity itself.
-    #[must_use]
     pub fn to_element(&self, node: Option<&str>) -> Element {
         let identities = self.identities.iter().map(|identity| {
             let mut builder = Element::builder("identity", ns::DISCO_INFO)
@@ -118,7 +114,6 @@ impl Info {
     /// Whether `verification` is the verification string of this information, and of no other that asks for other notifications.
     /// Two different lists can have the same string (XEP-0115 §7.1): if a text contains a `<`, or if a feature is moved into an
     /// identity or a form.
-    #[must_use]
     pub fn is_proven_by(&self, verification: &str) -> bool {
         let text = self.verified_text();
         let fields = self.forms.iter().flat_map(|form| fields(form).filter(|(var, _)| *var != FORM_TYPE));
@@ -135,13 +130,11 @@ impl Info {
     }
 
     /// The verification string of XEP-0115 §5.1: SHA-1 in base64.
-    #[must_use]
     pub fn verification(&self) -> String {
         encode(&digest::SHA1_FOR_LEGACY_USE_ONLY, self.verified_text().as_bytes())
     }
 
     /// The capability hash of XEP-0390 §4: SHA-256 in base64.
-    #[must_use]
     pub fn capability_hash(&self) -> String {
         encode(&digest::SHA256, &self.hashed_bytes())
     }
@@ -217,19 +210,16 @@ pub struct Item {
 
 impl Item {
     /// An item for an entity.
-    #[must_use]
     pub fn entity(jid: impl Into<Jid>, name: Option<&str>) -> Self {
         Item { jid: jid.into(), node: None, name: name.map(str::to_owned) }
     }
 
     /// An item for a node of an entity.
-    #[must_use]
     pub fn node(jid: impl Into<Jid>, node: &str, name: Option<&str>) -> Self {
         Item { node: Some(node.to_owned()), ..Item::entity(jid, name) }
     }
 
     /// The `<query/>` element of a disco#items answer, for `node` or for the entity itself.
-    #[must_use]
     pub fn list(node: Option<&str>, items: &[Item]) -> Element {
         let items = items.iter().map(|item| {
             let mut builder = Element::builder("item", ns::DISCO_ITEMS).set(name!("jid"), item.jid.as_str());

@@ -17,7 +17,6 @@ pub struct Entropy {
 
 impl Entropy {
     /// Creates a stream of bytes. The seed must be random, and is only used once.
-    #[must_use]
     pub fn from_seed(seed: [u8; 32]) -> Self {
         Entropy { key: hmac::Key::new(hmac::HMAC_SHA256, &seed), counter: 0 }
     }

@@ -38,7 +38,6 @@ mod named_enum;
 pub mod ns;
 pub mod privacy;
 pub mod pubsub;
-#[doc(hidden)]
 pub mod room_options;
 pub mod roster;
 pub mod rsm;
@@ -48,7 +47,6 @@ pub mod stanza;
 pub mod stanza_id;
 pub mod stream;
 pub mod stun;
-#[doc(hidden)]
 pub mod text;
 pub mod time;
 pub mod vcard;

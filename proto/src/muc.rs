@@ -84,7 +84,6 @@ pub enum Status {
 }
 
 /// The `<x/>` element by which a room informs its users.
-#[must_use]
 pub fn user_element(children: impl IntoIterator<Item = Element>, codes: &[Status]) -> Element {
     let status = |code: &Status| {
         Element::builder("status", ns::MUC_USER).set(name!("code"), (*code as u16).to_string()).build()
@@ -93,7 +92,6 @@ pub fn user_element(children: impl IntoIterator<Item = Element>, codes: &[Status
 }
 
 /// The presence for a client that wrongly takes itself for the `occupant` (§7.2.18). Clients then join again.
-#[must_use]
 pub fn not_in_room(occupant: &FullJid) -> Stanza {
     let item = Element::builder("item", ns::MUC_USER)
         .set(name!("affiliation"), Affiliation::None.name())

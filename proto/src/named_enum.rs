@@ -12,13 +12,11 @@ macro_rules! named_enum {
             pub const ALL: &'static [$name] = &[$($name::$variant,)*];
 
             /// The name in the protocol.
-            #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $($name::$variant => $text,)* }
             }
 
             /// The value with this name.
-            #[must_use]
             pub fn from_name(name: &str) -> Option<Self> {
                 match name { $($text => Some($name::$variant),)* _ => None }
             }

@@ -161,7 +161,6 @@ pub const MAM: &str = "urn:xmpp:mam:2";
 /// XEP-0313 version 0.5.
 pub const LEGACY_MAM: &str = "urn:xmpp:mam:1";
 /// Matches [`MAM`] and [`LEGACY_MAM`].
-#[doc(hidden)]
 pub const ANY_MAM: NSChoice<'static> = NSChoice::AnyOf(&[MAM, LEGACY_MAM]);
 /// XEP-0060: publish-subscribe.
 pub const PUBSUB: &str = "http://jabber.org/protocol/pubsub";

@@ -144,7 +144,6 @@ impl Problem {
     }
 
     /// Whether a room without this option may allow more than it did on the other server.
-    #[must_use]
     pub fn is_restriction(&self) -> bool {
         let is_descriptive = matches!(self.option.as_str(), "title" | "description" | "lang");
         self.kind != ProblemKind::Feature && !is_descriptive
@@ -277,7 +276,6 @@ pub fn ejabberd_names() -> impl Iterator<Item = &'static str> {
 }
 
 /// Describes a room with ejabberd's options, without its password. `fields` are like those of a [`Translation`].
-#[must_use]
 pub fn to_ejabberd(fields: &BTreeMap<String, String>) -> BTreeMap<&'static str, String> {
     let field = |name: &str| fields.get(name).map_or("", String::as_str);
     let senders = field(PRIVATE_MESSAGES);
@@ -313,7 +311,6 @@ pub struct Defaults {
 }
 
 /// Translates ejabberd's `default_room_options`. Absent options have ejabberd's defaults.
-#[must_use]
 pub fn ejabberd_defaults(options: &[(&str, &str)]) -> Defaults {
     let builtin = || EJABBERD.iter().map(|(name, default, _)| (*name, *default));
     let usual = from_ejabberd(builtin()).fields;

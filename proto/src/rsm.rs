@@ -47,7 +47,6 @@ impl PageRequest {
 
 /// The `<set/>` of an answer: the first and the last item of the page, if it is not empty, and the number of all items,
 /// if it is known.
-#[must_use]
 pub fn page(ends: Option<(&str, &str)>, count: Option<u64>) -> Element {
     let child = |name: &str, text: &str| Element::builder(name, ns::RSM).append(text).build();
     let mut set = Element::builder("set", ns::RSM);
@@ -58,7 +57,6 @@ pub fn page(ends: Option<(&str, &str)>, count: Option<u64>) -> Element {
 }
 
 /// The `<validate/>` element for a list field that also accepts other values than its options (XEP-0122 §3.2.2).
-#[must_use]
 pub fn open_list() -> Element {
     Element::builder("validate", ns::FORM_VALIDATION)
         .set(name!("datatype"), "xs:string")

@@ -27,7 +27,6 @@ pub struct StreamHash(pub [u8; 20]);
 
 impl StreamHash {
     /// The name of the bytestream `sid` from `requester` to `target`.
-    #[must_use]
     pub fn new(sid: &str, requester: &Jid, target: &Jid) -> Self {
         let text = [sid, requester.as_str(), target.as_str()].concat();
         let mut hash = [0; 20];
@@ -70,7 +69,6 @@ pub enum Refusal {
 
 impl Refusal {
     /// The bytes to send before the connection is closed (RFC 1928 §3, §6).
-    #[must_use]
     pub fn reply(self) -> Vec<u8> {
         let code = match self {
             Refusal::Version | Refusal::Method => return vec![VERSION, 0xff],

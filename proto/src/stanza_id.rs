@@ -21,13 +21,11 @@ impl StanzaId {
     pub const BYTES: usize = 16;
 
     /// Creates an id from bytes. They are random for messages without a [derived](Self::derived) id.
-    #[must_use]
     pub const fn from_bytes(bytes: [u8; Self::BYTES]) -> Self {
         StanzaId(bytes)
     }
 
     /// The bytes.
-    #[must_use]
     pub const fn as_bytes(&self) -> &[u8; Self::BYTES] {
         &self.0
     }
@@ -35,7 +33,6 @@ impl StanzaId {
     /// Derives an id from `parts` by HMAC-SHA-256. The same parts always give the same id, so a message that is stored
     /// twice counts as one. Without `key`, nobody can compute the id. Different lists of parts have different ids, also
     /// if their concatenations are equal.
-    #[must_use]
     pub fn derived(key: &[u8], parts: &[&[u8]]) -> Self {
         let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
         for part in parts {
@@ -50,32 +47,27 @@ impl StanzaId {
     }
 
     /// The id that a client means by `text`: the parsed one, or else a hash of an id from another server.
-    #[must_use]
     pub fn named(text: &str) -> Self {
         text.parse().unwrap_or_else(|_| StanzaId::derived(b"named", &[text.as_bytes()]))
     }
 
     /// The id in the store of a message that had this [named](Self::named) id before it was imported into the archive of `owner`.
     /// Other servers can use the same id in several archives.
-    #[must_use]
     pub fn in_archive_of(self, owner: &BareJid) -> Self {
         StanzaId::derived(b"archive", &[owner.stored().as_bytes(), &self.0])
     }
 
     /// The id in the store of a waiting message of `owner` whose `<stanza-id/>` has `text`.
-    #[must_use]
     pub fn in_inbox_of(text: &str, owner: &BareJid) -> Self {
         text.parse().unwrap_or_else(|_| StanzaId::of_copy(StanzaId::named(text), owner))
     }
 
     /// The id for the copy that `owner` has of an imported waiting message.
-    #[must_use]
     pub fn of_copy(id: StanzaId, owner: &BareJid) -> Self {
         StanzaId::derived(b"inbox", &[owner.stored().as_bytes(), &id.0])
     }
 
     /// The second half. In a room, the first one is the number of the message.
-    #[must_use]
     pub const fn tag(self) -> u64 {
         u128::from_be_bytes(self.0) as u64
     }

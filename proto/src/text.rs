@@ -47,13 +47,11 @@ pub fn lines(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Removes the byte order mark from text that another program has read from a file.
-#[must_use]
 pub fn strip_mark(text: &str) -> &str {
     text.trim_start_matches('\u{feff}')
 }
 
 /// Whether a text that begins with these bytes is UTF-16.
-#[must_use]
 pub fn is_utf16(start: &[u8]) -> bool {
     // Without a mark, UTF-16 has a zero byte beside each character of ASCII.
     matches!(start, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 1..=255, ..] | [1..=255, 0, ..])

@@ -20,38 +20,32 @@ pub struct Timestamp(u64);
 
 impl Timestamp {
     /// The time `millis` milliseconds after the epoch.
-    #[must_use]
     pub const fn from_millis(millis: u64) -> Self {
         Timestamp(millis)
     }
 
     /// Milliseconds since the epoch.
-    #[must_use]
     pub const fn as_millis(self) -> u64 {
         self.0
     }
 
     /// The time `delay` later. It saturates instead of overflowing.
-    #[must_use]
     pub fn after(self, delay: Duration) -> Self {
         Timestamp(self.0.saturating_add(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)))
     }
 
     /// The time since `earlier`; zero if `earlier` is later.
-    #[must_use]
     pub const fn since(self, earlier: Timestamp) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
 
     /// Whether this is more than a minute after `now`. A record of a past event can have such a time only if a clock was wrong.
     /// Changes of the store depend on the result, so the margin never changes.
-    #[must_use]
     pub fn is_future(self, now: Timestamp) -> bool {
         self.since(now) > MAX_SKEW
     }
 
     /// The text form of XEP-0082 §3.2, in UTC with milliseconds: `2026-11-22T16:52:00.000Z`.
-    #[must_use]
     pub fn to_xep0082(self) -> String {
         OffsetDateTime::from_unix_timestamp_nanos(i128::from(self.0) * 1_000_000)
             .ok()
@@ -61,7 +55,6 @@ impl Timestamp {
 
     /// Parses the text form of XEP-0082 §3.2, with or without a fraction, in any time zone. `None` if the text is
     /// invalid. Dates before 1970 become the epoch, because the server has no older data.
-    #[must_use]
     pub fn from_xep0082(text: &str) -> Option<Self> {
         let moment = OffsetDateTime::parse(text, &Rfc3339).ok()?;
         u64::try_from((moment.unix_timestamp_nanos() / 1_000_000).max(0)).ok().map(Timestamp)

@@ -17,7 +17,6 @@ pub struct Photo {
 
 impl Photo {
     /// The photo in a vCard. `None` if there is none, if it is only a link (`EXTVAL`), or if its base64 is invalid.
-    #[must_use]
     pub fn find(vcard: &Element) -> Option<Self> {
         let photo = vcard.get_child("PHOTO", ns::VCARD)?;
         let kind = photo.get_child("TYPE", ns::VCARD).map(Element::text).unwrap_or_default();
@@ -25,7 +24,6 @@ impl Photo {
     }
 
     /// A photo of the media type `kind`. `None` if it is empty or the base64 is invalid.
-    #[must_use]
     pub fn from_base64(kind: &str, base64: &str) -> Option<Self> {
         let base64: String = base64.chars().filter(|c| !c.is_ascii_whitespace()).collect();
         let bytes = STANDARD.decode(base64).ok().filter(|bytes| !bytes.is_empty())?;
@@ -34,31 +32,26 @@ impl Photo {
     }
 
     /// The media type.
-    #[must_use]
     pub fn kind(&self) -> &str {
         &self.kind
     }
 
     /// The content of the file.
-    #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
     /// The content in base64.
-    #[must_use]
     pub fn to_base64(&self) -> String {
         STANDARD.encode(&self.bytes)
     }
 
     /// The SHA-1 hash in hexadecimal, as in presence (XEP-0153 §3.1) and in the id of an avatar (XEP-0084 §4).
-    #[must_use]
     pub fn hash(&self) -> String {
         hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, &self.bytes).as_ref())
     }
 
     /// The element in a vCard.
-    #[must_use]
     pub fn to_element(&self) -> Element {
         let child = |name: &str, text: &str| Element::builder(name, ns::VCARD).append(text).build();
         Element::builder("PHOTO", ns::VCARD)
@@ -83,7 +76,6 @@ pub struct Names {
 
 /// The names in a vCard. `None` if its owner does not want to be listed in directories: its class is private or
 /// confidential (RFC 2426 §3.7.1).
-#[must_use]
 pub fn names(vcard: &Element) -> Option<Names> {
     if let Some(class) = vcard.get_child("CLASS", ns::VCARD)
         && ["PRIVATE", "CONFIDENTIAL"].iter().any(|word| class.has_child(*word, ns::VCARD))

@@ -29,7 +29,6 @@ pub trait ExternalStore: Send + Sync {
 
 impl ClusterId {
     /// This ID, changed to that of a cluster with an external database.
-    #[must_use]
     pub fn with_external_store(self) -> ClusterId {
         ClusterId((TAG << RANDOM_BITS) | (self.0 & ((1 << RANDOM_BITS) - 1)))
     }

@@ -72,7 +72,6 @@ impl FounderStore for OwnStore {
 
 impl Cluster {
     /// Whether this node has started with the rows of a single server.
-    #[must_use]
     pub fn was_single_server(&self) -> bool {
         self.parts.init.has_rows()
     }

@@ -44,13 +44,11 @@ impl Cluster {
 
     /// Whether this node may stop although no leader gives the permission: it has no vote, this process has never served, or all other
     /// members have stopped or want to. A member that is merely silent may return, and then needs this node for a majority.
-    #[must_use]
     pub fn may_stop_alone(&self) -> bool {
         self.controller.may_stop_alone() || Bug::StallReleasesDrain.is_active()
     }
 
     /// Reports the state of this node's membership.
-    #[must_use]
     pub fn membership_state(&self) -> watch::Receiver<MembershipState> {
         self.controller.membership_state.subscribe()
     }
@@ -62,7 +60,6 @@ impl Cluster {
 
     /// Gives up the lease, and declares this incarnation down so that the other nodes take over immediately. The node keeps voting,
     /// and returns with a new incarnation once its [external store](super::ExternalStore) is available.
-    #[doc(hidden)]
     pub async fn resign(&self) {
         let Some(runtime) = self.consensus_runtime() else { return };
         let parts = self.parts.clone();

@@ -62,7 +62,6 @@ pub struct ClusterView {
 
 impl ClusterView {
     /// The cluster metadata, with the states of the members.
-    #[must_use]
     pub const fn state(&self) -> &ClusterState {
         &self.picture
     }
@@ -70,19 +69,16 @@ impl ClusterView {
 
 impl Cluster {
     /// The events that result from applied entries, in the order of the log. Only the first call returns them.
-    #[must_use]
     pub fn events(&self) -> Option<RouteEvents> {
         self.events.lock().take()
     }
 
     /// The number of waiting events.
-    #[must_use]
     pub fn events_waiting(&self) -> usize {
         self.events_waiting.load(Ordering::Relaxed)
     }
 
     /// The present metrics of the groups. This is cheap.
-    #[must_use]
     pub fn groups(&self) -> Vec<GroupNumbers> {
         let mut store = self.parts.store_group.numbers();
         if self.parts.table.lacks_seat(self.node()) {
@@ -95,8 +91,6 @@ impl Cluster {
     }
 
     /// The flushes of each group's log on this node, with the name of the group.
-    #[doc(hidden)]
-    #[must_use]
     pub fn flush_times(&self) -> [(&'static str, Arc<FlushTimes>); 2] {
         [
             (RouteGroup::NAME, Arc::clone(&self.parts.route_group.flush_times)),
@@ -105,8 +99,6 @@ impl Cluster {
     }
 
     /// The number of entries that the slowest voter of each group lacks; 0 for a group that this node does not lead.
-    #[doc(hidden)]
-    #[must_use]
     pub fn follower_lags(&self) -> [(&'static str, u64); 2] {
         [
             (RouteGroup::NAME, self.parts.route_group.follower_lag()),
@@ -116,7 +108,6 @@ impl Cluster {
 
     /// How many replicas may still fail; negative if this node reaches no majority. `None` until the node knows its cluster.
     /// A replica without a current copy of the store counts as failed.
-    #[must_use]
     pub fn may_fail(&self) -> Option<isize> {
         let state = self.controller.state();
         let is_there =
@@ -135,14 +126,11 @@ impl Cluster {
     }
 
     /// Keeps [`Cluster::copies`] and [`Cluster::is_catching_up`] up to date. Runs until it is dropped.
-    #[doc(hidden)]
     pub async fn follow_copies(&self) {
         Box::pin(self.controller.follow_copies()).await;
     }
 
     /// The copies of the store, sorted by name. There are none with an external store. This is cheap.
-    #[doc(hidden)]
-    #[must_use]
     pub fn copies(&self) -> Vec<ReplicaCopy> {
         let mut copies = if self.parts.external.is_some() { Vec::new() } else { self.controller.copies() };
         copies.sort_by(|a, b| name::compare(&a.name, &b.name));
@@ -150,28 +138,21 @@ impl Cluster {
     }
 
     /// Whether this replica has not had a current copy since its start. A rollout must not continue before it has.
-    #[doc(hidden)]
-    #[must_use]
     pub fn is_catching_up(&self) -> bool {
         self.controller.is_catching_up()
     }
 
     /// Whether this node should finish receiving the store before it asks to stop.
-    #[doc(hidden)]
-    #[must_use]
     pub fn must_finish_receiving(&self) -> bool {
         redundancy::must_finish_receiving(&self.controller.state(), &self.copies(), self.node())
     }
 
     /// The size and age of this node's store log.
-    #[doc(hidden)]
-    #[must_use]
     pub fn log_tail(&self) -> LogTail {
         self.parts.store_group.log_tail()
     }
 
     /// The members with the status of the links to them, but without the numbers of their sessions. This is cheap.
-    #[must_use]
     pub fn members(&self) -> Vec<MemberView> {
         let metrics = self.parts.route_group.metrics();
         let members = metrics.membership_config.nodes().map(|(node, member)| MemberView {
@@ -188,7 +169,6 @@ impl Cluster {
     }
 
     /// The present state of the cluster with all details.
-    #[must_use]
     pub fn view(&self) -> ClusterView {
         let table = self.parts.table.table();
         let mut members = self.members();

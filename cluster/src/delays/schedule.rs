@@ -61,7 +61,6 @@ fn hash(value: impl Hash) -> u64 {
 }
 
 /// Draws the seam's next delay. Most calls have none.
-#[must_use]
 pub fn draw(seam: Seam) -> Option<Duration> {
     let schedule = SCHEDULE.as_ref()?;
     let Stalls { percentages, longest_ms } = Stalls::of(seam);
@@ -72,7 +71,6 @@ pub fn draw(seam: Seam) -> Option<Duration> {
 
 /// The current size of a buffer or page, at most `usual`. Nodes get different results, so a replicated command must not call this
 /// while it is applied.
-#[must_use]
 pub fn size(usual: usize) -> usize {
     SCHEDULE.as_ref().map_or(usual, |schedule| schedule.choose(usual, SIZES).min(usual))
 }

@@ -145,7 +145,6 @@ impl Database {
 
     /// Whether a write has failed or is still in progress. After a failure, a thread may wait forever for the missing
     /// data.
-    #[must_use]
     pub fn has_failed(&self) -> bool {
         self.unfinished.load(Ordering::Relaxed) > 0
     }

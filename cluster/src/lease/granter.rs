@@ -39,7 +39,6 @@ struct Known {
 impl Granter {
     /// Creates the state of a leader whose term began at `became_leader_at`. It does not know the leases that its
     /// predecessor granted, so it waits a full T3 from then on.
-    #[must_use]
     pub fn new(times: LeaseTimes, became_leader_at: Duration) -> Self {
         Granter {
             times,
@@ -51,7 +50,6 @@ impl Granter {
     }
 
     /// Records that no earlier leader was confirmed for this time before the term began. So their leases end that much sooner.
-    #[must_use]
     pub fn after_silence(self, silence: Duration) -> Self {
         Granter { predecessor_until: self.became_leader_at.saturating_sub(silence), ..self }
     }

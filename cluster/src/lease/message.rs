@@ -30,7 +30,6 @@ pub struct LeaseReply {
 
 impl LeaseReply {
     /// The length of the lease, counted from when the request was sent.
-    #[must_use]
     pub const fn granted(&self) -> Duration {
         Duration::from_millis(self.granted_ms)
     }

@@ -60,19 +60,16 @@ struct Shared {
 
 impl Lease {
     /// The lease of a single server, which is always valid.
-    #[must_use]
     pub fn always() -> Self {
         Lease::with(None, u64::MAX, LeaseState::Serving)
     }
 
     /// A lease with the default times that was not granted yet. It counts as lost until [`Lease::begin_anew`].
-    #[must_use]
     pub fn none() -> Self {
         Lease::new(LeaseTimes::default())
     }
 
     /// As [`Lease::none`], with these times.
-    #[must_use]
     pub fn new(times: LeaseTimes) -> Self {
         Lease::with(Some(Mutex::new(Rule::new(times))), 0, LeaseState::Lost)
     }
@@ -84,7 +81,6 @@ impl Lease {
 
     /// The state of the lease now. Reads the clock: call this before each batch of reads, writes and tasks. After
     /// [`LeaseState::Lost`] it does not change until [`Lease::begin_anew`].
-    #[must_use]
     pub fn state(&self) -> LeaseState {
         let suspend_at = self.shared.suspend_at.load(Ordering::SeqCst);
         // The lease of a single server never ends, so it needs no clock.
@@ -95,20 +91,17 @@ impl Lease {
     }
 
     /// Whether the lease is valid now.
-    #[must_use]
     pub fn holds(&self) -> bool {
         self.state() == LeaseState::Serving
     }
 
     /// How often the lease was lost. Sessions that began under a smaller number must end, even if the lease is valid
     /// again: the loss may have been too short for them to notice.
-    #[must_use]
     pub fn losses(&self) -> u64 {
         self.shared.losses.load(Ordering::SeqCst)
     }
 
     /// Reports changes of the state, with a delay of up to one interval between calls of [`Lease::tick`].
-    #[must_use]
     pub fn changes(&self) -> watch::Receiver<LeaseState> {
         self.shared.state.subscribe()
     }
@@ -149,7 +142,6 @@ impl Lease {
     }
 
     /// The remaining time of the lease.
-    #[must_use]
     pub fn remaining(&self) -> Duration {
         let until = self.shared.suspend_at.load(Ordering::SeqCst);
         Duration::from_nanos(until.saturating_sub(nanos(boot_time())))
@@ -204,7 +196,6 @@ fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-#[doc(hidden)]
 #[deprecated(since = "0.4.0", note = "renamed to `LeaseState`")]
 pub type Standing = LeaseState;
 

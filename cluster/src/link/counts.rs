@@ -30,7 +30,6 @@ pub struct TaskCount {
 }
 
 /// As [`TaskCount`], for any task of the table.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LabelledCount {

@@ -40,7 +40,6 @@ impl Lane {
     pub const KEPT: [Lane; 4] = [Lane::Routes, Lane::Store, Lane::Snapshot, Lane::Tasks];
 
     /// Maximum size of a frame's body in bytes.
-    #[must_use]
     pub const fn max_body(self) -> usize {
         match self {
             Lane::Tasks => 4 << 20,
@@ -50,7 +49,6 @@ impl Lane {
     }
 
     /// The name, for logs and metrics.
-    #[must_use]
     pub const fn label(self) -> &'static str {
         match self {
             Lane::Routes => "routes",
@@ -176,7 +174,6 @@ impl Header {
 }
 
 /// The number of frames that [`Frame::write`] has appended to `bytes`.
-#[must_use]
 pub fn count_frames(mut bytes: &[u8]) -> u64 {
     let mut count = 0;
     while let Some(length) = bytes.first_chunk::<4>() {
@@ -195,7 +192,6 @@ pub struct FrameReader {
 
 impl FrameReader {
     /// A reader that refuses bodies above `limit` bytes.
-    #[must_use]
     pub fn new(limit: usize) -> Self {
         FrameReader { buffer: BytesMut::new(), limit }
     }
@@ -212,7 +208,6 @@ impl FrameReader {
     }
 
     /// Whether all received data has been returned as frames.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.buffer.is_empty()
     }

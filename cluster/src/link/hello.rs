@@ -25,13 +25,11 @@ impl ClusterId {
     const ORIGIN: u128 = (1 << 64) - 1;
 
     /// The ID with which a recovery continues this cluster. Links then refuse the former members, which may still form a majority.
-    #[must_use]
     pub(crate) fn recovered(self, random: ClusterId) -> ClusterId {
         ClusterId((self.0 & Self::ORIGIN) | (random.0 & !Self::ORIGIN))
     }
 
     /// Whether both IDs stem from the same founding.
-    #[must_use]
     pub(crate) fn has_origin_of(self, other: ClusterId) -> bool {
         self.0 & Self::ORIGIN == other.0 & Self::ORIGIN
     }

@@ -93,7 +93,6 @@ impl Drop for PeerLines {
 impl Links {
     /// Creates the links of a single server, which executes its own tasks and has no peers. Must be called on the
     /// runtime that is to execute the tasks.
-    #[must_use]
     pub fn alone(node: NodeId, incarnation: Incarnation, executor: Arc<dyn TaskExecutor>) -> Self {
         let runner = Runner::new(executor, LinkTimes::default().run, LaneRuntimes::current());
         Links::new(node, incarnation, LinkLimits::default(), runner)
@@ -120,7 +119,6 @@ impl Links {
     /// Creates the links of a cluster member. It accepts other nodes on `listener`, and connects to none yet.
     /// `service` answers on the lanes that carry no tasks. Must be called on the runtime that is to run links and
     /// tasks.
-    #[must_use]
     pub fn start(
         hello: Hello,
         tls: LinkTls,
@@ -160,7 +158,6 @@ impl Links {
     }
 
     /// The supervisor of this node. The links create it, because they are the first part to start, also on a single server.
-    #[must_use]
     pub fn supervisor(&self) -> &Supervisor {
         &self.runner.supervisor
     }
@@ -183,7 +180,6 @@ impl Links {
     }
 
     /// The cluster of the node; [`ClusterId::NONE`] if it has none.
-    #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.context.as_ref().map_or(ClusterId::NONE, |context| context.hello().cluster)
     }
@@ -272,20 +268,16 @@ impl Links {
     }
 
     /// The protocol version that all members know, by the cluster metadata.
-    #[must_use]
     pub fn agreed(&self) -> u16 {
         self.agreed.load(Ordering::SeqCst)
     }
 
     /// Whether a lane to the peer has a connection.
-    #[must_use]
     pub fn is_connected(&self, node: NodeId) -> bool {
         Lane::KEPT.into_iter().any(|lane| self.is_connected_on(node, lane))
     }
 
     /// Whether this lane to the peer has a connection.
-    #[doc(hidden)]
-    #[must_use]
     pub fn is_connected_on(&self, node: NodeId, lane: Lane) -> bool {
         self.line(node, lane).is_ok_and(|line| line.is_connected())
     }
@@ -317,25 +309,21 @@ impl Links {
     }
 
     /// The present incarnation of this node.
-    #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         Incarnation(self.incarnation.load(Ordering::SeqCst))
     }
 
     /// This node's ID.
-    #[must_use]
     pub fn node(&self) -> NodeId {
         self.node
     }
 
     /// The peers of this node.
-    #[must_use]
     pub fn peers(&self) -> Vec<NodeId> {
         self.peers.read().keys().copied().collect()
     }
 
     /// The name and address of a peer; `None` for other nodes.
-    #[must_use]
     pub fn peer(&self, node: NodeId) -> Option<Peer> {
         let peers = self.peers.read();
         peers.get(&node).and_then(|peer| peer.lines.first()).map(|(line, _)| line.peer().clone())
@@ -349,7 +337,6 @@ impl Links {
     /// The address whose refusal of connections shows that the process of a peer has ended: the one at which that process
     /// has answered. `None` if no address can show it, because the peer was never reached, has an open connection to
     /// this node, or has called as a later process, which may be elsewhere.
-    #[must_use]
     pub fn process_address(&self, node: NodeId) -> Option<SocketAddr> {
         let (callers, name) = (&self.context.as_ref()?.callers, self.peer(node)?.name);
         let peers = self.peers.read();
@@ -372,7 +359,6 @@ impl Links {
     }
 
     /// The name of a node, for logs and users; its ID if the name is unknown.
-    #[must_use]
     pub fn name(&self, node: NodeId) -> String {
         if node == self.node
             && let Some(context) = &self.context
@@ -383,48 +369,39 @@ impl Links {
     }
 
     /// The numbers of sent and executed tasks by kind.
-    #[doc(hidden)]
-    #[must_use]
     pub fn all_counts(&self) -> Vec<LabelledCount> {
         self.runner.counts.all().collect()
     }
 
     /// The numbers of frames and writes by lane; empty on a single server.
-    #[must_use]
     pub fn traffic(&self) -> Vec<LaneTraffic> {
         self.context.as_ref().map_or_else(Vec::new, |context| context.traffic.all())
     }
 
     /// The newest protocol version that all peers know. A peer without any connection so far may know only the
     /// one of [`Links::set_agreed`].
-    #[must_use]
     pub fn spoken(&self) -> u16 {
         let peers = self.peers.read();
         peers.iter().map(|(node, lines)| self.version_of(*node, lines)).min().unwrap_or(VERSION_MAX)
     }
 
     /// The protocol version that a peer knows; the oldest if that is unknown.
-    #[must_use]
     pub fn spoken_by(&self, node: NodeId) -> u16 {
         let peers = self.peers.read();
         peers.get(&node).map_or(VERSION_MIN, |lines| self.version_of(node, lines))
     }
 
     /// Whether all peers support a feature: see [`Links::spoken`].
-    #[must_use]
     pub fn supports(&self, feature: Feature) -> bool {
         feature.is_in(self.spoken())
     }
 
     /// Whether a peer is known to support a feature.
-    #[must_use]
     pub fn peer_supports(&self, node: NodeId, feature: Feature) -> bool {
         feature.is_in(self.spoken_by(node))
     }
 
     /// The last known release of a peer, if it is too old to be asked with [`ReadRelease`](crate::task::ReadRelease).
-    #[doc(hidden)]
-    #[must_use]
     pub fn older_release(&self, node: NodeId) -> Option<&'static str> {
         // Each of these has a protocol version of its own.
         const RELEASES: [(u16, &str); 5] =
@@ -451,7 +428,6 @@ impl Links {
     }
 
     /// The status of the lanes to a peer; empty for other nodes.
-    #[must_use]
     pub fn status(&self, node: NodeId) -> Vec<LaneStatus> {
         let peers = self.peers.read();
         peers
@@ -465,7 +441,6 @@ impl Links {
     /// # Errors
     /// [`LinkError::NotMember`], [`LinkError::Full`], [`LinkError::TooLarge`] and [`LinkError::Wire`]: the task will
     /// not be executed.
-    #[doc(hidden)]
     pub fn send(&self, node: NodeId, task: impl Into<Task>) -> Result<(), LinkError> {
         let task = task.into();
         if node == self.node {
@@ -479,7 +454,6 @@ impl Links {
     ///
     /// # Errors
     /// As [`Links::send`]; [`LinkError::NotMember`] for this node's own ID.
-    #[doc(hidden)]
     pub fn send_to_peer(&self, node: NodeId, task: &Task) -> Result<(), LinkError> {
         self.line(node, Lane::Tasks)?.post(task.row().since, self.body(task.row(), task.encode())?)
     }
@@ -489,7 +463,6 @@ impl Links {
     /// # Errors
     /// [`LinkError`]. After `Deadline`, `PeerDown`, and `Refused` with `ReplyLost` or `Failed`, the task may have
     /// been executed.
-    #[doc(hidden)]
     pub async fn request<T: Request>(
         &self,
         node: NodeId,
@@ -513,7 +486,6 @@ impl Links {
 
     /// Executes `task` on all of `nodes` concurrently, and waits up to `deadline` for their replies. Returns one
     /// result per node, because only some of them may fail.
-    #[doc(hidden)]
     pub async fn request_each<T: Request + Clone>(
         &self,
         nodes: impl IntoIterator<Item = NodeId>,
@@ -531,7 +503,6 @@ impl Links {
     ///
     /// # Errors
     /// As [`Links::send_to_peer`]; `done` is not called then.
-    #[doc(hidden)]
     pub fn request_then(
         &self,
         node: NodeId,

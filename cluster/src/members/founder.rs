@@ -77,7 +77,6 @@ pub struct Init {
 
 impl Init {
     /// Whether the node has started with the rows of a single server.
-    #[must_use]
     pub fn has_rows(&self) -> bool {
         self.has_rows
     }
@@ -106,7 +105,6 @@ pub struct Founder {
 
 impl Founder {
     /// `has_rows` says whether the node has started with the rows of a single server.
-    #[must_use]
     pub fn new(
         has_rows: bool,
         store: Arc<dyn FounderStore>,

@@ -21,7 +21,6 @@ pub enum GroupName {
 
 impl GroupName {
     /// The name, for logs.
-    #[must_use]
     pub const fn label(self) -> &'static str {
         match self {
             GroupName::Routes => "routes",
@@ -60,19 +59,16 @@ pub struct GroupView {
 
 impl GroupView {
     /// Whether a joint change of the voters is half done. Then it can only be completed.
-    #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.former.is_empty()
     }
 
     /// Whether a majority includes `node`, also during a joint change.
-    #[must_use]
     pub fn votes(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.former.contains(&node)
     }
 
     /// The name and the address of the leader.
-    #[must_use]
     pub fn leader_address(&self) -> Option<NodeAddress> {
         let node = self.leader?;
         let Member { name, address } = self.members.get(&node)?.clone();
@@ -102,7 +98,6 @@ pub enum Change {
 
 impl Change {
     /// Describes the change of `group` for an operator.
-    #[must_use]
     pub fn in_words(&self, group: &GroupView) -> String {
         let name = |node: &NodeId| {
             group.members.get(node).map_or_else(|| node.to_string(), |member| member.name.clone())

@@ -39,17 +39,13 @@ pub use identity::{ClusterIdentity, IdentityFile};
 pub use message::NodeAddress;
 
 // Former names.
-#[doc(hidden)]
 #[deprecated(since = "0.4.0", note = "renamed to `Bootstrap`")]
 pub type Settle = Bootstrap;
-#[doc(hidden)]
 #[deprecated(since = "0.4.0", note = "renamed to `BootstrapError`")]
 pub type SettleError = BootstrapError;
-#[doc(hidden)]
 #[deprecated(since = "0.4.0", note = "renamed to `Bootstrapped`")]
 pub type Settled = Bootstrapped;
 
-#[doc(hidden)]
 #[deprecated(since = "0.4.0", note = "renamed to `reconcile`")]
 pub mod keeper {
     pub use super::reconcile::*;
@@ -57,7 +53,6 @@ pub mod keeper {
     pub type Led<'a> = LeaderView<'a>;
 }
 
-#[doc(hidden)]
 #[deprecated(since = "0.4.0", note = "renamed to `state`")]
 pub mod picture {
     pub use super::state::*;
@@ -65,7 +60,6 @@ pub mod picture {
     pub type Picture = ClusterState;
 }
 
-#[doc(hidden)]
 #[deprecated(since = "0.4.0", note = "renamed to `bootstrap`")]
 pub mod settle {
     pub use super::bootstrap::*;

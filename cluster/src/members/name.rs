@@ -3,7 +3,6 @@
 use std::cmp::Ordering;
 
 /// Compares the parts before the trailing numbers, then the numbers, then the complete names.
-#[must_use]
 pub fn compare(left: &str, right: &str) -> Ordering {
     let ((left_word, left_number), (right_word, right_number)) = (split(left), split(right));
     // Without leading zeros, the longer number is the larger one. So numbers of any length can be compared.

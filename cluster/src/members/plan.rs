@@ -283,7 +283,6 @@ fn not_empty(
     reasons
 }
 
-#[doc(hidden)]
 #[deprecated(since = "0.4.0", note = "renamed to `SeedAnswer`")]
 pub type Said = SeedAnswer;
 

@@ -24,7 +24,6 @@ pub struct Quorum {
 
 impl Quorum {
     /// Reads the view of a leader. A member must have answered within `alive`.
-    #[must_use]
     pub fn of(view: &GroupView, alive: Duration) -> Self {
         let fit = view.progress.iter().filter(|(_, progress)| {
             progress.heard.is_some_and(|heard| heard < alive)
@@ -35,27 +34,23 @@ impl Quorum {
     }
 
     /// Whether a majority of `voters` is fit.
-    #[must_use]
     pub fn carries(&self, voters: &BTreeSet<NodeId>) -> bool {
         voters.intersection(&self.fit).count() > voters.len() / 2
     }
 }
 
 /// The number of `voters` that may still fail; negative if the others are no majority.
-#[must_use]
 pub fn may_fail(voters: &BTreeSet<NodeId>, is_there: impl Fn(NodeId) -> bool) -> isize {
     let there = voters.iter().filter(|node| is_there(**node)).count();
     there.cast_signed() - (voters.len() / 2 + 1).cast_signed()
 }
 
 /// Whether all members that are up want to stop. Then none of them has to wait for another one.
-#[must_use]
 pub fn all_leave(state: &ClusterState) -> bool {
     state.members.keys().all(|node| !state.is_up(*node) || state.leave(*node).is_some())
 }
 
 /// As [`all_leave`], if `node` wants to stop.
-#[must_use]
 pub fn others_leave(state: &ClusterState, node: NodeId) -> bool {
     state.members.keys().all(|other| *other == node || !state.is_up(*other) || state.leave(*other).is_some())
 }

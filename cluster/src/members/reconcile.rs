@@ -39,13 +39,11 @@ pub struct LeaderView<'a> {
 
 impl<'a> LeaderView<'a> {
     /// The group of `view`, in a cluster with these members.
-    #[must_use]
     pub const fn new(view: &'a GroupView, quorum: &'a Quorum, state: &'a ClusterState) -> Self {
         LeaderView { view, quorum, picture: state }
     }
 
     /// The next step of `store`. A former voter stays a learner until `is_quiet`, so that its last reads are answered.
-    #[must_use]
     pub fn store_step(self, wanted: &BTreeSet<NodeId>, is_quiet: bool) -> Step {
         let LeaderView { view, picture: state, .. } = self;
         if !state.metadata().has_begun() {
@@ -66,7 +64,6 @@ impl<'a> LeaderView<'a> {
     }
 
     /// The next step of `routes`.
-    #[must_use]
     pub fn routes_step(self) -> Step {
         let LeaderView { view, picture: state, .. } = self;
         let seats = &state.metadata().seats;

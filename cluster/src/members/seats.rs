@@ -11,27 +11,23 @@ use crate::node_id::NodeId;
 pub const REPLICAS: [u8; 2] = [3, 5];
 
 /// The number of voters with which this number of nodes begins a cluster: 1 for 1 or 2, 3 for 3 or 4, and 5 for more.
-#[must_use]
 pub fn at_founding(nodes: usize) -> usize {
     count(5, nodes)
 }
 
 /// The number of replicas of a cluster that has this number of voters when its metadata begins.
-#[must_use]
 pub const fn first_replicas(voters: usize) -> u8 {
     if voters > 3 { 5 } else { 3 }
 }
 
 /// The number of seats among this number of members. It is odd: an even number of voters tolerates no more failures than one
 /// voter less, and loses its majority more often.
-#[must_use]
 pub fn count(replicas: u8, members: usize) -> usize {
     let most = members.min(replicas.into()).max(1);
     if most.is_multiple_of(2) { most - 1 } else { most }
 }
 
 /// The members that should have the seats, if `seated` have them now. Equal to `seated` if nothing can be improved.
-#[must_use]
 pub fn wanted(state: &ClusterState, seated: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     if !state.metadata().has_begun() || seated.is_empty() {
         return seated.clone();

@@ -28,7 +28,6 @@ pub struct ClusterState {
 
 impl ClusterState {
     /// Combines the members with the facts about them.
-    #[must_use]
     pub fn new(
         members: BTreeMap<NodeId, Member>,
         metadata: ClusterMetadata,
@@ -38,31 +37,26 @@ impl ClusterState {
     }
 
     /// The cluster metadata.
-    #[must_use]
     pub const fn metadata(&self) -> &ClusterMetadata {
         &self.roster
     }
 
     /// Whether the node is up.
-    #[must_use]
     pub fn is_up(&self, node: NodeId) -> bool {
         matches!(self.states.get(&node), Some(NodeState::Up(_)))
     }
 
     /// Whether the ID is excluded for good.
-    #[must_use]
     pub fn is_removed(&self, node: NodeId) -> bool {
         self.states.get(&node) == Some(&NodeState::Down(LAST_INCARNATION))
     }
 
     /// Whether the removal of the node has begun.
-    #[must_use]
     pub fn is_being_removed(&self, node: NodeId) -> bool {
         self.is_removed(node) || self.roster.retiring.contains(&node)
     }
 
     /// The request of the node to stop, if it is that of the incarnation that is up.
-    #[must_use]
     pub fn leave(&self, node: NodeId) -> Option<Leave> {
         let leave = self.roster.leaving.get(&node).copied();
         leave.filter(|leave| self.states.get(&node) == Some(&NodeState::Up(leave.incarnation)))
@@ -81,13 +75,11 @@ impl ClusterState {
     }
 
     /// Whether a majority can count on the node: it is up and has no permission to stop.
-    #[must_use]
     pub fn is_reliable(&self, node: NodeId) -> bool {
         self.is_up(node) && !self.leave(node).is_some_and(|leave| leave.permitted)
     }
 
     /// The members that are not being removed, the lowest name first.
-    #[must_use]
     pub fn staying(&self) -> Vec<NodeId> {
         self.by_name(self.members.keys().copied().filter(|node| !self.is_being_removed(*node)))
     }
@@ -102,13 +94,11 @@ impl ClusterState {
     }
 
     /// The name of a member; the ID of another node.
-    #[must_use]
     pub fn name(&self, node: NodeId) -> String {
         self.members.get(&node).map_or_else(|| node.to_string(), |member| member.name.clone())
     }
 
     /// The names of these nodes in their order, for an operator.
-    #[must_use]
     pub fn names(&self, nodes: &BTreeSet<NodeId>) -> String {
         let names = self.by_name(nodes.iter().copied()).into_iter().map(|node| self.name(node));
         names.collect::<Vec<_>>().join(", ")

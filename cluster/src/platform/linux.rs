@@ -77,13 +77,11 @@ pub fn drop_from_cache(file: &File) {
 }
 
 /// The user of this process, even if the calling thread has switched to another one.
-#[must_use]
 pub fn process_uid() -> Option<u32> {
     fs::metadata("/proc/self").ok().map(|process| process.uid())
 }
 
 /// The user whose login has started a process, even through `sudo`. `process` is a process ID, or `self`.
-#[must_use]
 pub fn login_uid(process: &str) -> Option<u32> {
     let text = fs::read_to_string(format!("/proc/{process}/loginuid")).ok()?;
     // A process that no login has started has the largest number.

@@ -48,13 +48,11 @@ pub(crate) fn highest_file_limit(limit: Rlimit) -> Option<u64> {
 pub fn drop_from_cache(_file: &File) {}
 
 /// The user of this process.
-#[must_use]
 pub fn process_uid() -> Option<u32> {
     Some(geteuid().as_raw())
 }
 
 /// Always `None`.
-#[must_use]
 pub fn login_uid(_process: &str) -> Option<u32> {
     None
 }

@@ -87,13 +87,11 @@ impl Barrier {
 
     /// Whether this node still has to apply entries that were committed when the leader answered last. `false` also if no
     /// leader answers.
-    #[must_use]
     pub fn is_behind(&self) -> bool {
         *self.applied.borrow() < self.named.load(Ordering::Acquire)
     }
 
     /// The number of reads that wait for the next request.
-    #[must_use]
     pub fn waiting(&self) -> usize {
         self.waiters.max_capacity() - self.waiters.capacity()
     }

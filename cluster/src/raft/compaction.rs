@@ -56,7 +56,6 @@ const AGES_FILE: &str = "log.ages";
 const DROP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The part of the store's log that this node keeps for members that return after an outage.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LogTail {
     /// Its size on disk.

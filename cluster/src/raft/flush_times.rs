@@ -11,7 +11,6 @@ use crate::machine::boot_time;
 type Observer = Box<dyn Fn(Duration) + Send + Sync>;
 
 /// The flushes of one log since it was opened.
-#[doc(hidden)]
 #[derive(Default)]
 pub struct FlushTimes {
     state: Mutex<State>,
@@ -27,7 +26,6 @@ struct State {
 }
 
 /// The flushes of a log at one moment.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct FlushNumbers {
     /// The flushes that have ended.
@@ -48,7 +46,6 @@ impl FlushTimes {
     }
 
     /// The present numbers.
-    #[must_use]
     pub fn numbers(&self) -> FlushNumbers {
         let state = self.state.lock();
         let running = state.began.map_or(Duration::ZERO, |began| boot_time().saturating_sub(began));

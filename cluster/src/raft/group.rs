@@ -322,13 +322,11 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
     }
 
     /// The leader, as far as this node knows.
-    #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         self.raft.metrics().borrow_watched().current_leader
     }
 
     /// Whether a node votes in the latest membership that this node knows.
-    #[must_use]
     pub fn is_voter(&self, node: NodeId) -> bool {
         has_vote(self.raft.metrics().borrow_watched().membership_config.membership(), node)
     }
@@ -394,13 +392,11 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
     }
 
     /// How often this node has seen a new leader.
-    #[must_use]
     pub fn leader_changes(&self) -> u64 {
         self.leader_changes.load(Ordering::Relaxed)
     }
 
     /// The term, and the time since the last confirmation by a majority, if this node is the leader.
-    #[must_use]
     pub fn leadership(&self) -> Option<Leadership> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -436,7 +432,6 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
     }
 
     /// The sets of voters that each need a majority: two during a joint change, and the earlier ones until a change is committed.
-    #[must_use]
     pub fn majorities(&self) -> Vec<BTreeSet<NodeId>> {
         let metrics = self.metrics();
         let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
@@ -444,7 +439,6 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
     }
 
     /// The metrics of the group.
-    #[must_use]
     pub fn numbers(&self) -> GroupNumbers {
         let metrics = self.metrics();
         let mut voter_ids = Vec::from_iter(voters(metrics.membership_config.membership()));
@@ -482,21 +476,16 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
     }
 
     /// The size and age of this node's log. This is cheap.
-    #[doc(hidden)]
-    #[must_use]
     pub fn log_tail(&self) -> LogTail {
         self.compaction.lock().tail
     }
 
     /// The snapshots that members need; empty unless this node is the leader.
-    #[doc(hidden)]
-    #[must_use]
     pub fn transfers(&self) -> Vec<Transfer> {
         self.leadership().map(|_| self.transfers.list()).unwrap_or_default()
     }
 
     /// The present metrics of openraft.
-    #[must_use]
     pub fn metrics(&self) -> RaftMetrics<C> {
         self.raft.metrics().borrow_watched().clone()
     }

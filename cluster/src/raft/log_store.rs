@@ -200,7 +200,6 @@ impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
     }
 
     /// A handle that converts this log to segment files, also after a group has taken the log.
-    #[must_use]
     pub fn converter(&self) -> LogConverter<C> {
         LogConverter(self.jobs.downgrade())
     }

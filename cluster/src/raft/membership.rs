@@ -39,7 +39,6 @@ where
     SM: RaftStateMachine<C>,
 {
     /// Creates the interface to a group with this name.
-    #[must_use]
     pub const fn new(raft: Raft<C, SM>, name: GroupName) -> Self {
         RaftGroup { raft, name }
     }

@@ -43,9 +43,7 @@ pub const QUIET_LOG: &str =
     "openraft=error,openraft::raft::raft_inner=off,openraft::core::heartbeat::worker=off";
 
 pub use barrier::Barrier;
-#[doc(hidden)]
 pub use compaction::LogTail;
-#[doc(hidden)]
 pub use flush_times::{FlushNumbers, FlushTimes};
 pub use group::{GroupError, GroupHandle, GroupNumbers, GroupTimes};
 pub use log_store::{LogConverter, LogOptions, LogReader, LogStore};
@@ -56,7 +54,6 @@ pub use raft_routes::RaftRoutes;
 pub use spool::{Progress, Spool, SpoolFile};
 pub use state_machine::{AppliedRoutes, RouteSnapshot, RouteStateMachine};
 pub use store_machine::{StoreMachine, StoreSnapshot, StoreSpool};
-#[doc(hidden)]
 pub use transfers::{Transfer, TransferStage};
 pub use types::{Group, Member, RouteGroup, StoreBatch, StoreGroup, StoreReplies};
 

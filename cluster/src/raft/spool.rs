@@ -50,7 +50,6 @@ pub trait Spool<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
     const FILE: Option<&'static str>;
 
     /// The replica whose rows can be streamed instead of spooled.
-    #[doc(hidden)]
     fn streamed_replica(&self) -> Option<&dyn Replica> {
         None
     }

@@ -67,13 +67,11 @@ struct Applied {
 
 impl AppliedRoutes {
     /// The route of a full JID.
-    #[must_use]
     pub fn locate(&self, jid: &FullJid) -> Option<Route> {
         self.state.read().table.locate(jid)
     }
 
     /// The routes of all sessions of an account, in the order of their binds.
-    #[must_use]
     pub fn locate_account(&self, jid: &BareJid) -> Vec<Route> {
         self.state.read().table.locate_account(jid).iter().map(|(_, route)| *route).collect()
     }
@@ -84,25 +82,21 @@ impl AppliedRoutes {
     }
 
     /// The number of [`Ended`] events so far.
-    #[must_use]
     pub fn losses(&self) -> u64 {
         self.losses.load(Ordering::Acquire)
     }
 
     /// The state of a node; `None` if it was never up.
-    #[must_use]
     pub fn node(&self, node: NodeId) -> Option<NodeState> {
         self.state.read().table.node(node)
     }
 
     /// The states of all nodes that were ever up.
-    #[must_use]
     pub fn nodes(&self) -> BTreeMap<NodeId, NodeState> {
         self.state.read().table.nodes().clone()
     }
 
     /// The facts about the members, with the states of all nodes at the same index.
-    #[must_use]
     pub fn metadata(&self) -> (ClusterMetadata, BTreeMap<NodeId, NodeState>) {
         let state = self.state.read();
         (state.table.metadata().clone(), state.table.nodes().clone())
@@ -114,7 +108,6 @@ impl AppliedRoutes {
     }
 
     /// The nodes with a replica of the store; empty until the cluster metadata has begun.
-    #[must_use]
     pub fn seats(&self) -> Vec<NodeId> {
         self.state.read().table.metadata().seats.iter().copied().collect()
     }
@@ -127,31 +120,26 @@ impl AppliedRoutes {
     }
 
     /// Whether `node` is a member by the entries that are applied, and so committed.
-    #[must_use]
     pub fn is_member(&self, node: NodeId) -> bool {
         self.state.read().membership.membership().get_node(&node).is_some()
     }
 
     /// The node with the lowest ID among those that are up.
-    #[must_use]
     pub fn first_up(&self) -> Option<NodeId> {
         self.state.read().table.first_up()
     }
 
     /// The number of sessions in the table.
-    #[must_use]
     pub fn sessions(&self) -> usize {
         self.state.read().table.sessions()
     }
 
     /// A copy of the table that does not change later.
-    #[must_use]
     pub fn table(&self) -> RouteTable {
         self.state.read().table.clone()
     }
 
     /// As [`RouteTable::stopping_nodes`].
-    #[must_use]
     pub fn stopping_nodes(&self) -> Vec<NodeId> {
         self.state.read().table.stopping_nodes()
     }
@@ -167,20 +155,17 @@ impl AppliedRoutes {
     }
 
     /// The index of the last entry applied; 0 before the first.
-    #[must_use]
     pub fn index(&self) -> u64 {
         *self.index.borrow()
     }
 
     /// The index of the last entry that the table includes. It equals [`AppliedRoutes::index`] once the events of the
     /// entry are queued.
-    #[must_use]
     pub fn shown(&self) -> u64 {
         self.state.read().last.as_ref().map_or(0, |id| id.index)
     }
 
     /// Reports changes of [`AppliedRoutes::index`].
-    #[must_use]
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.index.clone()
     }
@@ -208,7 +193,6 @@ impl RouteEvents {
     }
 
     /// The number of waiting events.
-    #[must_use]
     pub fn waiting(&self) -> Arc<AtomicUsize> {
         Arc::clone(&self.waiting)
     }
@@ -276,7 +260,6 @@ impl RouteStateMachine {
     }
 
     /// The table, for readers.
-    #[must_use]
     pub fn routes(&self) -> AppliedRoutes {
         AppliedRoutes {
             state: self.state.clone(),

@@ -68,7 +68,6 @@ impl Mark {
 
 /// The index of the last entry that rows with this mark include; `None` if the mark is invalid or nothing was
 /// applied.
-#[must_use]
 pub fn index_of(mark: &[u8]) -> Option<u64> {
     Mark::decode(mark).ok()?.last.map(|id| id.index)
 }
@@ -160,7 +159,6 @@ impl StoreMachine {
     }
 
     /// The index of the last entry applied; 0 before the first.
-    #[must_use]
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }

@@ -50,7 +50,6 @@ pub(crate) struct Refusal {
 }
 
 /// The stage of a [`Transfer`].
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TransferStage {
     /// No rows are being sent yet.
@@ -63,7 +62,6 @@ pub enum TransferStage {
 
 impl TransferStage {
     /// The name, for operators.
-    #[must_use]
     pub const fn label(self) -> &'static str {
         match self {
             TransferStage::Waiting => "waiting",
@@ -74,7 +72,6 @@ impl TransferStage {
 }
 
 /// A snapshot that a member needs, as the leader sees it.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transfer {
     /// The receiving member.

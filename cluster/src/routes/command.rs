@@ -129,19 +129,16 @@ macro_rules! commands {
 
         impl RouteCommand {
             /// The tag, which identifies the kind in the encoding.
-            #[must_use]
             pub const fn tag(&self) -> u16 {
                 match self { $(RouteCommand::$name(_) => $tag,)* }
             }
 
             /// The first version of the cluster protocol that knows the kind.
-            #[must_use]
             pub const fn since(&self) -> u16 {
                 match self { $(RouteCommand::$name(_) => first_version!($since),)* }
             }
 
             /// The name of the kind, for logs and metrics.
-            #[must_use]
             pub const fn name(&self) -> &'static str {
                 match self { $(RouteCommand::$name(_) => stringify!($name),)* }
             }
@@ -209,7 +206,6 @@ commands! {
 
 impl RouteCommand {
     /// The node whose state the command changes, if any.
-    #[must_use]
     pub const fn changed_node(&self) -> Option<NodeId> {
         match self {
             RouteCommand::NodeUp(NodeUp { node, .. })
@@ -220,7 +216,6 @@ impl RouteCommand {
     }
 
     /// The full JID that the command changes, if any.
-    #[must_use]
     pub const fn jid(&self) -> Option<&FullJid> {
         match self {
             RouteCommand::Bind(Bind { jid, .. })
@@ -271,13 +266,11 @@ impl RouteBatch {
     }
 
     /// Numbers the batch, so that it is applied once even if it is proposed several times.
-    #[must_use]
     pub fn of(self, origin: Origin) -> Self {
         RouteBatch { origin: Some(origin), ..self }
     }
 
     /// The source and number of the batch; `None` if it is proposed only once.
-    #[must_use]
     pub fn origin(&self) -> Option<Origin> {
         self.origin
     }
@@ -288,19 +281,16 @@ impl RouteBatch {
     }
 
     /// The commands, in order.
-    #[must_use]
     pub fn into_commands(self) -> Vec<RouteCommand> {
         self.commands
     }
 
     /// The number of commands.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.commands.len()
     }
 
     /// Whether the batch has no commands.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }

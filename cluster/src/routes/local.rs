@@ -24,14 +24,12 @@ pub struct LocalRoutes {
 
 impl LocalRoutes {
     /// Creates an empty table for this incarnation of `node`.
-    #[must_use]
     pub fn new(node: NodeId, incarnation: Incarnation) -> Self {
         Self::beginning_at(node, incarnation, 0)
     }
 
     /// Creates an empty table whose binds have log indices above `index`. Stored data may name binds of earlier
     /// starts, so the indices must be higher than theirs. `index` has at most 52 bits.
-    #[must_use]
     pub fn beginning_at(node: NodeId, incarnation: Incarnation, index: u64) -> Self {
         let state = RwLock::new((index, RouteTable::default()));
         let routes = LocalRoutes { node, incarnation, state, applied: watch::Sender::new(index) };

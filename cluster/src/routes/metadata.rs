@@ -68,13 +68,11 @@ pub enum Amend {
 
 impl ClusterMetadata {
     /// Whether all members know the cluster metadata.
-    #[must_use]
     pub const fn has_begun(&self) -> bool {
         self.supports(Feature::Metadata)
     }
 
     /// Whether the cluster has committed a protocol version with this feature. From then on, no node without it can join.
-    #[must_use]
     pub const fn supports(&self, feature: Feature) -> bool {
         feature.is_in(self.version)
     }

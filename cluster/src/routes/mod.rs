@@ -137,14 +137,12 @@ pub trait Routes: Send + Sync {
     }
 
     /// The division of the shared work according to the table.
-    #[doc(hidden)]
     fn placement(&self, store: StoreType) -> Placement {
         Placement::of(&self.table(), store)
     }
 
     /// The index of the last entry or snapshot that may have changed the [placement](Self::placement). Unlike a comparison of two
     /// placements, it also reveals work that has moved away and back.
-    #[doc(hidden)]
     fn placement_index(&self) -> u64 {
         0
     }
@@ -179,11 +177,9 @@ pub struct Ended {
     pub is_orderly: bool,
 }
 
-#[doc(hidden)]
 #[deprecated(since = "0.4.0", note = "renamed to `ClusterMetadata`")]
 pub type Roster = ClusterMetadata;
 
-#[doc(hidden)]
 #[deprecated(since = "0.4.0", note = "renamed to `metadata`")]
 pub mod roster {
     pub use super::metadata::*;

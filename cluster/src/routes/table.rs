@@ -30,13 +30,11 @@ impl BindIndex {
 
     /// The index of the command at `position` of the batch at `log_index`. Positions are below
     /// [`MAX_BATCH`].
-    #[must_use]
     pub const fn at(log_index: u64, position: usize) -> Self {
         BindIndex((log_index << Self::POSITION_BITS) | position as u64)
     }
 
     /// The index of the log entry that contains the bind.
-    #[must_use]
     pub const fn log_index(self) -> u64 {
         self.0 >> Self::POSITION_BITS
     }
@@ -74,7 +72,6 @@ pub enum NodeState {
 
 impl NodeState {
     /// The latest incarnation that the table knows.
-    #[must_use]
     pub const fn incarnation(self) -> Incarnation {
         match self {
             NodeState::Up(incarnation) | NodeState::Down(incarnation) => incarnation,
@@ -116,7 +113,6 @@ impl Default for RouteTable {
 
 impl RouteTable {
     /// The last batch of each node, with the replies to it.
-    #[must_use]
     pub fn answered(&self) -> &Answered<RouteReplies> {
         &self.answered
     }
@@ -188,13 +184,11 @@ impl RouteTable {
     }
 
     /// The facts about the members.
-    #[must_use]
     pub fn metadata(&self) -> &ClusterMetadata {
         &self.metadata
     }
 
     /// The nodes that are up and have the permission to stop. They hand their sessions over, and accept none.
-    #[must_use]
     pub fn stopping_nodes(&self) -> Vec<NodeId> {
         let leaving = self.metadata.leaving.iter();
         let stopping =
@@ -271,34 +265,29 @@ impl RouteTable {
     }
 
     /// The route of a full JID.
-    #[must_use]
     pub fn locate(&self, jid: &FullJid) -> Option<Route> {
         let (shard, key) = self.place_of(account_of(jid));
         self.shards[shard].locate(key, jid)
     }
 
     /// All sessions of an account, in the order of their binds.
-    #[must_use]
     pub fn locate_account(&self, jid: &BareJid) -> &[(FullJid, Route)] {
         let (shard, key) = self.place_of(jid.as_str());
         self.shards[shard].locate_account(key, jid.as_str())
     }
 
     /// The state of a node; `None` if it was never up.
-    #[must_use]
     pub fn node(&self, node: NodeId) -> Option<NodeState> {
         self.nodes.get(&node).copied()
     }
 
     /// The node with the lowest ID among those that are up.
-    #[must_use]
     pub fn first_up(&self) -> Option<NodeId> {
         let up = |(node, state): (&NodeId, &NodeState)| matches!(state, NodeState::Up(_)).then_some(*node);
         self.nodes.iter().find_map(up)
     }
 
     /// All nodes that were ever up.
-    #[must_use]
     pub fn nodes(&self) -> &BTreeMap<NodeId, NodeState> {
         &self.nodes
     }
@@ -338,13 +327,11 @@ impl RouteTable {
     }
 
     /// The number of sessions. Connections of components do not count.
-    #[must_use]
     pub fn sessions(&self) -> usize {
         self.sessions.values().sum()
     }
 
     /// The number of sessions on a node. This is cheap.
-    #[must_use]
     pub fn sessions_on(&self, node: NodeId) -> usize {
         self.sessions.get(&node).copied().unwrap_or(0)
     }
@@ -355,7 +342,6 @@ fn changed_if(changed: bool) -> RouteReply {
 }
 
 /// Whether the address belongs to a client's session. The address of a component's connection has no local part.
-#[must_use]
 pub fn is_session(jid: &FullJid) -> bool {
     jid.node().is_some()
 }

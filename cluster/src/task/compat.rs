@@ -41,25 +41,21 @@ macro_rules! released_enums {
             }
 
             /// The number in the encoding.
-            #[must_use]
             pub const fn tag(self) -> u16 {
                 self.row().tag
             }
 
             /// The first protocol version that knows the kind.
-            #[must_use]
             pub const fn since(self) -> u16 {
                 self.row().since
             }
 
             /// How a request of this kind is executed.
-            #[must_use]
             pub const fn run(self) -> Run {
                 self.row().run
             }
 
             /// The name, for logs and metrics.
-            #[must_use]
             pub const fn label(self) -> &'static str {
                 self.row().label
             }
@@ -77,7 +73,6 @@ macro_rules! conversions {
     ($released:ident, $live:ident: $($name:ident)*) => {
         impl $released {
             /// The kind of the task.
-            #[must_use]
             pub const fn kind(&self) -> TaskKind {
                 match self { $($released::$name(_) => TaskKind::$name,)* }
             }

@@ -50,7 +50,6 @@ impl BalanceObstacle {
     pub const ALL: [Self; 3] = [Self::NodesNotChosen, Self::ClientsDoNotResume, Self::NoMovableClients];
 
     /// The name in metrics and in the API.
-    #[must_use]
     pub const fn label(self) -> &'static str {
         match self {
             Self::NodesNotChosen => "nodes_not_chosen",
@@ -60,7 +59,6 @@ impl BalanceObstacle {
     }
 
     /// What is wrong and what to do, for the operator.
-    #[must_use]
     pub const fn explanation(self) -> &'static str {
         match self {
             Self::NodesNotChosen => {

@@ -13,7 +13,6 @@ pub enum Run {
 }
 
 /// The properties of a kind of task.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TaskRow {
@@ -70,7 +69,7 @@ macro_rules! task_table {
     ) => {
         table::task_types! {
             $($(#[$doc])* $tag $name $fields -> $reply, $since, $run;)*
-            $(#[doc(hidden)] $(#[$added_doc])* $added_tag $added $added_fields -> $added_reply, $added_since, $added_run;)*
+            $($(#[$added_doc])* $added_tag $added $added_fields -> $added_reply, $added_since, $added_run;)*
         }
 
         compat::released_enums! { $($(#[$doc])* $tag $name -> $reply;)* }
@@ -128,7 +127,6 @@ macro_rules! task_types {
         )*
 
         /// A task for another node.
-        #[doc(hidden)]
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub enum Task {
             $($(#[$doc])* $name($name),)*
@@ -140,7 +138,6 @@ macro_rules! task_types {
         }
 
         /// The reply to a task.
-        #[doc(hidden)]
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub enum Reply {
             $(#[doc = concat!("Of [`", stringify!($name), "`].")] $name($reply),)*
@@ -156,8 +153,6 @@ macro_rules! encoding {
     ($enum:ident: $($tag:literal $name:ident)*) => {
         impl $enum {
             /// The row of the task's kind.
-            #[doc(hidden)]
-            #[must_use]
             pub const fn row(&self) -> TaskRow {
                 match self { $($enum::$name(_) => $name::ROW,)* }
             }

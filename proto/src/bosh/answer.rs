@@ -56,13 +56,11 @@ pub struct Refusal {
 
 impl Refusal {
     /// A refusal with a text.
-    #[must_use]
     pub fn new(condition: Condition, text: impl Into<String>) -> Self {
         Refusal { condition, text: text.into() }
     }
 
     /// The terminal answer. A client is `legacy` if its first request has no `ver` (§17.1).
-    #[must_use]
     pub fn answer(&self, is_legacy: bool) -> Answer {
         let mut text = Vec::new();
         write_element(&error_text(ns::STREAM_ERRORS, &self.text), ns::BOSH, &mut text);
@@ -116,13 +114,11 @@ impl Answer {
 
     /// A recoverable error (§17.3) because the server cannot take the request now. Strophe.js repeats a request only after an
     /// HTTP status of 500 or more.
-    #[must_use]
     pub fn busy() -> Self {
         Answer { status: 503, ..Answer::recoverable() }
     }
 
     /// Whether this is [`busy`](Self::busy).
-    #[must_use]
     pub fn is_busy(&self) -> bool {
         self.status == 503
     }

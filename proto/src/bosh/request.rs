@@ -18,7 +18,6 @@ const MAX_RID: u64 = (1 << 53) - 1;
 const MAX_WRITTEN_FACTOR: usize = 4;
 
 /// The maximum size of a request in bytes, for a stream with these limits. Clients put all stanzas that wait into one request.
-#[must_use]
 pub fn max_request_bytes(limits: Limits) -> usize {
     limits.stanza_bytes.saturating_mul(2).max(64 * 1024)
 }

@@ -243,7 +243,6 @@ impl<T: PartialEq> Session<T> {
     }
 
     /// When [`advance`](Self::advance) has to be called at the latest.
-    #[must_use]
     pub fn deadline(&self) -> Option<Timestamp> {
         if let Phase::Ended { until, .. } = self.phase {
             return Some(until);
@@ -309,31 +308,26 @@ impl<T: PartialEq> Session<T> {
     }
 
     /// Whether the stream has a resource.
-    #[must_use]
     pub fn is_bound(&self) -> bool {
         self.is_bound
     }
 
     /// Whether the client has confirmed all that was written.
-    #[must_use]
     pub fn is_delivered(&self) -> bool {
         self.output.is_empty() && self.unconfirmed.is_none()
     }
 
     /// Whether the stream has read all that it will ever get.
-    #[must_use]
     pub fn is_exhausted(&self) -> bool {
         self.input.is_empty() && !matches!(self.phase, Phase::Open)
     }
 
     /// Whether the client fetches nothing more.
-    #[must_use]
     pub fn is_ended(&self) -> bool {
         matches!(self.phase, Phase::Ended { .. })
     }
 
     /// Whether the session needs no further requests or calls of [`advance`](Self::advance).
-    #[must_use]
     pub fn is_over(&self, now: Timestamp) -> bool {
         matches!(self.phase, Phase::Ended { until, .. } if until <= now)
     }

@@ -32,7 +32,6 @@ pub enum CapabilityHash {
 
 impl ClientCapabilities {
     /// The capabilities in a presence. If the client sends both kinds, XEP-0115 is used, unless its hash cannot be verified.
-    #[must_use]
     pub fn find(presence: &Element) -> Option<Self> {
         let old = presence.get_child("c", ns::CAPS).and_then(Self::from_verification);
         match old {
@@ -67,7 +66,6 @@ impl ClientCapabilities {
 
 impl CapabilityHash {
     /// A text that identifies the hash. Hashes of both kinds never have the same text, because base64 has no full stop.
-    #[must_use]
     pub fn text(&self) -> &str {
         match self {
             CapabilityHash::Verification(text) | CapabilityHash::Named(text) => text,
@@ -76,7 +74,6 @@ impl CapabilityHash {
 
     /// Whether this is the hash of a client's answer (XEP-0115 §5.4, XEP-0390 §4.4). `lang` is the language of the
     /// stanza with the answer.
-    #[must_use]
     pub fn is_of(&self, answer: &Element, lang: Option<&str>) -> bool {
         let Some(mut info) = Info::parse(answer) else { return false };
         match self {

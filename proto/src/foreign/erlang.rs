@@ -28,37 +28,31 @@ pub enum Term {
 
 impl Term {
     /// The name, if it is an atom.
-    #[must_use]
     pub fn atom(&self) -> Option<&str> {
         if let Term::Atom(name) = self { Some(name) } else { None }
     }
 
     /// The number, if it is an integer.
-    #[must_use]
     pub fn integer(&self) -> Option<i64> {
         if let Term::Integer(number) = self { Some(*number) } else { None }
     }
 
     /// The text, if it is a binary or a string in UTF-8.
-    #[must_use]
     pub fn text(&self) -> Option<&str> {
         if let Term::Bytes(bytes) = self { std::str::from_utf8(bytes).ok() } else { None }
     }
 
     /// The elements of a tuple or a list. Other terms have none.
-    #[must_use]
     pub fn parts(&self) -> &[Term] {
         if let Term::Tuple(parts) | Term::List(parts) = self { parts } else { &[] }
     }
 
     /// The element at `index` of a tuple or a list, or `Other`.
-    #[must_use]
     pub fn at(&self, index: usize) -> &Term {
         self.parts().get(index).unwrap_or(&Term::Other)
     }
 
     /// The value of the atom `name` in a list of pairs, or `Other`.
-    #[must_use]
     pub fn get(&self, name: &str) -> &Term {
         self.parts()
             .iter()

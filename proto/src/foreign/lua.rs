@@ -60,37 +60,31 @@ impl Table {
 
 impl Value {
     /// The field `name`; `Nil` if this is no table with such a field.
-    #[must_use]
     pub fn get(&self, name: &str) -> &Value {
         self.table().and_then(|table| table.fields.get(name.as_bytes())).unwrap_or(&Value::Nil)
     }
 
     /// The table, if it is one.
-    #[must_use]
     pub fn table(&self) -> Option<&Table> {
         if let Value::Table(table) = self { Some(table) } else { None }
     }
 
     /// The string, if it is one.
-    #[must_use]
     pub fn bytes(&self) -> Option<&[u8]> {
         if let Value::Bytes(bytes) = self { Some(bytes) } else { None }
     }
 
     /// The string, if it is one in UTF-8.
-    #[must_use]
     pub fn text(&self) -> Option<&str> {
         std::str::from_utf8(self.bytes()?).ok()
     }
 
     /// The number, also if it is written as a string.
-    #[must_use]
     pub fn number(&self) -> Option<f64> {
         if let Value::Number(number) = self { Some(*number) } else { self.text()?.parse().ok() }
     }
 
     /// Whether it is true in a condition.
-    #[must_use]
     pub fn is_true(&self) -> bool {
         !matches!(self, Value::Nil | Value::Flag(false))
     }
@@ -142,7 +136,6 @@ impl Value {
 }
 
 /// Parses the statements `return VALUE` and `item(VALUE)` of a record. Damage is the last result.
-#[must_use]
 pub fn parse(record: &RawRecord) -> Vec<Result<Value, Damage>> {
     let (mut scanner, mut results) = (Scanner::new(record, b"--"), Vec::new());
     while scanner.peek().is_some() && !matches!(results.last(), Some(Err(_))) {

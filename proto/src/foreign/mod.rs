@@ -9,7 +9,6 @@ pub mod lua;
 mod properties;
 pub mod records;
 mod scanner;
-#[doc(hidden)]
 pub mod sql;
 mod tree;
 

@@ -52,7 +52,6 @@ pub enum Dialect {
 
 impl Dialect {
     /// The dialect of a file that begins with these bytes, or `None` if they do not begin with statements.
-    #[must_use]
     pub fn of(start: &[u8]) -> Option<Dialect> {
         let mut dump = Dump::new(start, Dialect::Mysql);
         let first = loop {
@@ -87,7 +86,6 @@ impl Dialect {
     }
 
     /// How to get an intact file in UTF-8.
-    #[must_use]
     pub fn advice(self) -> &'static str {
         match self {
             Dialect::Mysql => {
@@ -883,7 +881,6 @@ fn unescape_utf16(mut text: &[u8]) -> Vec<u8> {
 }
 
 /// The bytes of a value in a column of PostgreSQL's type `bytea`, in the hexadecimal or the escape format.
-#[must_use]
 pub fn decode_bytea(value: &[u8]) -> Option<Vec<u8>> {
     value.strip_prefix(b"\\x").map_or_else(|| Some(unescape(value, Dialect::Postgres)), from_hex)
 }

@@ -34,37 +34,31 @@ pub struct Answers(BTreeMap<String, Vec<String>>);
 
 impl Answers {
     /// Whether the submission has this field, with or without a value.
-    #[must_use]
     pub fn has(&self, var: &str) -> bool {
         self.0.contains_key(var)
     }
 
     /// The values of a field; empty if the field was omitted.
-    #[must_use]
     pub fn all(&self, var: &str) -> &[String] {
         self.0.get(var).map_or(&[], Vec::as_slice)
     }
 
     /// The first value of a field.
-    #[must_use]
     pub fn get(&self, var: &str) -> Option<&str> {
         self.all(var).first().map(String::as_str)
     }
 
     /// Whether a boolean field is true.
-    #[must_use]
     pub fn flag(&self, var: &str) -> bool {
         matches!(self.get(var), Some("1" | "true"))
     }
 
     /// The lines of a field, joined to one text.
-    #[must_use]
     pub fn text(&self, var: &str) -> String {
         self.all(var).join("\n")
     }
 
     /// The addresses in a field, normalised.
-    #[must_use]
     pub fn jids(&self, var: &str) -> Vec<Jid> {
         self.all(var).iter().filter_map(|text| jid::parse(text).ok()).collect()
     }

@@ -36,7 +36,6 @@ named_enum! {
 
 impl FieldKind {
     /// Whether a field of this type can have several values.
-    #[must_use]
     pub const fn is_multi(self) -> bool {
         matches!(self, FieldKind::JidMulti | FieldKind::ListMulti | FieldKind::TextMulti | FieldKind::Fixed)
     }
@@ -63,7 +62,6 @@ pub struct Field {
 
 impl Field {
     /// A field with this type and name.
-    #[must_use]
     pub fn new(kind: FieldKind, var: impl Into<String>) -> Self {
         Field {
             var: Some(var.into()),
@@ -77,90 +75,76 @@ impl Field {
     }
 
     /// A line of text.
-    #[must_use]
     pub fn text(var: impl Into<String>) -> Self {
         Field::new(FieldKind::TextSingle, var)
     }
 
     /// Lines of text.
-    #[must_use]
     pub fn lines(var: impl Into<String>) -> Self {
         Field::new(FieldKind::TextMulti, var)
     }
 
     /// A line of text that is hidden during input.
-    #[must_use]
     pub fn secret(var: impl Into<String>) -> Self {
         Field::new(FieldKind::TextPrivate, var)
     }
 
     /// A field for an address.
-    #[must_use]
     pub fn jid(var: impl Into<String>) -> Self {
         Field::new(FieldKind::JidSingle, var)
     }
 
     /// A field for several addresses.
-    #[must_use]
     pub fn jids(var: impl Into<String>) -> Self {
         Field::new(FieldKind::JidMulti, var)
     }
 
     /// A boolean field with its default value.
-    #[must_use]
     pub fn flag(var: impl Into<String>, value: bool) -> Self {
         Field::new(FieldKind::Boolean, var).value(if value { "1" } else { "0" })
     }
 
     /// A field for one of the options.
-    #[must_use]
     pub fn list(var: impl Into<String>) -> Self {
         Field::new(FieldKind::ListSingle, var)
     }
 
     /// Text for the reader.
-    #[must_use]
     pub fn fixed(text: impl Into<String>) -> Self {
         Field { var: None, ..Field::new(FieldKind::Fixed, "") }.value(text)
     }
 
     /// Adds a label.
-    #[must_use]
     pub fn labelled(mut self, label: impl Into<String>) -> Self {
         self.label = Some(label.into());
         self
     }
 
     /// Adds a description.
-    #[must_use]
     pub fn described(mut self, text: impl Into<String>) -> Self {
         self.description = Some(text.into());
         self
     }
 
     /// Makes the field required.
-    #[must_use]
     pub fn required(mut self) -> Self {
         self.required = true;
         self
     }
 
     /// Adds an option.
-    #[must_use]
     pub fn option(mut self, label: Option<&str>, value: impl Into<String>) -> Self {
         self.options.push((label.map(str::to_owned), value.into()));
         self
     }
 
     /// Adds a value.
-    #[must_use]
     pub fn value(mut self, value: impl Into<String>) -> Self {
         self.values.push(value.into());
         self
     }
 
     /// Adds several values.
-    #[must_use]
     pub fn all<T: Into<String>>(mut self, values: impl IntoIterator<Item = T>) -> Self {
         self.values.extend(values.into_iter().map(Into::into));
         self

@@ -64,7 +64,6 @@ pub struct Form {
 
 impl Form {
     /// An empty form of this type.
-    #[must_use]
     pub fn new(kind: FormKind) -> Self {
         Form {
             kind,
@@ -77,39 +76,33 @@ impl Form {
     }
 
     /// A form that requests a submission.
-    #[must_use]
     pub fn ask(title: impl Into<String>) -> Self {
         Form { title: Some(title.into()), ..Form::new(FormKind::Form) }
     }
 
     /// A form for results.
-    #[must_use]
     pub fn result() -> Self {
         Form::new(FormKind::Result)
     }
 
     /// A submission.
-    #[must_use]
     pub fn submit() -> Self {
         Form::new(FormKind::Submit)
     }
 
     /// Adds a title.
-    #[must_use]
     pub fn titled(mut self, title: impl Into<String>) -> Self {
         self.title = Some(title.into());
         self
     }
 
     /// Adds a paragraph of instructions.
-    #[must_use]
     pub fn instruct(mut self, text: impl Into<String>) -> Self {
         self.instructions.push(text.into());
         self
     }
 
     /// Adds the field `FORM_TYPE` at the beginning (XEP-0068).
-    #[must_use]
     pub fn typed(mut self, form_type: &str) -> Self {
         self.fields.insert(0, Field::new(FieldKind::Hidden, FORM_TYPE).value(form_type));
         self
@@ -123,14 +116,12 @@ impl Form {
     }
 
     /// Adds a column to the result table.
-    #[must_use]
     pub fn column(mut self, field: Field) -> Self {
         self.reported.push(field);
         self
     }
 
     /// Adds a row to the result table, with the values in the order of the columns.
-    #[must_use]
     pub fn row<T: Into<String>>(mut self, values: impl IntoIterator<Item = T>) -> Self {
         let vars = self.reported.iter().filter_map(|column| column.var.clone());
         let row = vars.zip(values).map(|(var, value)| Field { kind: None, ..Field::text(var) }.value(value));
@@ -139,19 +130,16 @@ impl Form {
     }
 
     /// The field with this name.
-    #[must_use]
     pub fn field(&self, var: &str) -> Option<&Field> {
         self.fields.iter().find(|field| field.var.as_deref() == Some(var))
     }
 
     /// The first value of the field with this name.
-    #[must_use]
     pub fn value(&self, var: &str) -> Option<&str> {
         self.field(var)?.values.first().map(String::as_str)
     }
 
     /// The value of `FORM_TYPE` (XEP-0068). In a request or a result, it only counts if the field is hidden.
-    #[must_use]
     pub fn form_type(&self) -> Option<&str> {
         let field = self.field(FORM_TYPE)?;
         let hidden = field.kind == Some(FieldKind::Hidden);
@@ -190,7 +178,6 @@ impl Form {
     }
 
     /// The `<x/>` element.
-    #[must_use]
     pub fn to_element(&self) -> Element {
         let text = |name, text: &String| Element::builder(name, ns::DATA_FORMS).append(text.as_str()).build();
         let mut builder = Element::builder("x", ns::DATA_FORMS).set(name!("type"), self.kind.name());

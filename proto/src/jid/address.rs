@@ -91,7 +91,6 @@ impl Jid {
     }
 
     /// Joins the parts of an address.
-    #[must_use]
     pub fn from_parts(node: Option<&NodeRef>, domain: &DomainRef, resource: Option<&ResourceRef>) -> Self {
         let (node, domain) = (node.map(NodeRef::as_str), domain.as_str());
         let resource = resource.map(ResourceRef::as_str);
@@ -116,25 +115,21 @@ impl Jid {
     }
 
     /// The address as text.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
     /// The address as text.
-    #[must_use]
     pub fn into_inner(self) -> String {
         self.text.into()
     }
 
     /// The part before the `@`.
-    #[must_use]
     pub fn node(&self) -> Option<&NodeRef> {
         self.at.map(|at| NodeRef::prepared(&self.text[..usize::from(at)]))
     }
 
     /// The domain.
-    #[must_use]
     pub fn domain(&self) -> &DomainRef {
         let start = self.at.map_or(0, |at| usize::from(at) + 1);
         let end = self.slash.map_or(self.text.len(), usize::from);
@@ -142,25 +137,21 @@ impl Jid {
     }
 
     /// The part after the first `/`.
-    #[must_use]
     pub fn resource(&self) -> Option<&ResourceRef> {
         self.slash.map(|slash| ResourceRef::prepared(&self.text[usize::from(slash) + 1..]))
     }
 
     /// Whether there is a resource.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         self.slash.is_some()
     }
 
     /// Whether there is no resource.
-    #[must_use]
     pub fn is_bare(&self) -> bool {
         self.slash.is_none()
     }
 
     /// The address without its resource.
-    #[must_use]
     pub fn to_bare(&self) -> BareJid {
         match self.slash {
             Some(slash) => {
@@ -171,7 +162,6 @@ impl Jid {
     }
 
     /// The address without its resource.
-    #[must_use]
     pub fn into_bare(mut self) -> BareJid {
         if let Some(slash) = self.slash.take() {
             self.text = Text::from(&self.text[..usize::from(slash)]);
@@ -196,7 +186,6 @@ impl Jid {
     }
 
     /// The form of the address in the store and between nodes.
-    #[must_use]
     pub fn stored(&self) -> Cow<'_, str> {
         if self.text.is_ascii() {
             return Cow::Borrowed(&self.text);
@@ -232,13 +221,11 @@ impl BareJid {
     }
 
     /// Joins the parts of an address.
-    #[must_use]
     pub fn from_parts(node: Option<&NodeRef>, domain: &DomainRef) -> Self {
         BareJid(Jid::from_parts(node, domain, None))
     }
 
     /// The address with this resource added.
-    #[must_use]
     pub fn with_resource(&self, resource: &ResourceRef) -> FullJid {
         FullJid(Jid::from_parts(self.node(), self.domain(), Some(resource)))
     }
@@ -252,7 +239,6 @@ impl BareJid {
     }
 
     /// The address as text.
-    #[must_use]
     pub fn into_inner(self) -> String {
         self.0.text.into()
     }
@@ -271,20 +257,17 @@ impl FullJid {
     }
 
     /// The part after the first `/`.
-    #[must_use]
     pub fn resource(&self) -> &ResourceRef {
         let start = self.0.slash.map_or(self.0.text.len(), |slash| usize::from(slash) + 1);
         ResourceRef::prepared(&self.0.text[start..])
     }
 
     /// The address without its resource.
-    #[must_use]
     pub fn into_bare(self) -> BareJid {
         self.0.into_bare()
     }
 
     /// The address as text.
-    #[must_use]
     pub fn into_inner(self) -> String {
         self.0.text.into()
     }

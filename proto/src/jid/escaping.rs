@@ -25,7 +25,6 @@ fn escaped(text: &str) -> Option<char> {
 
 /// Escapes a text that a person has entered, for use as a local part (§4.2). A backslash is escaped only if the text
 /// after it looks like one of the codes.
-#[must_use]
 pub fn escape(text: &str) -> Cow<'_, str> {
     if !text.contains(|c| DISALLOWED.iter().any(|(character, _)| *character == c)) {
         return Cow::Borrowed(text);
@@ -46,7 +45,6 @@ pub fn escape(text: &str) -> Cow<'_, str> {
 }
 
 /// Unescapes a local part for display (§4.3). Sequences that are not in the list of codes stay unchanged.
-#[must_use]
 pub fn unescape(local: &str) -> Cow<'_, str> {
     if !local.contains('\\') {
         return Cow::Borrowed(local);
@@ -71,7 +69,6 @@ pub fn unescape(local: &str) -> Cow<'_, str> {
 }
 
 /// Whether a new account can have the local part: it must not begin or end with an escaped space (§4.2).
-#[must_use]
 pub fn may_be_registered(local: &str) -> bool {
     !local.starts_with("\\20") && !unescape(local).ends_with(' ')
 }

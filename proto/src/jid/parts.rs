@@ -34,7 +34,6 @@ macro_rules! parts {
             }
 
             /// The text.
-            #[must_use]
             pub fn into_inner(self) -> String {
                 self.0
             }
@@ -46,13 +45,11 @@ macro_rules! parts {
             pub(super) fn prepared(text: &str) -> &Self;
 
             /// The text.
-            #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
             }
 
             /// The form of the part in the store and between nodes.
-            #[must_use]
             pub fn stored(&self) -> Cow<'_, str> {
                 $stored(&self.0)
             }

@@ -9,13 +9,11 @@ use super::{ResourcePart, ResourceRef};
 impl ResourceRef {
     /// Whether resourceprep accepts the resource. It refuses characters newer than Unicode 3.2, such as most emoji, and text from
     /// right to left that is mixed with other text.
-    #[must_use]
     pub fn is_portable(&self) -> bool {
         stringprep::resourceprep(self.as_str()).is_ok()
     }
 
     /// A portable form for the resource of a session: different resources stay different. `None` if it would be too long.
-    #[must_use]
     pub fn to_portable(&self) -> Option<Cow<'_, ResourceRef>> {
         if self.is_portable() {
             return Some(Cow::Borrowed(self));
@@ -25,7 +23,6 @@ impl ResourceRef {
     }
 
     /// A portable form for a nickname, which people read: without the newer characters. `None` if that does not help.
-    #[must_use]
     pub fn to_portable_nick(&self) -> Option<Cow<'_, ResourceRef>> {
         if self.is_portable() {
             return Some(Cow::Borrowed(self));

@@ -68,7 +68,6 @@ impl PrivacyChange {
     pub const MAX_BYTES: usize = 64 * 1024;
 
     /// The length of all addresses, names and values in bytes, plus a few bytes for each. The stored data is never larger.
-    #[must_use]
     pub fn size(&self) -> usize {
         let text = |text: &str| text.len() + 8;
         match self {

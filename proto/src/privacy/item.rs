@@ -31,31 +31,26 @@ impl Kinds {
         [Kinds::MESSAGE, Kinds::IQ, Kinds::PRESENCE_IN, Kinds::PRESENCE_OUT, Kinds::OTHER];
 
     /// The union of both sets.
-    #[must_use]
     pub const fn or(self, other: Kinds) -> Kinds {
         Kinds(self.0 | other.0)
     }
 
     /// The kinds in this set that are not in `other`.
-    #[must_use]
     pub const fn without(self, other: Kinds) -> Kinds {
         Kinds(self.0 & !other.0)
     }
 
     /// Whether the sets have a common kind.
-    #[must_use]
     pub const fn meets(self, other: Kinds) -> bool {
         self.0 & other.0 != 0
     }
 
     /// Whether the set is empty.
-    #[must_use]
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
     /// The kind of a stanza that is sent to the user.
-    #[must_use]
     pub const fn inbound(kind: Kind) -> Kinds {
         match kind {
             Kind::Message(_) => Kinds::MESSAGE,
@@ -66,7 +61,6 @@ impl Kinds {
     }
 
     /// The kind of a stanza that the user has sent.
-    #[must_use]
     pub const fn outbound(kind: Kind) -> Kinds {
         match kind {
             Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => Kinds::PRESENCE_OUT,
@@ -103,7 +97,6 @@ pub struct Item {
 
 impl Item {
     /// The address, if the rule blocks it completely, as an entry of the block list does (XEP-0191 §5).
-    #[must_use]
     pub fn blocked(&self) -> Option<&Jid> {
         match &self.subject {
             Subject::Jid(jid) if !self.allow && self.kinds == Kinds::ALL => Some(jid),
@@ -112,7 +105,6 @@ impl Item {
     }
 
     /// Whether the rule applies to this peer.
-    #[must_use]
     pub fn is_about(&self, peer: &Jid, subscription: Subscription, groups: &[String]) -> bool {
         match &self.subject {
             Subject::Any => true,

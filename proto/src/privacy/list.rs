@@ -61,7 +61,6 @@ pub struct Lists {
 
 impl List {
     /// Divides rules into entries and items.
-    #[must_use]
     pub fn divided(number: u32, mut rules: Vec<Item>) -> List {
         rules.sort_by_key(|rule| rule.order);
         let mut list = List { number, ..List::default() };
@@ -79,7 +78,6 @@ impl List {
 
     /// All rules in order, as a client sees them. Entries without an order come first. If there are not enough free
     /// numbers before the other rules, their numbers are increased.
-    #[must_use]
     pub fn rules(&self) -> Vec<Item> {
         let (placed, free): (Vec<&Entry>, Vec<&Entry>) =
             self.entries.iter().partition(|entry| entry.order.is_some());
@@ -113,7 +111,6 @@ impl List {
 }
 
 /// The addresses of rules that cover `peer`, the most specific first (XEP-0016 §2.1, XEP-0191 §6).
-#[must_use]
 pub fn keys_of(peer: &Jid) -> Vec<Jid> {
     let domain = Jid::from_parts(None, peer.domain(), None);
     let mut keys = vec![peer.clone()];

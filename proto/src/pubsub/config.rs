@@ -124,7 +124,6 @@ pub struct NodeOptions {
 
 impl NodeOptions {
     /// Whether an item that was published at `stamp` has expired.
-    #[must_use]
     pub fn has_expired(&self, stamp: Timestamp, now: Timestamp) -> bool {
         self.item_expire_s.is_some_and(|seconds| now.since(stamp) >= Duration::from_secs(seconds))
     }
@@ -195,13 +194,11 @@ const SERVICE_ACCESS: &[AccessModel] = &[AccessModel::Open, AccessModel::Authori
 impl NodeConfig {
     /// The configuration of a new node of an account. Contacts learn of its deletion (XEP-0060 §8.4.2), or they would go on showing
     /// its last item.
-    #[must_use]
     pub fn of_account() -> Self {
         NodeConfig { notifies_delete: true, ..NodeConfig::default() }
     }
 
     /// The configuration of a new node of a pubsub service (XEP-0060 §4.5).
-    #[must_use]
     pub fn of_service() -> Self {
         NodeConfig {
             access: AccessModel::Open,
@@ -228,7 +225,6 @@ impl NodeConfig {
     }
 
     /// The form for a node of a pubsub service.
-    #[must_use]
     pub fn service_form(&self, kind: FormKind) -> Form {
         let mut form = self.form_with(kind, SERVICE_ACCESS, &[SendLast::Never, SendLast::OnSubscription]);
         form.fields.retain(|field| field.var.as_deref() != Some("pubsub#roster_groups_allowed"));
@@ -236,7 +232,6 @@ impl NodeConfig {
     }
 
     /// The configuration as a form: to fill in, or as a result.
-    #[must_use]
     pub fn form(&self, kind: FormKind) -> Form {
         self.form_with(kind, AccessModel::ALL, SendLast::ALL)
     }
@@ -359,7 +354,6 @@ impl NodeConfig {
 
 /// The first of the publish options that no node can meet: an unknown field (XEP-0060 §7.1.5), or another value for an option that is
 /// the same for all nodes.
-#[must_use]
 pub fn unsupported_precondition(options: &Form) -> Option<&str> {
     let known = NodeConfig::default().form(FormKind::Form);
     options.fields.iter().find_map(|field| {

@@ -46,7 +46,6 @@ pub enum Event {
 
 impl Event {
     /// The notification that `owner` sends, still without `to`.
-    #[must_use]
     pub fn message(self, owner: &BareJid, node: &str) -> Stanza {
         let element = |name: &str| Element::builder(name, ns::PUBSUB_EVENT).set(name!("node"), node);
         let with_id = |name: &str, id: String| Element::builder(name, ns::PUBSUB_EVENT).set(name!("id"), id);
@@ -78,7 +77,6 @@ impl Event {
 }
 
 /// The node that a notification is about, if the stanza is one.
-#[must_use]
 pub fn notified_node(stanza: &Stanza) -> Option<&str> {
     let is_message = matches!(stanza.kind(), Kind::Message(_));
     let event = stanza.element().get_child("event", ns::PUBSUB_EVENT).filter(|_| is_message)?;

@@ -32,7 +32,6 @@ pub enum Subscription {
 
 impl Subscription {
     /// The subscription that consists of these two directions.
-    #[must_use]
     pub const fn new(to: bool, from: bool) -> Self {
         match (to, from) {
             (false, false) => Subscription::None,
@@ -43,19 +42,16 @@ impl Subscription {
     }
 
     /// Whether the owner receives the contact's presence.
-    #[must_use]
     pub const fn is_to(self) -> bool {
         matches!(self, Subscription::To | Subscription::Both)
     }
 
     /// Whether the contact receives the owner's presence.
-    #[must_use]
     pub const fn is_from(self) -> bool {
         matches!(self, Subscription::From | Subscription::Both)
     }
 
     /// The value of the `subscription` attribute.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Subscription::None => "none",
@@ -91,7 +87,6 @@ pub struct RosterItem {
 
 impl RosterItem {
     /// A listed item in the state "None".
-    #[must_use]
     pub fn new(jid: BareJid) -> Self {
         RosterItem {
             jid,
@@ -106,7 +101,6 @@ impl RosterItem {
     }
 
     /// The state of the subscription (Appendix A.1).
-    #[must_use]
     pub const fn state(&self) -> State {
         State {
             to: self.subscription.is_to(),
@@ -128,7 +122,6 @@ impl RosterItem {
     }
 
     /// Whether both items look the same in roster results and pushes. Pending requests of the contact are never shown.
-    #[must_use]
     pub fn looks_like(&self, other: &RosterItem) -> bool {
         self.listed == other.listed
             && (!self.listed

@@ -19,7 +19,6 @@ pub enum SubscriptionKind {
 
 impl SubscriptionKind {
     /// The value of the presence stanza's `type` attribute.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             SubscriptionKind::Subscribe => "subscribe",
@@ -30,7 +29,6 @@ impl SubscriptionKind {
     }
 
     /// The kind for a `type` attribute; `None` for all other presence types.
-    #[must_use]
     pub fn from_type(text: &str) -> Option<Self> {
         Some(match text {
             "subscribe" => SubscriptionKind::Subscribe,
@@ -67,7 +65,6 @@ pub struct State {
 
 impl State {
     /// The subscription without the pending requests.
-    #[must_use]
     pub const fn subscription(self) -> Subscription {
         Subscription::new(self.to, self.from)
     }
@@ -88,7 +85,6 @@ pub struct Transition {
 
 /// Looks up Appendix A: the effect of a stanza with this direction and kind on `state`. `approved` says whether the
 /// owner has approved the contact in advance (§3.4).
-#[must_use]
 pub fn transition(state: State, approved: bool, direction: Direction, kind: SubscriptionKind) -> Transition {
     use Direction::{Inbound, Outbound};
     use SubscriptionKind::{Subscribe, Subscribed, Unsubscribe, Unsubscribed};

@@ -17,7 +17,6 @@ pub fn name(entropy: &mut Entropy) -> String {
 }
 
 /// Whether a localpart has the form of such a name. No account can be registered with one.
-#[must_use]
 pub fn is_name(local: &str) -> bool {
     let is_digit = |byte: u8| byte.is_ascii_digit() || matches!(byte, b'a'..=b'f');
     local.strip_prefix(PREFIX).is_some_and(|rest| rest.len() == 2 * BYTES && rest.bytes().all(is_digit))

@@ -26,7 +26,6 @@ pub struct TlsInfo {
 
 impl TlsInfo {
     /// The data for a type of channel binding, if this connection has it.
-    #[must_use]
     pub fn data(&self, binding: ChannelBinding) -> Option<&[u8]> {
         match binding {
             ChannelBinding::TlsExporter => self.exporter.as_deref(),

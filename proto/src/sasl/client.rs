@@ -90,7 +90,6 @@ impl ScramClient {
     }
 
     /// `client-first-message`.
-    #[must_use]
     pub fn first(&self) -> Vec<u8> {
         format!("{}{}", self.gs2_header, self.bare).into_bytes()
     }

@@ -47,13 +47,11 @@ pub struct SaslFailure {
 
 impl SaslFailure {
     /// A failure with a text.
-    #[must_use]
     pub const fn new(condition: SaslCondition, text: &'static str) -> Self {
         SaslFailure { condition, text: Some(text) }
     }
 
     /// The `<failure/>` element (RFC 6120 §6.4.5).
-    #[must_use]
     pub fn to_element(&self) -> Element {
         let mut builder =
             Element::builder("failure", ns::SASL).append(Element::bare(self.condition.name(), ns::SASL));

@@ -24,13 +24,11 @@ pub struct Secret(String);
 
 impl Secret {
     /// Wraps a password.
-    #[must_use]
     pub fn new(password: impl Into<String>) -> Self {
         Secret(password.into())
     }
 
     /// The password itself, for hashing only. It must never be logged.
-    #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -151,8 +149,6 @@ impl Credentials {
 
     /// Derives the keys of another password for `hashes`, with the same salts and iteration counts. `None` if these or the password
     /// cannot be used. Like [`Credentials::derive`], it must not run on an event loop.
-    #[doc(hidden)]
-    #[must_use]
     pub fn with_password(&self, password: &str, hashes: &[Hash]) -> Option<Credentials> {
         let (prepared, mut derived) = (prepare_password(password).ok()?, Credentials::default());
         for &hash in hashes {
@@ -165,7 +161,6 @@ impl Credentials {
     }
 
     /// The keys for one hash function.
-    #[must_use]
     pub fn keys(&self, hash: Hash) -> &ScramKeys {
         match hash {
             Hash::Sha1 => &self.sha1,
@@ -184,25 +179,21 @@ impl Credentials {
     }
 
     /// Whether there are keys for this hash function.
-    #[must_use]
     pub fn has(&self, hash: Hash) -> bool {
         !self.keys(hash).stored_key.is_empty()
     }
 
     /// Whether there are no keys, so that nobody can log in.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         !Hash::ALL.into_iter().any(|hash| self.has(hash))
     }
 
     /// The stamp of the password; `None` if there are no keys.
-    #[must_use]
     pub fn stamp(&self) -> Option<PasswordStamp> {
         self.stamps().next()
     }
 
     /// Whether these are still the credentials that had `stamp`. They may have got keys for more hash functions since.
-    #[must_use]
     pub fn has_stamp(&self, stamp: PasswordStamp) -> bool {
         self.stamps().any(|own| own == stamp)
     }
@@ -216,7 +207,6 @@ impl Credentials {
     /// Whether the keys were derived from `password`. The comparison takes constant time. This runs PBKDF2 once and
     /// takes milliseconds, so it must not run on an event loop. For an unknown user, call it on [`decoy`] credentials,
     /// so that the answer takes as long.
-    #[must_use]
     pub fn verify_password(&self, password: &str) -> bool {
         let Some(hash) = [Hash::Sha256, Hash::Sha512, Hash::Sha1].into_iter().find(|hash| self.has(*hash))
         else {
@@ -236,7 +226,6 @@ impl Credentials {
 ///
 /// `secret` must be the same on all nodes and after restarts. `iterations` should be the count of real accounts. If
 /// this setting changes, older accounts can be distinguished from fake ones.
-#[must_use]
 pub fn decoy(secret: &[u8], user: &str, iterations: u32) -> Credentials {
     let key = hmac::Key::new(hmac::HMAC_SHA512, secret);
     let bytes = |label: &str, len: usize| {

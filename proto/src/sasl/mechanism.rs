@@ -45,7 +45,6 @@ impl Mechanism {
     ];
 
     /// The name on the wire (RFC 4422 §3.1).
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Mechanism::Anonymous => "ANONYMOUS",
@@ -62,7 +61,6 @@ impl Mechanism {
     }
 
     /// The mechanism with this name. Names are case-sensitive, since RFC 4422 §3.1 only allows capital letters.
-    #[must_use]
     pub fn from_name(name: &str) -> Option<Mechanism> {
         Mechanism::ALL
             .into_iter()
@@ -71,7 +69,6 @@ impl Mechanism {
     }
 
     /// The hash function of a SCRAM mechanism; `None` for the others.
-    #[must_use]
     pub const fn hash(self) -> Option<Hash> {
         match self {
             Mechanism::Anonymous | Mechanism::OAuthBearer | Mechanism::Plain | Mechanism::Token(_) => None,
@@ -82,7 +79,6 @@ impl Mechanism {
     }
 
     /// Whether the mechanism requires channel binding (RFC 5802 §4).
-    #[must_use]
     pub const fn is_plus(self) -> bool {
         matches!(self, Mechanism::ScramSha1Plus | Mechanism::ScramSha256Plus | Mechanism::ScramSha512Plus)
     }
@@ -104,7 +100,6 @@ impl Hash {
     pub const ALL: [Hash; 3] = [Hash::Sha1, Hash::Sha256, Hash::Sha512];
 
     /// Length of the output in octets.
-    #[must_use]
     pub const fn output_len(self) -> usize {
         match self {
             Hash::Sha1 => 20,

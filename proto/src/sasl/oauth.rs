@@ -58,7 +58,6 @@ pub fn parse(message: &[u8]) -> Result<BearerMessage, SaslFailure> {
 }
 
 /// The challenge that reports a refused token (RFC 7628 §3.2.2). `discovery` is the URL of the issuer's OpenID configuration.
-#[must_use]
 pub fn error_challenge(discovery: Option<&str>) -> Vec<u8> {
     let mut error = Map::new();
     error.insert("status".to_owned(), "invalid_token".into());
@@ -67,13 +66,11 @@ pub fn error_challenge(discovery: Option<&str>) -> Vec<u8> {
 }
 
 /// The claims of a JSON Web Token. Its signature is not checked, so they prove nothing.
-#[must_use]
 pub fn unverified_claims(token: &str) -> Option<Map<String, Value>> {
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?).ok()
 }
 
 /// The name of a user in a claim: its text, or the digits of an integer, which some issuers send against RFC 7519 §4.1.2.
-#[must_use]
 pub fn claimed_name(claims: &Map<String, Value>, claim: &str) -> Option<String> {
     let value = claims.get(claim)?;
     value.as_str().map(str::to_owned).or_else(|| value.as_u64().map(|number| number.to_string()))

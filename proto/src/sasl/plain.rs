@@ -50,7 +50,6 @@ pub fn parse_with_limit(message: &[u8], max_bytes: usize) -> Result<PlainMessage
 }
 
 /// Builds a PLAIN message for a client.
-#[must_use]
 pub fn write(username: &str, password: &str) -> Vec<u8> {
     [b"\0", username.as_bytes(), b"\0", password.as_bytes()].concat()
 }

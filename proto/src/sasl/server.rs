@@ -93,25 +93,21 @@ impl ScramStart {
     }
 
     /// The simple user name (RFC 6120 §6.3.8), prepared by SASLprep.
-    #[must_use]
     pub fn username(&self) -> &str {
         &self.username
     }
 
     /// The identity that the client wants to act as, if the message contains one.
-    #[must_use]
     pub fn authzid(&self) -> Option<&str> {
         self.authzid.as_deref()
     }
 
     /// The hash function for which keys are needed.
-    #[must_use]
     pub fn hash(&self) -> Hash {
         self.hash
     }
 
     /// Creates the challenge (`server-first-message`) from the account's keys for [`ScramStart::hash`].
-    #[must_use]
     pub fn challenge(self, keys: &ScramKeys) -> (ScramChallenge, Vec<u8>) {
         let salt = scram::encode(&keys.salt);
         let challenge = format!("r={},s={salt},i={}{}", self.nonce, keys.iterations, self.extensions);

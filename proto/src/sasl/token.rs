@@ -32,7 +32,6 @@ impl TokenMechanism {
         [TokenMechanism::Exporter, TokenMechanism::EndPoint, TokenMechanism::Unbound];
 
     /// The name on the wire.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             TokenMechanism::Exporter => "HT-SHA-256-EXPR",
@@ -42,13 +41,11 @@ impl TokenMechanism {
     }
 
     /// The mechanism with this name.
-    #[must_use]
     pub fn from_name(name: &str) -> Option<TokenMechanism> {
         TokenMechanism::ALL.into_iter().find(|mechanism| mechanism.name() == name)
     }
 
     /// The channel binding that the mechanism requires.
-    #[must_use]
     pub const fn binding(self) -> Option<ChannelBinding> {
         match self {
             TokenMechanism::Exporter => Some(ChannelBinding::TlsExporter),
@@ -90,19 +87,16 @@ pub struct TokenProof {
 
 impl TokenProof {
     /// The mechanism that the client uses.
-    #[must_use]
     pub const fn mechanism(&self) -> TokenMechanism {
         self.mechanism
     }
 
     /// Whether the proof was made with the token of this secret. The comparison takes constant time.
-    #[must_use]
     pub fn is_made_with(&self, secret: &[u8; 32]) -> bool {
         hashed_token(&token_text(secret), "Initiator", &self.binding_data).ct_eq(&self.hashed_token).into()
     }
 
     /// The server's proof that it has the token too: the additional data of `<success/>`.
-    #[must_use]
     pub fn responder(&self, secret: &[u8; 32]) -> Vec<u8> {
         hashed_token(&token_text(secret), "Responder", &self.binding_data)
     }
@@ -126,7 +120,6 @@ pub struct IssuedToken {
 
 impl IssuedToken {
     /// The token of a random secret.
-    #[must_use]
     pub fn new(secret: &[u8; 32], expiry: Timestamp) -> Self {
         IssuedToken { token: Secret::new(token_text(secret)), expiry }
     }
@@ -162,7 +155,6 @@ pub fn parse(
 }
 
 /// Builds the initial response of a client. `binding_data` is empty without channel binding.
-#[must_use]
 pub fn write(username: &str, token: &str, binding_data: &[u8]) -> Vec<u8> {
     [username.as_bytes(), &[0], &hashed_token(token, "Initiator", binding_data)].concat()
 }

@@ -19,28 +19,22 @@ pub struct DeviceId(pub [u8; 8]);
 
 impl DeviceId {
     /// The device whose user agent has this id.
-    #[must_use]
     pub fn of_user_agent(id: &str) -> Self {
         let hash = Hash::Sha256.digest(&[b"device\0", id.as_bytes()].concat());
         DeviceId(hash.first_chunk().copied().unwrap_or_default())
     }
 
     /// The id of a device password. Its prefix tells on every node that a session has used one.
-    #[doc(hidden)]
-    #[must_use]
     pub fn of_password(random: [u8; 4]) -> Self {
         DeviceId([PASSWORD_PREFIX, random].as_flattened().try_into().unwrap_or_default())
     }
 
     /// Whether this is the id of a device password.
-    #[doc(hidden)]
-    #[must_use]
     pub fn is_password(self) -> bool {
         self.0.starts_with(&PASSWORD_PREFIX)
     }
 
     /// Reads the text that `Display` writes.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let is_hex = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         u64::from_str_radix(text, 16).ok().filter(|_| is_hex).map(|number| DeviceId(number.to_be_bytes()))
@@ -67,7 +61,6 @@ pub struct UserAgent {
 impl UserAgent {
     /// Takes the attribute `id` and the texts of `<software/>` and `<device/>`, as the client has sent them. Returns `None` if the
     /// id is empty. The names become single lines of at most [`MAX_NAME_CHARS`] that are safe to show.
-    #[must_use]
     pub fn new(id: &str, software: &str, device: &str) -> Option<Self> {
         (!id.is_empty()).then(|| UserAgent {
             id: DeviceId::of_user_agent(id),

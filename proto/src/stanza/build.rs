@@ -10,7 +10,6 @@ use crate::xml::name;
 
 impl Stanza {
     /// Creates a message without an id.
-    #[must_use]
     pub fn message(
         kind: MessageType,
         from: impl Into<Jid>,
@@ -23,7 +22,6 @@ impl Stanza {
     }
 
     /// Creates a presence without content.
-    #[must_use]
     pub fn presence(kind: PresenceType, from: impl Into<Jid>, to: Option<Jid>) -> Stanza {
         let type_name = (kind != PresenceType::Available).then_some(kind.name());
         let element = Element::builder("presence", ns::CLIENT).attr(name!("type").to_owned(), type_name);
@@ -31,7 +29,6 @@ impl Stanza {
     }
 
     /// Creates an IQ with a payload.
-    #[must_use]
     pub fn iq(kind: IqType, id: &str, from: Option<Jid>, to: Option<Jid>, payload: Element) -> Stanza {
         let element = Element::builder("iq", ns::CLIENT).set(name!("type"), kind.name()).set(name!("id"), id);
         Stanza::from_parts(Kind::Iq(kind), from, to, element.append(payload).build())

@@ -35,7 +35,6 @@ macro_rules! conditions {
 
         impl StanzaCondition {
             /// The error type that the RFC recommends for the condition.
-            #[must_use]
             pub const fn error_type(self) -> ErrorType {
                 match self { $(StanzaCondition::$variant => ErrorType::$kind,)* }
             }
@@ -105,13 +104,11 @@ pub struct StanzaError {
 
 impl StanzaError {
     /// An error with the recommended type of the condition, and a text for the sender's developer.
-    #[must_use]
     pub fn new(condition: StanzaCondition, text: impl Into<String>) -> Self {
         StanzaError { text: Some(text.into()), ..StanzaError::from(condition) }
     }
 
     /// The `<error/>` element (§8.3.2).
-    #[must_use]
     pub fn to_element(&self) -> Element {
         let mut builder = Element::builder("error", ns::CLIENT)
             .set(name!("type"), self.error_type.name())

@@ -11,7 +11,6 @@ impl Stanza {
     /// Removes elements that only this server may add: stanza ids whose `by` is one of its own addresses (XEP-0359 §3), and
     /// `<delay/>` elements that name this server (XEP-0203 §5). `is_ours` returns whether a domain is served here. This is called
     /// for every stanza from clients and components. It only looks at the children of messages and presences.
-    #[must_use]
     pub fn without_forgeries(mut self, is_ours: impl Fn(&str) -> bool) -> Stanza {
         let forged = |child: &Element| is_forged(child, &is_ours);
         if matches!(self.kind(), Kind::Iq(_)) || !self.element().children().any(forged) {
@@ -38,8 +37,6 @@ impl Stanza {
 
 /// Whether clients trust `child` in a message from a bare address, which otherwise only the server can use: a carbon copy
 /// (XEP-0280), an archive result (XEP-0313), a conversation (XEP-0430) or a PEP event (XEP-0163), in any version.
-#[doc(hidden)]
-#[must_use]
 pub fn is_reserved_for_server(child: &Element) -> bool {
     let namespace = child.ns();
     (namespace.starts_with("urn:xmpp:carbons:") && child.name() != "private")

@@ -56,7 +56,6 @@ named_enum! {
 
 impl PresenceType {
     /// Whether the type manages subscriptions (RFC 6121 §3) and does not indicate availability.
-    #[must_use]
     pub const fn is_subscription(self) -> bool {
         matches!(
             self,
@@ -81,7 +80,6 @@ pub enum Kind {
 
 impl Kind {
     /// The element name.
-    #[must_use]
     pub const fn element_name(self) -> &'static str {
         match self {
             Kind::Iq(_) => "iq",
@@ -92,7 +90,6 @@ impl Kind {
 
     /// Whether a stanza of this kind can be answered with an error. Errors and answers to IQs are never answered
     /// (RFC 6120 §8.3.1, §8.2.3).
-    #[must_use]
     pub const fn may_be_answered(self) -> bool {
         !matches!(
             self,

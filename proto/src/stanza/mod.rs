@@ -47,62 +47,51 @@ struct Inner {
 
 impl Stanza {
     /// The kind and the type.
-    #[must_use]
     pub fn kind(&self) -> Kind {
         self.inner.kind
     }
 
     /// The sender.
-    #[must_use]
     pub fn from(&self) -> Option<&Jid> {
         self.inner.from.as_ref()
     }
 
     /// The recipient.
-    #[must_use]
     pub fn to(&self) -> Option<&Jid> {
         self.inner.to.as_ref()
     }
 
     /// The `id` attribute.
-    #[must_use]
     pub fn id(&self) -> Option<&str> {
         self.inner.element.attr("id")
     }
 
     /// The element. Its addresses can be outdated, see [`Stanza::from`] and [`Stanza::to`].
-    #[must_use]
     pub fn element(&self) -> &Element {
         &self.inner.element
     }
 
     /// The first child element: the payload of an IQ (RFC 6120 §8.2.3).
-    #[must_use]
     pub fn payload(&self) -> Option<&Element> {
         self.inner.element.children().next()
     }
 
     /// The same stanza with another sender.
-    #[must_use]
     pub fn with_from(&self, from: impl Into<Jid>) -> Stanza {
         self.with_addresses(Some(from.into()), self.inner.to.clone())
     }
 
     /// The same stanza with another recipient.
-    #[must_use]
     pub fn with_to(&self, to: impl Into<Jid>) -> Stanza {
         self.with_addresses(self.inner.from.clone(), Some(to.into()))
     }
 
     /// The same stanza with `child` added at the end.
-    #[must_use]
     pub fn with_child(&self, child: Element) -> Stanza {
         self.clone().into_with_child(child)
     }
 
     /// As [`with_child`](Self::with_child). The element is copied only if another stanza shares it.
-    #[doc(hidden)]
-    #[must_use]
     pub fn into_with_child(mut self, child: Element) -> Stanza {
         let wire = self.bytes_with_child(&child).map_or_else(OnceLock::new, OnceLock::from);
         let inner = Arc::make_mut(&mut self.inner);
@@ -113,14 +102,12 @@ impl Stanza {
     }
 
     /// The same stanza, marked as the result of rewriting `original`.
-    #[must_use]
     pub fn with_original(&self, original: Stanza) -> Stanza {
         Stanza { inner: Arc::new(Inner { original: Some(original), ..Inner::clone(&self.inner) }) }
     }
 
     /// The stanza as its sender wrote it, if a filter has rewritten it. It identifies a message that is sent again, which may
     /// be rewritten differently. It is never serialized, and other changes of the stanza do not keep it.
-    #[must_use]
     pub fn original(&self) -> Option<&Stanza> {
         self.inner.original.as_ref()
     }
@@ -140,7 +127,6 @@ impl Stanza {
 
     /// The priority of an available presence, 0 if it has none (RFC 6121 §4.7.2.3). `None` if the value is not an
     /// integer between −128 and 127.
-    #[must_use]
     pub fn priority(&self) -> Option<i8> {
         let text = self.inner.element.get_child("priority", crate::ns::CLIENT).map(Element::text);
         match text.as_deref().map(str::trim) {

@@ -11,7 +11,6 @@ use crate::xml::name;
 impl Stanza {
     /// The result of this IQ (RFC 6120 §8.2.3), sent from its recipient to its sender. If the IQ has no recipient, the
     /// answer has no `from`: the server answers on behalf of the account (§8.1.2.1).
-    #[must_use]
     pub fn result(&self, payload: Option<Element>) -> Stanza {
         let mut element = Element::bare("iq", ns::CLIENT);
         element.set(name!("type"), IqType::Result.name());
@@ -26,7 +25,6 @@ impl Stanza {
 
     /// The error that answers this stanza (RFC 6120 §8.3.1), without the original children. `None` if the stanza is an
     /// error or the answer to an IQ, because these must not be answered.
-    #[must_use]
     pub fn error(&self, error: impl Into<StanzaError>) -> Option<Stanza> {
         if !self.kind().may_be_answered() {
             return None;
@@ -44,7 +42,6 @@ impl Stanza {
     }
 
     /// Creates a stanza. The name, the type and the id of the element must match `kind`.
-    #[must_use]
     pub fn from_parts(kind: Kind, from: Option<Jid>, to: Option<Jid>, element: Element) -> Stanza {
         debug_assert_eq!(element.name(), kind.element_name());
         Stanza {
@@ -60,7 +57,6 @@ impl Stanza {
     }
 
     /// The condition of an error stanza, if it is a defined one.
-    #[must_use]
     pub fn error_condition(&self) -> Option<StanzaCondition> {
         let error = self.element().get_child("error", ns::CLIENT)?;
         let child = error.children().find(|child| child.is_ns(ns::STANZA_ERRORS))?;
@@ -70,7 +66,6 @@ impl Stanza {
 
 /// The error that answers an `element` which is not a valid [`Stanza`]; `None` if an answer is forbidden. It is sent to the
 /// `from` of the element, if that is a valid address. A caller that knows the sender should set the recipient itself.
-#[must_use]
 pub fn error_for(element: &Element, error: &StanzaError) -> Option<Stanza> {
     let kind = match (element.name(), element.attr("type")) {
         (_, Some("error")) | ("iq", Some("result")) => return None,

@@ -33,7 +33,6 @@ pub enum Damaged {
 
 impl Stanza {
     /// The serialized stanza for a client stream, whose default namespace is `jabber:client`. It is created once per value.
-    #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         self.inner.wire.get_or_init(|| self.serialize()).clone()
     }
@@ -55,7 +54,6 @@ impl Stanza {
     }
 
     /// The stanza as a standalone XML document with its namespace, for the store and for other nodes.
-    #[must_use]
     pub fn to_standalone(&self) -> Vec<u8> {
         let bytes = self.to_bytes();
         let (name, rest) = bytes.split_at(1 + self.kind().element_name().len());
@@ -63,8 +61,6 @@ impl Stanza {
     }
 
     /// As `self.with_from(from).to_standalone()`, without serializing the content again.
-    #[doc(hidden)]
-    #[must_use]
     pub fn to_standalone_from(&self, from: &Jid) -> Vec<u8> {
         let bytes = self.to_bytes();
         // The addresses are the first attributes, and each has exactly two apostrophes.
@@ -104,7 +100,6 @@ impl Stanza {
     }
 
     /// A copy of the element that has the current addresses.
-    #[must_use]
     pub fn to_element(&self) -> minidom::Element {
         let mut element = self.element().clone();
         for (name, jid) in [(name!("from"), self.from()), (name!("to"), self.to())] {
@@ -154,7 +149,6 @@ pub struct Broadcast {
 
 impl Broadcast {
     /// Prepares `stanza` and ignores its `to`.
-    #[must_use]
     pub fn new(stanza: Stanza) -> Self {
         let mut rest = Vec::with_capacity(512);
         stanza.write_rest(&mut rest);
@@ -162,13 +156,11 @@ impl Broadcast {
     }
 
     /// The original stanza.
-    #[must_use]
     pub fn stanza(&self) -> &Stanza {
         &self.stanza
     }
 
     /// The copy for one receiver. It shares the element, and its bytes are joined from prepared parts.
-    #[must_use]
     pub fn copy_for(&self, to: impl Into<Jid>) -> Stanza {
         let to = to.into();
         let mut out = Vec::with_capacity(self.rest.len() + to.as_str().len() + 24);

@@ -103,7 +103,6 @@ impl StreamMachine {
 }
 
 /// The error for a bind request from a client that already has a resource (§7.1); `None` for other elements.
-#[must_use]
 pub fn second_bind(element: &Element) -> Option<StanzaError> {
     let is_bind = element.attr("type") == Some("set") && bind_request(element).is_some();
     is_bind.then(|| StanzaError::new(StanzaCondition::NotAllowed, "a resource is already bound"))

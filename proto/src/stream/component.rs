@@ -101,7 +101,6 @@ pub struct ComponentMachine {
 
 impl ComponentMachine {
     /// Creates the machine for a new connection. `seed` must be random, and is only used once.
-    #[must_use]
     pub fn new(config: Arc<ComponentConfig>, seed: [u8; 32], now: Timestamp) -> Self {
         ComponentMachine {
             state: State::Header,
@@ -147,25 +146,21 @@ impl ComponentMachine {
     }
 
     /// The time at which the caller must send [`ComponentInput::Timer`]: the end of the time for the handshake.
-    #[must_use]
     pub fn deadline(&self) -> Option<Timestamp> {
         (!matches!(self.state, State::Established | State::Ended)).then_some(self.deadline)
     }
 
     /// The domain that the component has requested. `None` before its header was read, or if the domain is not configured.
-    #[must_use]
     pub fn domain(&self) -> Option<&DomainPart> {
         self.config.domains.get(self.domain?).map(|(domain, _)| domain)
     }
 
     /// Whether the handshake is complete and the stream is open.
-    #[must_use]
     pub fn is_established(&self) -> bool {
         self.state == State::Established
     }
 
     /// Whether the stream has ended: [`ComponentAction::Close`] was returned.
-    #[must_use]
     pub fn is_ended(&self) -> bool {
         self.state == State::Ended
     }
@@ -289,13 +284,11 @@ fn is_handshake(text: &str, id: &str, secret: &Secret) -> bool {
 }
 
 /// The handshake for this stream id and secret (§3): the SHA-1 hash of both, in lower-case hexadecimal.
-#[must_use]
 pub fn handshake(id: &str, secret: &Secret) -> String {
     hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, [id, secret.expose()].concat().as_bytes()).as_ref())
 }
 
 /// The stream error, if there is one, and the end tag.
-#[must_use]
 pub fn closing_bytes(error: Option<&StreamError>) -> Bytes {
     let mut out = Vec::new();
     if let Some(error) = error {
@@ -316,7 +309,6 @@ impl std::fmt::Debug for ComponentMachine {
 
 /// The earlier name of [`closing_bytes`].
 #[deprecated(since = "0.4.0", note = "renamed to `closing_bytes`")]
-#[must_use]
 pub fn last_words(error: Option<&StreamError>) -> Bytes {
     closing_bytes(error)
 }

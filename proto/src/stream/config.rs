@@ -75,7 +75,6 @@ pub struct RegistrationOffer {
 
 impl RegistrationOffer {
     /// An offer that replaces [`StreamConfig::registration`] and [`StreamConfig::invitations`].
-    #[must_use]
     pub fn new(is_open: bool, has_invitations: bool) -> Self {
         RegistrationOffer { is_open, has_invitations }
     }

@@ -24,7 +24,6 @@ pub struct Continuation {
 impl StreamMachine {
     /// The state for [`continued`](Self::continued), while the machine waits for the result of a resumption. `None` for an
     /// oversized header, and for BOSH, which is not a byte stream.
-    #[must_use]
     pub fn continuation(&self) -> Option<Continuation> {
         let is_possible = matches!(self.state, State::Resuming { .. })
             && self.framing() != Framing::Bosh
@@ -43,7 +42,6 @@ impl StreamMachine {
     }
 
     /// Creates the machine for the rest of a stream that another machine has authenticated and resumed.
-    #[must_use]
     pub fn continued(config: Arc<StreamConfig>, stream: Continuation, jid: FullJid, now: Timestamp) -> Self {
         let transport = if stream.is_websocket { Transport::WebSocket(None) } else { Transport::Plain };
         let limits = config.limits_after;

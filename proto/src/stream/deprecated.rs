@@ -14,7 +14,6 @@ pub type Bar = AccountRestriction;
 impl Framing {
     /// The earlier name of [`closing_bytes`](Self::closing_bytes).
     #[deprecated(since = "0.4.0", note = "renamed to `closing_bytes`")]
-    #[must_use]
     pub fn last_words(self, error: Option<&StreamError>) -> Vec<u8> {
         self.closing_bytes(error)
     }

@@ -79,13 +79,11 @@ pub struct StreamError {
 
 impl StreamError {
     /// An error with a text for the peer's developer.
-    #[must_use]
     pub fn new(condition: StreamCondition, text: impl Into<String>) -> Self {
         StreamError { condition, text: Some(text.into()), too_high: None }
     }
 
     /// The `<stream:error/>` element (RFC 6120 §4.9.2).
-    #[must_use]
     pub fn to_element(&self) -> Element {
         let mut builder = Element::builder("error", ns::STREAM)
             .append(Element::bare(self.condition.name(), ns::STREAM_ERRORS));

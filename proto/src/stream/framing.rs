@@ -48,7 +48,6 @@ impl Framing {
     }
 
     /// The number of bytes that [`write`](Self::write) appends for an element.
-    #[must_use]
     pub fn length(self, element: &[u8]) -> usize {
         match self {
             Framing::Tcp => element.len(),
@@ -61,7 +60,6 @@ impl Framing {
     }
 
     /// The end of a stream: the error, if there is one, and the end tag (RFC 6120 §4.4; RFC 7395 §3.5, §3.6).
-    #[must_use]
     pub fn closing_bytes(self, error: Option<&StreamError>) -> Vec<u8> {
         let mut out = Vec::new();
         if let Some(error) = error {

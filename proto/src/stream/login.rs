@@ -258,21 +258,16 @@ impl StreamMachine {
     }
 
     /// Sets the device passwords that the next SCRAM proof may match, beside the credentials in the next reply. All have the same salts.
-    #[doc(hidden)]
     pub fn accept_device_passwords(&mut self, keys: Vec<(DeviceId, Credentials)>) {
         self.device_keys = keys;
     }
 
     /// The device password that has matched the last SCRAM proof.
-    #[doc(hidden)]
-    #[must_use]
     pub fn proven_device(&self) -> Option<DeviceId> {
         self.proven_device
     }
 
     /// Whether the login succeeds once its SCRAM proof is released.
-    #[doc(hidden)]
-    #[must_use]
     pub fn is_proof_accepted(&self) -> bool {
         matches!(self.state, State::ScramResult { result: Ok(_), .. })
     }

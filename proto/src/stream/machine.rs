@@ -91,7 +91,6 @@ pub struct StreamMachine {
 
 impl StreamMachine {
     /// Creates the machine for a new connection. `seed` must be random, and is only used once.
-    #[must_use]
     pub fn new(config: Arc<StreamConfig>, transport: Transport, seed: [u8; 32], now: Timestamp) -> Self {
         let (tls, framing) = match transport {
             Transport::Plain => (None, Framing::Tcp),
@@ -137,7 +136,6 @@ impl StreamMachine {
     }
 
     /// Shows the rest of the client's stream to `observer`.
-    #[doc(hidden)]
     pub fn set_observer(&mut self, observer: Arc<dyn Observer>) {
         self.observer = Some(observer);
     }
@@ -199,7 +197,6 @@ impl StreamMachine {
     }
 
     /// Whether the machine uses exactly this configuration.
-    #[must_use]
     pub fn has_config(&self, config: &Arc<StreamConfig>) -> bool {
         Arc::ptr_eq(&self.config, config)
     }
@@ -220,7 +217,6 @@ impl StreamMachine {
 
     /// The time at which the caller must send [`Input::Timer`]: the end of the time for the login, or for the peer to
     /// close its stream.
-    #[must_use]
     pub fn deadline(&self) -> Option<Timestamp> {
         match self.state {
             State::Established { .. } | State::Ended => None,
@@ -231,25 +227,21 @@ impl StreamMachine {
 
     /// Whether the machine can process bytes now. If not, the connection should pause reading from the socket, which
     /// slows down a client that sends too fast.
-    #[must_use]
     pub fn wants_bytes(&self) -> bool {
         !matches!(self.state, State::TlsHandshake | State::Ended) && !self.state.waits()
     }
 
     /// Whether a resource is bound and the stream is open.
-    #[must_use]
     pub fn is_established(&self) -> bool {
         matches!(self.state, State::Established { .. })
     }
 
     /// Whether the stream has ended: [`Action::Close`] was returned.
-    #[must_use]
     pub fn is_ended(&self) -> bool {
         matches!(self.state, State::Ended)
     }
 
     /// The account, from the login until a resource is bound. After that, see [`jid`](Self::jid).
-    #[must_use]
     pub fn user(&self) -> Option<&BareJid> {
         match &self.state {
             State::Header { user } => user.as_ref(),
@@ -263,7 +255,6 @@ impl StreamMachine {
     }
 
     /// The address with the bound resource.
-    #[must_use]
     pub fn jid(&self) -> Option<&FullJid> {
         match &self.state {
             State::Established { jid } => Some(jid),
@@ -273,39 +264,31 @@ impl StreamMachine {
     }
 
     /// The domain of the client's header; `None` before the header was read.
-    #[must_use]
     pub fn domain(&self) -> Option<&DomainPart> {
         self.domain.as_ref()
     }
 
     /// The error of [`Action::StreamFailed`], with its text.
-    #[doc(hidden)]
-    #[must_use]
     pub fn failure(&self) -> Option<&StreamError> {
         self.failure.as_deref()
     }
 
     /// The domain that the client has asked for in a header that was refused.
-    #[doc(hidden)]
-    #[must_use]
     pub fn refused_domain(&self) -> Option<&DomainPart> {
         self.refused_domain.as_ref()
     }
 
     /// The language of the client's header. It is the default for the client's stanzas (RFC 6120 §4.7.4).
-    #[must_use]
     pub fn lang(&self) -> Option<&str> {
         self.lang.as_deref()
     }
 
     /// The transport-specific form of the stream.
-    #[must_use]
     pub fn framing(&self) -> Framing {
         self.framing
     }
 
     /// Whether the connection is encrypted.
-    #[must_use]
     pub fn is_encrypted(&self) -> bool {
         self.tls.is_some()
     }

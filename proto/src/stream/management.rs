@@ -21,20 +21,17 @@ pub struct Count(pub u32);
 
 impl Count {
     /// The number after one more stanza.
-    #[must_use]
     pub const fn next(self) -> Count {
         self.plus(1)
     }
 
     /// The number after `stanzas` more stanzas.
-    #[must_use]
     pub const fn plus(self, stanzas: u32) -> Count {
         Count(self.0.wrapping_add(stanzas))
     }
 
     /// The number of stanzas from `earlier` to this count. `None` if the distance is 2^31 or more, which means that
     /// this count is before `earlier`.
-    #[must_use]
     pub const fn since(self, earlier: Count) -> Option<u32> {
         let stanzas = self.0.wrapping_sub(earlier.0);
         if stanzas < 1 << 31 { Some(stanzas) } else { None }
@@ -130,7 +127,6 @@ fn end(mut out: Vec<u8>) -> Vec<u8> {
 }
 
 /// `<enabled/>` (§3). If the stream can be resumed, `resumable` has its SM-ID and the time for this in seconds.
-#[must_use]
 pub fn enabled(resumable: Option<(&str, u64)>) -> Vec<u8> {
     let mut out = begin("enabled");
     if let Some((id, max)) = resumable {
@@ -142,7 +138,6 @@ pub fn enabled(resumable: Option<(&str, u64)>) -> Vec<u8> {
 }
 
 /// [`enabled`] as an element, for the answer to a bind (§9.1).
-#[must_use]
 pub fn enabled_element(resumable: Option<(&str, u64)>) -> Element {
     let mut enabled = Element::builder("enabled", ns::STREAM_MANAGEMENT);
     if let Some((id, max)) = resumable {
@@ -153,7 +148,6 @@ pub fn enabled_element(resumable: Option<(&str, u64)>) -> Element {
 }
 
 /// `<r/>` (§4).
-#[must_use]
 pub fn ask() -> Vec<u8> {
     end(begin("r"))
 }
@@ -162,7 +156,6 @@ pub fn ask() -> Vec<u8> {
 pub const MAX_ANSWER: &[u8] = b"<a xmlns='urn:xmpp:sm:3' h='4294967295'/>";
 
 /// `<a/>` (§4).
-#[must_use]
 pub fn answer(handled: Count) -> Vec<u8> {
     let mut out = begin("a");
     write_attribute("h", &handled.0.to_compact_string(), &mut out);
@@ -170,7 +163,6 @@ pub fn answer(handled: Count) -> Vec<u8> {
 }
 
 /// `<resumed/>` (§5).
-#[must_use]
 pub fn resumed(previd: &str, handled: Count) -> Element {
     Element::builder("resumed", ns::STREAM_MANAGEMENT)
         .set(name!("previd"), previd)
@@ -179,7 +171,6 @@ pub fn resumed(previd: &str, handled: Count) -> Element {
 }
 
 /// `<failed/>` (§6), with the number of handled stanzas of the earlier stream if it is known (§5).
-#[must_use]
 pub fn failed(condition: StanzaCondition, handled: Option<Count>) -> Element {
     let mut failed = Element::builder("failed", ns::STREAM_MANAGEMENT);
     if let Some(handled) = handled {
@@ -189,7 +180,6 @@ pub fn failed(condition: StanzaCondition, handled: Option<Count>) -> Element {
 }
 
 /// The serialized form of [`failed`].
-#[must_use]
 pub fn failed_bytes(condition: StanzaCondition) -> Vec<u8> {
     let mut out = Vec::new();
     write_element(&failed(condition, None), ns::CLIENT, &mut out);
@@ -207,7 +197,6 @@ pub struct TooHigh {
 
 impl TooHigh {
     /// The additional condition in the stream error, next to `undefined-condition`.
-    #[must_use]
     pub fn to_element(self) -> Element {
         Element::builder("handled-count-too-high", ns::STREAM_MANAGEMENT)
             .set(name!("h"), self.handled.to_string())

@@ -46,7 +46,6 @@ mod login;
 mod machine;
 pub mod management;
 mod negotiate;
-#[doc(hidden)]
 pub mod observer;
 mod resume;
 mod sasl2;

@@ -52,7 +52,6 @@ impl ElementExt for Element {
 /// Methods for the attributes of an [`ElementBuilder`].
 pub trait BuilderExt: Sized {
     /// Sets the attribute `name`, which has no namespace. An existing value is replaced.
-    #[must_use]
     fn set(self, name: &'static NcNameStr, value: impl AsRef<str>) -> Self;
 }
 

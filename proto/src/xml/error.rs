@@ -59,7 +59,6 @@ pub enum LimitExceeded {
 
 impl XmlError {
     /// The condition of the stream error that is sent to the peer (RFC 6120 §4.9.3).
-    #[must_use]
     pub const fn condition(&self) -> StreamCondition {
         match self {
             XmlError::NotWellFormed(_) => StreamCondition::NotWellFormed,

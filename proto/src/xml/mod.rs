@@ -14,7 +14,6 @@ pub mod error;
 pub mod limits;
 #[cfg(test)]
 mod linear_time;
-#[doc(hidden)]
 pub mod namespaces;
 pub mod own;
 #[cfg(test)]

@@ -40,7 +40,6 @@ thread_local! {
 }
 
 /// As [`Element::ns`], without an allocation for a frequent namespace.
-#[must_use]
 pub fn namespace_of(element: &Element) -> Cow<'static, str> {
     let frequent = FREQUENT.iter().copied().find(|namespace| element.has_ns(*namespace));
     frequent.map_or_else(|| Cow::Owned(element.ns()), Cow::Borrowed)
@@ -52,7 +51,6 @@ pub(super) fn find_constant(namespace: &str) -> Option<&'static str> {
 }
 
 /// As [`Element::bare`]. The clone of a template shares its namespace, so it needs one allocation instead of three.
-#[must_use]
 pub fn bare_element(name: &str, namespace: &str) -> Element {
     if name.len() + namespace.len() > MAX_TEMPLATE_BYTES {
         return Element::bare(name, namespace);

@@ -141,7 +141,6 @@ pub struct StreamReader {
 
 impl StreamReader {
     /// A reader at the start of a stream.
-    #[must_use]
     pub fn new(limits: Limits) -> Self {
         StreamReader::with_token_bytes(limits, TOKEN_BYTES)
     }
@@ -180,7 +179,6 @@ impl StreamReader {
     }
 
     /// A reader for a document with a single element.
-    #[must_use]
     pub fn document(limits: Limits) -> Self {
         StreamReader { document: true, ..StreamReader::new(limits) }
     }
@@ -206,7 +204,6 @@ impl StreamReader {
     }
 
     /// The current limits.
-    #[must_use]
     pub fn limits(&self) -> Limits {
         self.limits
     }

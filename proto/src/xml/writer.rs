@@ -29,7 +29,6 @@ pub fn write_element(element: &Element, default_ns: &str, out: &mut Vec<u8>) {
 }
 
 /// Serializes `element` into a new string, see [`write_element`].
-#[must_use]
 pub fn to_string(element: &Element, default_ns: &str) -> String {
     let mut out = Vec::with_capacity(256);
     write_element(element, default_ns, &mut out);
@@ -173,8 +172,6 @@ fn ends_with_brackets(out: &[u8], pending: &[u8]) -> bool {
 
 /// The writer's output with every `>` of its text escaped. Ids and digests are derived from this form, which must never change:
 /// they are stored, and nodes of different releases have to agree on them.
-#[doc(hidden)]
-#[must_use]
 pub fn hashed_form(xml: &[u8]) -> Cow<'_, [u8]> {
     // Each tag has one bracket of each sort. Sums of one byte let the compiler count many with one instruction.
     let surplus = |chunk: &[u8]| {

@@ -28,7 +28,6 @@ impl Default for Drain {
 
 impl Drain {
     /// The present stage.
-    #[must_use]
     pub fn stage(&self) -> DrainStage {
         *self.0.borrow()
     }

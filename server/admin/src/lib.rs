@@ -2,7 +2,6 @@
 
 pub mod admins;
 pub mod api;
-#[doc(hidden)]
 pub mod cached_tables;
 mod compat;
 pub mod control;

@@ -106,7 +106,6 @@ impl Reloader {
     }
 
     /// As [`reload_on_signal`](Self::reload_on_signal), on a thread that may block.
-    #[doc(hidden)]
     pub async fn reload_on_signal_on_thread(self: &Arc<Self>) {
         if let Err(error) = self.on_thread(Self::reload_on_signal).await {
             warn!(%error, "the reload has not finished: the previous configuration may remain in use");

@@ -19,7 +19,6 @@ pub mod setup;
 mod upload;
 mod websocket;
 
-#[doc(hidden)]
 pub use self::{
     chat::{Chat, uncovered_text},
     checklist::{Checklist, Part, Section},

@@ -57,13 +57,11 @@ pub struct Listeners {
 
 impl Listeners {
     /// Whether the protocol is not served.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.plain.is_empty() && self.direct_tls.is_empty()
     }
 
     /// Whether only the node's own machine can connect.
-    #[must_use]
     pub fn is_loopback(&self) -> bool {
         self.plain.iter().chain(&self.direct_tls).all(|address| address.ip().is_loopback())
     }
@@ -119,7 +117,6 @@ pub struct CheckedSlot {
 }
 
 /// Describes `node`.
-#[doc(hidden)]
 pub fn describe(node: &NodeContext) -> Setup {
     let (config, tls) = (node.config(), node.tls());
     let federated = config.federated_services();

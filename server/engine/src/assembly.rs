@@ -258,7 +258,6 @@ pub fn component_config(config: &Config) -> anyhow::Result<ComponentConfig> {
 }
 
 /// The limits for the XML of a client that has logged in.
-#[must_use]
 pub fn stream_limits(config: &Config) -> Limits {
     let limits = &config.limits;
     Limits {
@@ -270,7 +269,6 @@ pub fn stream_limits(config: &Config) -> Limits {
 }
 
 /// The number of threads for connections.
-#[must_use]
 pub fn workers(config: &Config) -> usize {
     match config.runtime.workers {
         0 => std::thread::available_parallelism().map_or(1, std::num::NonZero::get),

@@ -26,13 +26,11 @@ use crate::core::module::Module;
 use crate::session::admission::Admission;
 
 /// Creates a node without modules. See [`context_with`].
-#[must_use]
 pub fn context() -> NodeContext {
     context_with(&[], Arc::new(NoTasks))
 }
 
 /// Creates a node with storage in memory, the domain `localhost` and no sockets. Tests can replace its fields before they share it.
-#[must_use]
 pub fn context_with(modules: &'static [&'static dyn Module], tasks: Arc<dyn TaskExecutor>) -> NodeContext {
     let node_id = NodeId::new(1);
     let parts = NodeParts {

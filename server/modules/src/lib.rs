@@ -13,15 +13,11 @@ pub use archive::results::archived_id;
 pub use archive::search::{ArchiveOf, MessagePage, SearchTooLong, Words};
 pub use privacy::rules::item as write_privacy_rule;
 pub use privacy::rules::list as read_privacy_list;
-#[doc(hidden)]
 pub use register::account_limit::{AccountLimitError, AccountPermit, permit_account};
-#[doc(hidden)]
 pub use register::reserved;
 pub use register::{anonymous, before_login, new_address, remove_account};
 pub use roster::groups;
-#[doc(hidden)]
 pub use search::people;
-#[doc(hidden)]
 pub use search::service as search_service;
 pub use statistics::{
     MAX_OVER_NODES as FIGURES_NOT_ADDED, by_node as figures_by_node, of_node as figures_of_node,

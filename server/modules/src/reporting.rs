@@ -161,7 +161,6 @@ pub(super) fn read(item: &Element, about: &Jid) -> Option<Result<Report, ()>> {
 }
 
 /// Returns the accounts that get reports.
-#[must_use]
 pub fn readers(node: &NodeContext) -> BTreeSet<BareJid> {
     report_readers(node)
 }

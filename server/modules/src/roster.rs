@@ -81,7 +81,6 @@ impl Module for RosterModule {
 
 /// The sender of a request to an account, if it is a component that may access the account's roster (XEP-0356 §4.3). The module
 /// `privileges` answers it.
-#[must_use]
 pub fn privileged_component<'a>(packet: &'a Packet, config: &Config) -> Option<&'a str> {
     let sender = packet.stanza.from()?.as_str();
     let privileges = config.privileges_of(sender)?;
@@ -172,7 +171,6 @@ fn groups_sent(groups: Groups) -> Effect {
 }
 
 /// §2.1.4: the payload of the answer with a whole roster.
-#[must_use]
 pub fn roster_element(items: &[RosterItem], version: u64) -> Element {
     query_element(items, &version.to_string())
 }

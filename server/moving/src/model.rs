@@ -135,10 +135,8 @@ pub enum Record {
     /// The next part of that content.
     FileChunk(Vec<u8>),
     /// The values that a domain has instead of the server's settings, by name. They follow its [`Record::Domain`].
-    #[doc(hidden)]
     OwnSettings { domain: String, values: std::collections::BTreeMap<String, String> },
     /// A [`Record::Group`] or [`Record::ExportedGroup`] whose members are visible to all users of their domain.
-    #[doc(hidden)]
     VisibleGroup(Box<Record>),
     /// A contact who does not get the user's presence, although a group that both are in would share it.
     PresenceWithdrawnFrom(String),
@@ -195,7 +193,6 @@ pub struct UploadedFile {
 }
 
 /// A user's subscription to the current room (MucSub).
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoomSubscription {
     /// The address of the user.
@@ -231,20 +228,16 @@ pub trait Sink {
     fn record(&mut self, origin: &Origin, record: Record) -> Result<(), Stopped>;
 
     /// Takes the bindings of the current account, just before its [`Record::Identity`].
-    #[doc(hidden)]
     fn bind(&mut self, _bindings: Bindings) {}
 
     /// Takes SCIM's hold and groups, likewise.
-    #[doc(hidden)]
     fn provision(&mut self, _state: Provisioned) {}
 
     /// Takes a value that the plug-in with this name has stored for the current account. `json` is valid JSON.
-    #[doc(hidden)]
     fn plugin_value(&mut self, _origin: &Origin, _plugin: &str, _key: &str, _json: String) {}
 
     /// Takes a subscription to the current room, after the user's [`Record::RoomAffiliation`]. A user without one becomes a
     /// member until the subscription ends.
-    #[doc(hidden)]
     fn room_subscription(&mut self, _origin: &Origin, _subscription: RoomSubscription) {}
 
     /// Reports `count` pieces of valid data that have no place in this server, and that users may miss. `reason` is the same for all
@@ -258,7 +251,6 @@ pub trait Sink {
     fn warn(&mut self, warning: &str);
 
     /// The same about the current account or room, which the report names.
-    #[doc(hidden)]
     fn warn_of_owner(&mut self, warning: &str) {
         self.warn(warning);
     }
@@ -290,7 +282,6 @@ pub struct Coverage {
 
 impl Coverage {
     /// That of a server's whole database.
-    #[must_use]
     pub const fn of_database(kind: &'static str) -> Self {
         Coverage { kind, has_whole_accounts: true, has_all_accounts: true, has_upload_folder: false }
     }

@@ -16,7 +16,6 @@ pub mod socket;
 #[cfg(test)]
 mod testing;
 mod tls;
-#[doc(hidden)]
 pub mod watch;
 pub mod web;
 

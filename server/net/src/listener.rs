@@ -74,7 +74,6 @@ fn open(address: SocketAddr, is_dual: bool) -> io::Result<TcpListener> {
 }
 
 /// Closes each new connection until `opening` completes.
-#[doc(hidden)]
 pub async fn close_until(listener: &TcpListener, opening: impl Future<Output = ()>) {
     let mut opening = std::pin::pin!(opening);
     loop {

@@ -128,7 +128,6 @@ impl Relays {
     }
 
     /// Executes [`RelayBytes`].
-    #[must_use]
     pub fn receive(&self, source: TaskSource, task: &RelayBytes) -> bool {
         self.find(source, task.id).is_some_and(|it| it.change(|flow| flow.receive(task.offset, &task.bytes)))
     }
@@ -148,7 +147,6 @@ impl Relays {
     }
 
     /// The number of tunnels, in both roles.
-    #[must_use]
     pub fn open(&self) -> usize {
         self.0.lock().values().map(|peer| peer.tunnels.len()).sum()
     }

@@ -6,7 +6,6 @@
 mod accept_encoding;
 pub mod chat;
 pub mod host_meta;
-#[doc(hidden)]
 pub mod portal;
 mod progress;
 pub mod proxy_hints;
@@ -74,7 +73,6 @@ const MAX_RECEIVED: u32 = 256 * 1024;
 pub struct ApiHandler(pub fn(Arc<NodeContext>, IpAddr, Request<Incoming>) -> ApiAnswer);
 
 /// As [`ApiHandler`], for the requests below `/plugins` on the web ports.
-#[doc(hidden)]
 pub struct PluginHandler(pub fn(Arc<NodeContext>, IpAddr, Request<Incoming>) -> ApiAnswer);
 
 /// The answer of an [`ApiHandler`].

@@ -1,6 +1,5 @@
 //! Builds and stops a whole node from its configuration. A node is a value, so several can run in one process.
 
-#[doc(hidden)]
 pub mod allocations;
 mod awaited_restore;
 mod background;
@@ -340,7 +339,6 @@ impl Node {
     }
 
     /// The state that all parts of the node share.
-    #[must_use]
     pub fn context(&self) -> &Arc<NodeContext> {
         &self.context
     }
@@ -353,7 +351,6 @@ impl Node {
     }
 
     /// As [`reload`](Self::reload), without blocking the runtime while the files are read.
-    #[doc(hidden)]
     pub async fn reload_on_thread(&self) {
         if let Some(reloader) = &self.reloader {
             reloader.reload_on_signal_on_thread().await;

@@ -113,7 +113,6 @@ pub struct NodeExecutor {
 
 impl NodeExecutor {
     /// Creates an executor without a node. It refuses all tasks until [`set_node`](Self::set_node) is called.
-    #[must_use]
     pub fn new(store: Option<Arc<dyn StoreServer>>) -> Arc<Self> {
         Arc::new(NodeExecutor { node: OnceLock::new(), store })
     }

@@ -8,14 +8,12 @@ use serde_json::Value;
 use althing_engine::core::context::NodeContext;
 
 /// The name of a plug-in's API key is this prefix and its own name. No other key can have a colon in its name.
-#[doc(hidden)]
 pub const KEY_PREFIX: &str = "plugin:";
 
 type Output = BoxFuture<'static, Result<String, RequestError>>;
 
 /// The state by which plug-ins reach the operations.
 #[derive(Clone, Copy)]
-#[doc(hidden)]
 pub struct Api {
     /// Returns the names that plug-ins can use.
     pub catalog: fn() -> &'static Catalog,
@@ -27,7 +25,6 @@ pub struct Api {
 
 /// All operations and scopes.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct Catalog {
     /// The operations.
     pub operations: Vec<OperationName>,
@@ -37,7 +34,6 @@ pub struct Catalog {
 
 /// An operation in the [`Catalog`].
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct OperationName {
     /// Its id, such as `send_message`.
     pub id: &'static str,
@@ -60,7 +56,6 @@ impl Catalog {
 
 /// A call of an operation with the rights of a plug-in.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct ApiCall {
     /// The id of the plug-in's key.
     pub key_id: u64,
@@ -78,7 +73,6 @@ pub struct ApiCall {
 
 /// Why a request of JavaScript has failed. It becomes an `Error` with the property `type`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct RequestError {
     /// The name of an error type of the API, or `network`.
     pub kind: &'static str,
@@ -97,8 +91,6 @@ impl RequestError {
 }
 
 /// `send_message` as `sendMessage`.
-#[must_use]
-#[doc(hidden)]
 pub fn camel_case(id: &str) -> String {
     let capitalize = |word: &str| {
         let mut chars = word.chars();
@@ -109,7 +101,6 @@ pub fn camel_case(id: &str) -> String {
 }
 
 /// The error for a name that is not among `known`. It suggests a similar one, or lists them if they are few.
-#[doc(hidden)]
 pub fn unknown<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     const MIN_SIMILARITY: f64 = 0.8;
     const MAX_LISTED: usize = 24;

@@ -3,7 +3,6 @@
 use althing_engine::core::context::NodeContext;
 
 use crate::registry;
-#[doc(hidden)]
 pub use crate::registry::TEAM_MODE;
 
 macro_rules! bundled {
@@ -13,7 +12,6 @@ macro_rules! bundled {
 }
 
 /// Their names and sources.
-#[doc(hidden)]
 pub const ALL: &[(&str, &str)] = bundled!(
     "apns",
     "approval",
@@ -31,8 +29,6 @@ pub const ALL: &[(&str, &str)] = bundled!(
 
 /// The bundled plug-in that the installed plug-in `name` probably comes from. The origin is not stored, and the source may be of an
 /// earlier release, so this compares the descriptions in the manifests, and then the names.
-#[must_use]
-#[doc(hidden)]
 pub fn origin_of(node: &NodeContext, name: &str) -> Option<&'static str> {
     let installed = registry::installed(node);
     let plugin = installed.0.iter().find(|plugin| plugin.head.name == name)?;

@@ -41,7 +41,6 @@ const URI_COMPONENT: &AsciiSet = &NON_ALPHANUMERIC
 
 /// A line in the log of a plug-in.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct LogLine {
     /// When it was written.
     pub time: Time,
@@ -89,8 +88,6 @@ pub(crate) enum Problem {
 }
 
 /// The fix for a restored plug-in that lacks these secret settings.
-#[must_use]
-#[doc(hidden)]
 pub fn missing_secrets_fix(plugin: &str, secrets: &[String]) -> String {
     let options = String::from_iter(secrets.iter().map(|name| format!(" --secret {name}=VALUE")));
     format!("Run `althing plugin set {plugin}{options}`, or `althing plugin disable {plugin}`.")

@@ -105,7 +105,6 @@ impl Progress<'_> {
 ///
 /// # Errors
 /// The store does not respond.
-#[doc(hidden)]
 pub async fn read_cursor(node: &NodeContext, plugin: u64) -> Result<Option<EventCursor>, StorageError> {
     Progress { node, plugin, key: CURSOR_KEY }.read().await
 }
@@ -114,7 +113,6 @@ pub async fn read_cursor(node: &NodeContext, plugin: u64) -> Result<Option<Event
 ///
 /// # Errors
 /// The store does not respond.
-#[doc(hidden)]
 pub async fn move_cursor(
     node: &NodeContext,
     plugin: u64,
@@ -125,7 +123,6 @@ pub async fn move_cursor(
 }
 
 /// Runs the event handlers and timers of all plug-ins whenever this node is responsible. Never returns.
-#[doc(hidden)]
 pub async fn run_duties(node: Arc<NodeContext>) {
     let (mut changes, running) =
         (node.state::<Plugins>().installed.subscribe(), RefCell::new(HashSet::new()));
@@ -483,7 +480,6 @@ impl Consumer<'_> {
 }
 
 /// Deletes the values of removed plug-ins. Never returns.
-#[doc(hidden)]
 pub async fn purge_values(node: Arc<NodeContext>) {
     let mut seen = Vec::new();
     let round = async || {

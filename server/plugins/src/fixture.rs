@@ -54,7 +54,6 @@ pub(crate) const SHIFT_DATE: &str = "(offset) => {
 
 /// The surroundings of a plug-in under test. Other nodes have none.
 #[derive(Default)]
-#[doc(hidden)]
 pub struct Fixture {
     /// How far the plug-in's time is ahead.
     offset: watch::Sender<Duration>,
@@ -64,7 +63,6 @@ pub struct Fixture {
 
 /// The responses for the URLs with a prefix.
 #[derive(Deserialize)]
-#[doc(hidden)]
 pub struct Stub {
     prefix: String,
     /// They are used in turn, and the last one stays.
@@ -93,7 +91,6 @@ enum Piece {
 
 impl Fixture {
     /// The fixture of a node. Create it before the plug-in is installed.
-    #[doc(hidden)]
     pub fn create(node: &NodeContext) -> Arc<Self> {
         Arc::clone(node.state::<Plugins>().fixture.get_or_init(Arc::default))
     }
@@ -103,7 +100,6 @@ impl Fixture {
     }
 
     /// Adds a stub, which takes precedence over earlier ones, and returns its number.
-    #[doc(hidden)]
     pub fn add_stub(&self, stub: Stub) -> usize {
         let mut stubs = self.stubs.lock();
         stubs.push(stub);
@@ -111,7 +107,6 @@ impl Fixture {
     }
 
     /// A request to a stub, by its position.
-    #[doc(hidden)]
     pub fn request(&self, stub: usize, position: usize) -> Option<Value> {
         self.stubs.lock().get(stub)?.requests.get(position).cloned()
     }
@@ -120,7 +115,6 @@ impl Fixture {
     ///
     /// # Errors
     /// The store has failed.
-    #[doc(hidden)]
     pub async fn advance(&self, node: &Arc<NodeContext>, time: Duration) -> anyhow::Result<()> {
         // A job's first interval must have begun.
         run_due_jobs(node).await?;

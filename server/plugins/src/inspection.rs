@@ -26,7 +26,6 @@ const OLD_MAX_SOURCE_BYTES: usize = 256 << 10;
 const TIMEOUT: Duration = Duration::from_secs(25);
 
 /// A version that an operator wants to install.
-#[doc(hidden)]
 pub struct Candidate<'a> {
     /// The name of the plug-in.
     pub name: &'a str,
@@ -44,7 +43,6 @@ pub struct Candidate<'a> {
 ///
 /// # Errors
 /// The mistake with its line, for the author.
-#[doc(hidden)]
 pub async fn inspect(node: &Arc<NodeContext>, candidate: Candidate<'_>) -> Result<Description, String> {
     let Candidate { name, source, settings, secrets, domains } = candidate;
     if source.len() > MAX_SOURCE_BYTES {
@@ -115,8 +113,6 @@ pub async fn inspect(node: &Arc<NodeContext>, candidate: Candidate<'_>) -> Resul
 
 impl Description {
     /// Whether its manifest or one of its routes names `scope`. A node that does not know the scope cannot load such a plug-in.
-    #[must_use]
-    #[doc(hidden)]
     pub fn names_scope(&self, scope: &str) -> bool {
         let needs_it =
             |handler: &Handler| matches!(handler, Handler::Route { scope: Some(own), .. } if own == scope);

@@ -19,15 +19,12 @@
 //! | `testing.rs`, `fixture.rs` | `althing plugin test`: the test file, and the plug-in's time and stubs |
 //! | `diagnostics.rs` | logs, failures and health conditions |
 
-#[doc(hidden)]
 pub mod api;
 mod bots;
-#[doc(hidden)]
 pub mod bundled;
 mod commands;
 mod diagnostics;
 mod duties;
-#[doc(hidden)]
 pub mod fixture;
 mod handler;
 mod hooks;
@@ -38,14 +35,11 @@ mod plugin;
 mod push;
 mod registry;
 mod requests;
-#[doc(hidden)]
 pub mod routes;
 mod runtime;
 mod stanzas;
-#[doc(hidden)]
 pub mod testing;
 
-#[doc(hidden)]
 pub use {
     bots::{BotChange, BotError, run_bots},
     diagnostics::{LogLine, missing_secrets_fix},

@@ -36,7 +36,6 @@ pub(crate) struct Manifest {
 /// The policy for a stanza or an action whose hook has failed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[doc(hidden)]
 pub enum Outage {
     /// It continues unchecked.
     Pass,
@@ -148,7 +147,6 @@ fn parse_origin(url: &str) -> Option<String> {
 
 /// The declarations and handlers of a plug-in's version. It is stored as JSON, so fields are never renamed or removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct Description {
     pub(crate) manifest: Manifest,
     /// In the order of their registration.
@@ -161,57 +159,41 @@ pub struct Description {
 
 impl Description {
     /// The plug-in's own description.
-    #[must_use]
-    #[doc(hidden)]
     pub fn summary(&self) -> Option<&str> {
         self.manifest.description.as_deref()
     }
 
     /// The scopes of its API key.
-    #[must_use]
-    #[doc(hidden)]
     pub fn scopes(&self) -> &[String] {
         &self.manifest.scopes
     }
 
     /// The origins in its manifest.
-    #[must_use]
-    #[doc(hidden)]
     pub fn origins(&self) -> &[String] {
         &self.manifest.http
     }
 
     /// The policy for a hook that fails.
-    #[must_use]
-    #[doc(hidden)]
     pub fn outage(&self) -> Outage {
         self.manifest.outage
     }
 
     /// Whether stanzas or actions are refused while the plug-in cannot run.
-    #[must_use]
-    #[doc(hidden)]
     pub fn refuses_in_outage(&self) -> bool {
         self.outage() == Outage::Refuse && self.handlers.iter().any(Handler::is_hook)
     }
 
     /// Its handlers for an operator, such as `before message`.
-    #[must_use]
-    #[doc(hidden)]
     pub fn labels(&self) -> Vec<String> {
         self.handlers.iter().map(Handler::to_string).collect()
     }
 
     /// The event types that it handles.
-    #[must_use]
-    #[doc(hidden)]
     pub fn event_kinds(&self) -> EventKinds {
         self.handlers.iter().map(Handler::event_kinds).fold(EventKinds::default(), EventKinds::with)
     }
 
     /// Whether the manifest declares this setting as secret.
-    #[must_use]
-    #[doc(hidden)]
     pub fn is_secret(&self, name: &str) -> bool {
         self.manifest.settings.as_ref().and_then(|declared| declared.get(name)).is_some_and(|it| it.secret)
     }
@@ -220,7 +202,6 @@ impl Description {
     ///
     /// # Errors
     /// The text for the operator.
-    #[doc(hidden)]
     pub fn check_setting(&self, name: &str) -> Result<(), String> {
         match &self.manifest.settings {
             Some(declared) if !declared.contains_key(name) => {

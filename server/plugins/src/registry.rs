@@ -37,7 +37,6 @@ use crate::routes::BodyBudget;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The installed plug-ins. While they are unknown, stanzas and logins wait, so that nothing slips past a hook.
-#[doc(hidden)]
 pub static TABLE: CachedTable = CachedTable {
     unready_reason: Some("the plug-ins have not been loaded yet"),
     older_task: Some(|| ReloadPlugins {}.into()),
@@ -89,7 +88,6 @@ impl PluginSet {
 }
 
 /// Prepares the node of a stopped server, which lacks the plug-in module. It lists the stored plug-ins, but runs none.
-#[doc(hidden)]
 pub fn add_offline_state(context: &mut NodeContext) {
     context.add_state(Plugins::default());
 }
@@ -136,7 +134,6 @@ async fn load(node: &Arc<NodeContext>) -> Result<(), StorageError> {
 }
 
 /// The name of the plug-in that puts its domains into team mode.
-#[doc(hidden)]
 pub const TEAM_MODE: &str = "team-mode";
 
 /// The domains for which [`TEAM_MODE`] is enabled.
@@ -185,14 +182,12 @@ fn publish_conditions(node: &NodeContext) {
 }
 
 /// Makes all nodes read the plug-ins, and waits for that.
-#[doc(hidden)]
 pub async fn reload_everywhere(node: &NodeContext) {
     TABLE.reload_everywhere(node).await;
 }
 
 /// The state of a plug-in on one node. Nodes exchange it as JSON, so new fields need defaults.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct NodeReport {
     /// The name of the plug-in.
     pub name: String,
@@ -214,7 +209,6 @@ pub struct NodeReport {
 ///
 /// # Errors
 /// It cannot be encoded.
-#[doc(hidden)]
 pub fn encode_reports(node: &NodeContext, log_of: Option<&str>) -> serde_json::Result<Bytes> {
     let report = |plugin: &Arc<Plugin>| NodeReport {
         name: plugin.head.name.clone(),
@@ -229,7 +223,6 @@ pub fn encode_reports(node: &NodeContext, log_of: Option<&str>) -> serde_json::R
 }
 
 /// The name of each node that is up, with its reports or the reason why they are missing. Sorted by name.
-#[doc(hidden)]
 pub async fn reports_of_all_nodes(
     node: &NodeContext,
     log_of: Option<String>,

@@ -24,7 +24,6 @@ use crate::stanzas::{self, Returned, Verdict};
 use crate::{bots, commands};
 
 /// The module that passes requests to plug-ins.
-#[doc(hidden)]
 pub const MODULE: &dyn Module = &Requests;
 
 struct Requests;

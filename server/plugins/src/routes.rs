@@ -57,7 +57,6 @@ impl Default for BodyBudget {
 }
 
 /// The handler of a request.
-#[doc(hidden)]
 pub struct Route {
     plugin: Arc<Plugin>,
     position: usize,
@@ -75,8 +74,6 @@ struct Returned {
 }
 
 /// A response with a line of text.
-#[must_use]
-#[doc(hidden)]
 pub fn failure(status: StatusCode, text: &str) -> Response<Bytes> {
     let mut response = Response::new(format!("{text}\n").into());
     *response.status_mut() = status;
@@ -124,7 +121,6 @@ pub(crate) fn header_fields(headers: &HeaderMap) -> BTreeMap<&str, String> {
 ///
 /// # Errors
 /// The response if there is none.
-#[doc(hidden)]
 pub async fn find(node: &NodeContext, method: &Method, path: &str) -> Result<Route, Box<Response<Bytes>>> {
     let plugins = registry::known_soon(node).await;
     let plugins =
@@ -160,21 +156,16 @@ pub async fn find(node: &NodeContext, method: &Method, path: &str) -> Result<Rou
 
 impl Route {
     /// The scope that the request's API key needs. `None` for a public route.
-    #[must_use]
-    #[doc(hidden)]
     pub fn scope(&self) -> Option<&str> {
         self.scope.as_deref()
     }
 
     /// The domains of the plug-in; empty for all.
-    #[must_use]
-    #[doc(hidden)]
     pub fn domains(&self) -> &[String] {
         &self.plugin.domains
     }
 
     /// Runs the handler. `key` is the name of the API key that has been checked.
-    #[doc(hidden)]
     pub async fn respond(
         self,
         node: &Arc<NodeContext>,

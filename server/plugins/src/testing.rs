@@ -17,7 +17,6 @@ const TIME_LIMIT: Duration = Duration::from_secs(60);
 const MEMORY_LIMIT: usize = 256 << 20;
 
 /// The tests of one file. The fields are dropped in this order: JavaScript values must go before their runtime.
-#[doc(hidden)]
 pub struct Suite {
     run: Persistent<Function<'static>>,
     context: Context,
@@ -31,7 +30,6 @@ impl Suite {
     ///
     /// # Errors
     /// The mistake in the file, with its line.
-    #[doc(hidden)]
     pub fn load(
         file: &str,
         source: &str,
@@ -62,8 +60,6 @@ impl Suite {
     }
 
     /// The names of the tests, in order.
-    #[must_use]
-    #[doc(hidden)]
     pub fn names(&self) -> &[String] {
         &self.names
     }
@@ -72,7 +68,6 @@ impl Suite {
     ///
     /// # Errors
     /// Why it has failed, with the line.
-    #[doc(hidden)]
     pub fn run(&self, index: usize) -> Result<(), String> {
         self.deadline.set(Instant::now() + TIME_LIMIT);
         self.context.with(|ctx| self.call(&ctx, index).map_err(|error| describe(&ctx, &self.file, &error)))

@@ -27,7 +27,6 @@ macro_rules! topics {
             pub const ALL: &[Topic] = &[$(Topic::$topic,)*];
 
             /// The stable name in the API and the metric.
-            #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Topic::$topic => $name,)* }
             }
@@ -78,19 +77,16 @@ topics! {
 }
 
 /// A topic that is newer than release 0.6.0. Each is a row in the block `added` of `topics!`.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AddedTopic(&'static str);
 
 impl AddedTopic {
     /// As [`Condition::new`].
-    #[must_use]
     pub fn condition(self, severity: Severity, summary: impl AsRef<str>, fix: impl AsRef<str>) -> Condition {
         Condition::named(self.0, severity, summary.as_ref(), fix.as_ref())
     }
 
     /// Whether `condition` concerns this topic.
-    #[must_use]
     pub fn includes(self, condition: &Condition) -> bool {
         condition.name == self.0
     }
@@ -109,7 +105,6 @@ enum AnyTopic {
 }
 
 /// The names of all topics, including the added ones.
-#[doc(hidden)]
 pub fn topic_names() -> impl Iterator<Item = &'static str> {
     Topic::ALL.iter().map(|topic| topic.name()).chain(AddedTopic::ALL.iter().map(|topic| topic.0))
 }
@@ -129,7 +124,6 @@ pub enum Severity {
 
 impl Severity {
     /// The name, as in the API.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Severity::Notice => "notice",
@@ -159,7 +153,6 @@ pub struct Condition {
 
 impl Condition {
     /// A condition of the whole server. It is listed once, however many nodes report it.
-    #[must_use]
     pub fn new(topic: Topic, severity: Severity, summary: impl AsRef<str>, fix: impl AsRef<str>) -> Self {
         Condition::named(topic.name(), severity, summary.as_ref(), fix.as_ref())
     }
@@ -170,25 +163,21 @@ impl Condition {
     }
 
     /// Attributes the condition to the node with this name.
-    #[must_use]
     pub fn on(self, node: impl Into<String>) -> Self {
         Condition { node: Some(node.into()), ..self }
     }
 
     /// Sets the subject, which must not change while the problem lasts.
-    #[must_use]
     pub fn about(self, subject: impl Into<String>) -> Self {
         Condition { subject: Some(subject.into()), ..self }
     }
 
     /// Whether the condition concerns `topic`.
-    #[must_use]
     pub fn is(&self, topic: Topic) -> bool {
         self.name == topic.name()
     }
 
     /// Identifies the problem across nodes, and across changes of severity and wording.
-    #[must_use]
     pub fn key(&self) -> String {
         let (node, subject) = (self.node.as_deref(), self.subject.as_deref());
         format!("{}/{}/{}", self.name, node.unwrap_or_default(), subject.unwrap_or_default())
@@ -219,7 +208,6 @@ pub fn set_part(node: &NodeContext, topic: Topic, part: &'static str, conditions
 }
 
 /// The conditions that are [`set`] on this node.
-#[must_use]
 pub fn reported(node: &NodeContext) -> Vec<Condition> {
     node.state::<Reported>().0.lock().values().flatten().cloned().collect()
 }

@@ -12,21 +12,17 @@ fn variable(name: &str) -> Option<String> {
 }
 
 /// The name of the machine that runs this node.
-#[must_use]
 pub fn machine() -> Option<String> {
     variable("ALTHING_MACHINE")
 }
 
 /// The failure zone of this node: `node.zone`, or else the chart's variable.
-#[doc(hidden)]
-#[must_use]
 pub fn zone(config: &Config) -> Option<String> {
     let configured = config.extensions().node.zone.clone().filter(|zone| !zone.is_empty());
     configured.or_else(|| variable("ALTHING_ZONE"))
 }
 
 /// The scheme, host and port at which browsers reach the console.
-#[must_use]
 pub fn console_origin() -> Option<String> {
     variable("ALTHING_CONSOLE_ORIGIN").map(|origin| origin.trim_end_matches('/').to_owned())
 }
@@ -49,7 +45,6 @@ pub struct BackupJob {
 
 impl BackupJob {
     /// `None` if there is no such job.
-    #[must_use]
     pub fn from_environment() -> Option<Self> {
         Some(BackupJob {
             namespace: variable("ALTHING_BACKUP_JOB_NAMESPACE")?,
@@ -59,7 +54,6 @@ impl BackupJob {
     }
 
     /// The shell command that runs the job now.
-    #[must_use]
     pub fn start_command(&self) -> String {
         format!("kubectl -n {} create job backup-$(date +%s) --from=cronjob/{}", self.namespace, self.name)
     }

@@ -29,7 +29,6 @@ use althing_storage::{
 };
 
 /// The added domains, the settings of all domains, and the blocked remote domains.
-#[doc(hidden)]
 pub static TABLE: CachedTable = CachedTable {
     unready_reason: Some("the added domains have not been loaded yet"),
     older_task: Some(|| ReloadDomains {}.into()),

@@ -117,7 +117,6 @@ pub async fn erase(
 }
 
 /// Counts what [`erase`] would remove, and changes nothing.
-#[doc(hidden)]
 pub async fn preview(
     node: &Arc<NodeContext>,
     user: &BareJid,

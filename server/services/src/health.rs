@@ -63,7 +63,6 @@ impl std::fmt::Debug for Health {
 
 impl Health {
     /// Creates the health of a node that is starting. `now` reads the clock.
-    #[must_use]
     pub fn new(now: impl Fn() -> Timestamp + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Health {
             now: Box::new(now),
@@ -113,7 +112,6 @@ impl Health {
     }
 
     /// Makes liveness depend on the calling thread, which must run a single-threaded tokio runtime.
-    #[doc(hidden)]
     pub fn watch_this_worker(&self) {
         self.workers.lock().push(WorkerProbe::send(tokio::runtime::Handle::current()));
     }
@@ -128,7 +126,6 @@ impl Health {
     }
 
     /// The checks of `/startupz`.
-    #[must_use]
     pub fn startup(&self) -> Vec<Check> {
         let started = self.started.load(Ordering::Acquire);
         vec![
@@ -138,7 +135,6 @@ impl Health {
     }
 
     /// The checks of `/livez`: the runtime ticks, no worker is stuck, and nothing has failed permanently.
-    #[must_use]
     pub fn liveness(&self) -> Vec<Check> {
         // Opening a large store blocks the runtime.
         let is_starting = !self.started.load(Ordering::Acquire);
@@ -152,7 +148,6 @@ impl Health {
     }
 
     /// The checks of `/readyz`: the node accepts new clients.
-    #[must_use]
     pub fn readiness(&self) -> Vec<Check> {
         let until = Timestamp::from_millis(self.certificate_until.load(Ordering::Acquire));
         let mut checks = self.startup();

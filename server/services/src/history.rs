@@ -67,7 +67,6 @@ pub struct Period {
 
 impl Period {
     /// A period without samples.
-    #[must_use]
     pub fn empty(start_s: u64) -> Self {
         Period { start_s, ..Period::default() }
     }
@@ -97,7 +96,6 @@ impl Span {
     pub const DAY: Span = Span { period_s: 300, periods: 288 };
 
     /// Its length in seconds.
-    #[must_use]
     pub fn length_s(self) -> u64 {
         self.period_s * self.periods
     }

@@ -6,34 +6,26 @@ pub mod certificates;
 pub mod clock;
 pub mod conditions;
 pub mod database;
-#[doc(hidden)]
 pub mod deployment;
 pub mod directory;
 pub mod domains;
 pub mod erasure;
 pub mod events;
 pub mod file_systems;
-#[doc(hidden)]
 pub mod forecast;
 pub mod health;
 pub mod history;
 pub mod identity;
 pub mod isolation;
-#[doc(hidden)]
 pub mod memberships;
 pub mod missing_keys;
-#[doc(hidden)]
 pub mod objectives;
 pub mod retention;
 pub mod rollback_copies;
-#[doc(hidden)]
 pub mod sign_on;
-#[doc(hidden)]
 pub mod sites;
-#[doc(hidden)]
 pub mod spam;
 pub mod state_file;
-#[doc(hidden)]
 pub mod unserved;
 pub mod values;
 pub mod vcard_fields;

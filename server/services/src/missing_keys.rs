@@ -15,7 +15,6 @@ use althing_storage::{GetMissingKeys, StorageError};
 pub const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The missing keys of each domain.
-#[doc(hidden)]
 pub static TABLE: CachedTable =
     CachedTable::new("scram_keys", Feature::Imports, INTERVAL, |node| Box::pin(load(node)));
 

@@ -34,7 +34,6 @@ pub struct Score {
 
 impl Score {
     /// The share of the events that met the objective, if there were any.
-    #[must_use]
     pub fn share(self) -> Option<f64> {
         if self.events == 0 {
             return None;

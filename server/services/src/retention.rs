@@ -198,7 +198,6 @@ async fn list_page(
 
 /// One node's accounts of a page. Nodes of different releases exchange it: fields never change.
 #[derive(Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ExpiryShare {
     users: Vec<BareJid>,
     rules: SweepRules,
@@ -209,7 +208,6 @@ pub struct ExpiryShare {
 }
 
 /// Executes [`ExpireMessages`].
-#[doc(hidden)]
 pub async fn expire_share(node: &NodeContext, share: &ExpiryShare) -> Result<Swept, StorageError> {
     let (began, rules, mut users) = (Instant::now(), share.rules, share.users.clone());
     if has_shares(node) {

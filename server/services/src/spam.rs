@@ -57,7 +57,6 @@ impl Default for Position {
 
 impl Position {
     /// The name of the stage, for a person.
-    #[must_use]
     pub fn stage(&self) -> &'static str {
         match self {
             Position::Inboxes(_) => "pending messages",
@@ -139,7 +138,6 @@ pub async fn purge(
 ///
 /// # Errors
 /// The store does not respond.
-#[doc(hidden)]
 pub async fn preview(
     node: &Arc<NodeContext>,
     sender: &BareJid,

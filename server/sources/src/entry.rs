@@ -48,7 +48,6 @@ pub struct Entry {
 }
 
 /// The attributes that [`Entry::accounts`], [`Entry::id`], [`Entry::lock`] and [`Entry::password_time`] read.
-#[must_use]
 pub fn user_attributes(config: &LdapSource) -> Vec<&str> {
     let own = config.id_attributes.iter().chain([&config.name_attribute]).map(String::as_str);
     own.chain([ACCOUNT_CONTROL, ACCOUNT_EXPIRES, ACCOUNT_LOCK, LOCKED_TIME]).chain(PASSWORD_TIMES).collect()
@@ -82,32 +81,27 @@ impl From<SearchEntry> for Entry {
 
 impl Entry {
     /// The values of an attribute.
-    #[must_use]
     pub fn values(&self, attribute: &str) -> &[Vec<u8>] {
         self.attributes.get(&attribute.to_ascii_lowercase()).map_or(&[], Vec::as_slice)
     }
 
     /// The values of an attribute that are text.
-    #[must_use]
     pub fn texts(&self, attribute: &str) -> Vec<&str> {
         self.values(attribute).iter().filter_map(|value| str::from_utf8(value).ok()).collect()
     }
 
     /// The first value of an attribute, if it is text.
-    #[must_use]
     pub fn text(&self, attribute: &str) -> Option<&str> {
         str::from_utf8(self.values(attribute).first()?).ok()
     }
 
     /// The accounts that the entry names.
-    #[must_use]
     pub fn accounts(&self, config: &LdapSource) -> Vec<BareJid> {
         let account = |name| account_named(name, &config.domain, config.name_pattern.as_deref());
         self.texts(&config.name_attribute).into_iter().filter_map(account).collect()
     }
 
     /// The value that the entry keeps for life, and that no other entry ever gets. Empty if the directory shows none.
-    #[must_use]
     pub fn id(&self, config: &LdapSource) -> Vec<u8> {
         let id = config.id_attributes.iter().find_map(|attribute| self.values(attribute).first());
         id.into_iter().flatten().copied().take(MAX_ENTRY_ID_BYTES).collect()
@@ -129,7 +123,6 @@ impl Entry {
     }
 
     /// When the password was set, as in [`althing_storage::DirectoryPassword::time`]. Other changes of the entry do not affect it.
-    #[must_use]
     pub fn password_time(&self) -> Option<u64> {
         PASSWORD_TIMES.iter().find_map(|attribute| self.time(attribute))
     }
@@ -147,7 +140,6 @@ impl Entry {
     }
 
     /// The attribute by which the entry is disabled or has expired, if any.
-    #[must_use]
     pub fn lock(&self, now: Timestamp) -> Option<&'static str> {
         let number = |attribute| self.text(attribute)?.parse::<i64>().ok();
         // 0 stands for never, and so does the largest number.

@@ -17,16 +17,12 @@
 //! | `steps`         | the steps of a request, for the log and the operator |
 //! | `web`           | TLS, HTTP and files with secrets                     |
 
-#[doc(hidden)]
 pub mod callback;
 mod entry;
-#[doc(hidden)]
 pub mod jwt;
 mod keys;
-#[doc(hidden)]
 pub mod ldap;
 mod name;
-#[doc(hidden)]
 pub mod oidc;
 mod pem;
 mod reader;

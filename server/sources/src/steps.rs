@@ -31,17 +31,14 @@ pub struct Step {
 }
 
 impl Step {
-    #[doc(hidden)]
     pub fn passed(name: &str, text: impl Into<String>) -> Step {
         Step { name: name.to_owned(), result: StepResult::Passed, text: text.into(), cure: String::new() }
     }
 
-    #[doc(hidden)]
     pub fn refused(name: &str, text: impl Into<String>, cure: &str) -> Step {
         Step { result: StepResult::Refused, cure: cure.to_owned(), ..Step::passed(name, text) }
     }
 
-    #[doc(hidden)]
     pub fn unavailable(name: &str, text: impl Into<String>, cure: &str) -> Step {
         Step { result: StepResult::Unavailable, cure: cure.to_owned(), ..Step::passed(name, text) }
     }

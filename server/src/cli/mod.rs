@@ -86,7 +86,6 @@ use althing_base::config::Config;
 use althing_engine::core::module::Module;
 
 use console::{Format, OutputClosed, print_line};
-#[doc(hidden)]
 pub use permanent::failure_code;
 use vocabulary::Vocabulary as _;
 

@@ -20,7 +20,6 @@ pub(super) fn permanent(error: anyhow::Error) -> anyhow::Error {
 }
 
 /// The exit code of a command that has failed with `error`.
-#[doc(hidden)]
 pub fn failure_code(error: &anyhow::Error) -> ExitCode {
     if !error.is::<Permanent>() && !error.is::<ConfigError>() {
         return ExitCode::FAILURE;

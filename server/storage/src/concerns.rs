@@ -145,7 +145,6 @@ macro_rules! concerns {
             }
 
             /// See [`Change::needed_space`](crate::Change::needed_space).
-            #[must_use]
             pub fn needed_space(&self) -> SpaceLevel {
                 match self { $($(Command::$change(change) => change.needed_space(),)*)* }
             }

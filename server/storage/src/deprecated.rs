@@ -35,7 +35,6 @@ pub type GetRosterNews = GetRosterUpdates;
 impl Command {
     /// The earlier name of [`Self::needed_space`].
     #[deprecated(since = "0.4.0", note = "renamed to `needed_space`")]
-    #[must_use]
     pub fn room(&self) -> SpaceLevel {
         self.needed_space()
     }
@@ -66,7 +65,6 @@ impl Engine {
 impl StorageError {
     /// The earlier name of [`Self::is_transient`].
     #[deprecated(since = "0.4.0", note = "renamed to `is_transient`")]
-    #[must_use]
     pub fn is_passing(&self) -> bool {
         self.is_transient()
     }

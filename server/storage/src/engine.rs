@@ -52,7 +52,6 @@ impl Engine {
     }
 
     /// The database, if the rows are in PostgreSQL.
-    #[must_use]
     pub fn postgres(&self) -> Option<&Arc<Postgres>> {
         if let Engine::Postgres { database, .. } = self { Some(database) } else { None }
     }
@@ -71,13 +70,11 @@ impl Engine {
     }
 
     /// The failure after which the store refuses all writes, if there was one. A node with such a store is not ready.
-    #[must_use]
     pub fn failure(&self) -> Option<StorageError> {
         self.local()?.failure()
     }
 
     /// Number of writes that wait in the queue.
-    #[must_use]
     pub fn queued(&self) -> usize {
         match self.postgres() {
             Some(database) => database.queued(),
@@ -107,20 +104,16 @@ impl Engine {
     }
 
     /// The free bytes of the disk that compactions of the store can need. Other files have to leave them free.
-    #[must_use]
     pub fn compaction_bytes(&self) -> u64 {
         self.local().map_or(0, |local| local.space.compaction_bytes())
     }
 
     /// The bytes of the store's Raft log on this node. The log shrinks when other data needs the space.
-    #[doc(hidden)]
-    #[must_use]
     pub fn log_bytes(&self) -> u64 {
         self.local().map_or(0, |local| local.space.log_bytes())
     }
 
     /// Whether new data is refused for lack of space. In a cluster, other replicas store it if only this node's disk is full.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         match self {
             Engine::Memory(_) => false,
@@ -131,13 +124,11 @@ impl Engine {
     }
 
     /// Whether all nodes support a feature, and so know its changes and queries. A single server supports all.
-    #[must_use]
     pub fn supports(&self, feature: Feature) -> bool {
         self.has_version(feature.since())
     }
 
     /// Whether all nodes speak this version of the protocol between nodes. Prefer [`supports`](Self::supports).
-    #[must_use]
     pub fn has_version(&self, version: u16) -> bool {
         self.group().is_none_or(|group| group.log.version() >= version)
     }
@@ -155,7 +146,6 @@ impl Engine {
     ///
     /// # Errors
     /// The disk is nearly full, or the store has failed.
-    #[doc(hidden)]
     pub async fn raise_format(&self, step: Step) -> Result<(), StorageError> {
         if let Some(database) = self.postgres() {
             database.raise_format(step);
@@ -164,19 +154,16 @@ impl Engine {
     }
 
     /// The format of a backup that is made now, which is also the newest that can be restored: the highest that all nodes read.
-    #[must_use]
     pub fn backup_format(&self) -> u32 {
         self.group().map_or(LADDER.last(), |group| LADDER.at(group.log.version())).embedded
     }
 
     /// The nodes with replicas, the leader first; `None` for a single server.
-    #[must_use]
     pub fn replicas(&self) -> Option<Vec<NodeId>> {
         self.group().map(|group| group.log.replicas())
     }
 
     /// Whether a restore has begun and is not finished.
-    #[must_use]
     pub fn is_restoring(&self) -> bool {
         match self.postgres() {
             Some(database) => database.status().is_restoring,
@@ -215,8 +202,6 @@ impl Engine {
     }
 
     /// Whether this node's rows come with a record of changes. Only fjall keeps one.
-    #[doc(hidden)]
-    #[must_use]
     pub fn records_changes(&self) -> bool {
         self.backup_source().is_ok_and(|rows| rows.is_fjall())
     }
@@ -225,7 +210,6 @@ impl Engine {
     ///
     /// # Errors
     /// This node has no current replica.
-    #[doc(hidden)]
     pub async fn read_changes(&self, since: u64) -> Result<Option<ChangeReader>, StorageError> {
         self.current_rows().await?.read_changes(since).await
     }

@@ -152,7 +152,6 @@ pub enum StorageError {
 
 impl StorageError {
     /// Whether the same request may succeed a moment later.
-    #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(
             self,

@@ -9,7 +9,6 @@ use std::fmt;
 use althing_cluster::link::hello::VERSION_MAX;
 
 /// The steps that this release knows. Embedded format 3 is taken: it marks sled stores on the first step, whose rows may be split.
-#[doc(hidden)]
 pub const LADDER: Ladder = Ladder::new(&[
     // Protocol version, embedded store and backups, PostgreSQL.
     Step::new(0, 2, 1),
@@ -36,7 +35,6 @@ pub const EARLIER: u32 = LADDER.first().embedded;
 pub const SINCE: u16 = LADDER.last().since;
 
 /// The format numbers that belong to a protocol version.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Step {
@@ -50,20 +48,17 @@ pub struct Step {
 
 impl Step {
     /// A step with these numbers.
-    #[must_use]
     pub const fn new(since: u16, embedded: u32, postgres: u32) -> Self {
         Step { since, embedded, postgres }
     }
 
     /// Whether a cluster with this protocol version has reached the step.
-    #[must_use]
     pub const fn is_reached_at(self, version: u16) -> bool {
         version >= self.since
     }
 }
 
 /// The steps, in ascending order.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Ladder(&'static [Step]);
@@ -86,31 +81,26 @@ impl Ladder {
     }
 
     /// All steps, the lowest first.
-    #[must_use]
     pub const fn steps(self) -> &'static [Step] {
         self.0
     }
 
     /// The step of a new store, whose cluster may have members of any earlier release.
-    #[must_use]
     pub const fn first(self) -> Step {
         self.0[0]
     }
 
     /// The highest step.
-    #[must_use]
     pub const fn last(self) -> Step {
         self.0[self.0.len() - 1]
     }
 
     /// The highest step that is reached at a protocol version.
-    #[must_use]
     pub fn at(self, version: u16) -> Step {
         self.0.iter().copied().rfind(|step| step.is_reached_at(version)).unwrap_or(self.first())
     }
 
     /// The step of an embedded store or a backup with this format; `None` if it cannot be read.
-    #[must_use]
     pub fn find(self, embedded: u32) -> Option<Step> {
         self.0.iter().copied().find(|step| step.embedded == embedded)
     }

@@ -63,7 +63,6 @@ pub use althing_x509::signature_checks;
 pub use backend::StorageBackend;
 pub use concern::Page;
 pub use concerns::*;
-#[doc(hidden)]
 pub use embedded::tree::take_scanned_rows;
 pub use embedded::{EmbeddedOptions, StorageEngine};
 pub use engine::Engine;
@@ -73,7 +72,6 @@ pub use outcomes::{
     Changed, ContactChanged, DrainedRows, GroupMemberOutcome, GroupMembersChanged, GroupRostersUpdated,
     Imported, InvitationRefusal, ItemsChanged, OwnerOutcome, Purged, RoomCopiesStored, Swept, Withdrawal,
 };
-#[doc(hidden)]
 pub use reply::AddedOutcome;
 pub use reply::{Outcome, Refusal, Reply};
 pub use request::{Asked, Change, Paged, Question};

@@ -120,7 +120,6 @@ pub trait Outcome: Sized + Send {
 ///
 /// Its encoding travels in [`Reply::Indexes`], one byte per index, so it suits small results. It needs no number, because the
 /// sender of the change knows the type.
-#[doc(hidden)]
 pub trait AddedOutcome: Serialize + DeserializeOwned + Send {}
 
 impl<T: AddedOutcome> Outcome for T {

@@ -111,7 +111,6 @@ pub trait Paged: Asked<Answer = Page<Self::Row>> + Clone {
     type Row: Send;
 
     /// The same query for at most `limit` rows after `last`, or from the beginning without `last`.
-    #[must_use]
     fn after(self, last: Option<&Self::Row>, limit: u64) -> Self;
 
     /// Maximum number of rows.

@@ -44,7 +44,6 @@ pub type Room = FreeSpace;
 impl DiskSpace {
     /// The disk that contains `path`. `reserve` bytes of it should stay free; 0: all may be used. Until the first
     /// check, there is enough space.
-    #[must_use]
     pub fn new(path: &Path, reserve: u64) -> Self {
         let (free, level) = (AtomicU64::new(u64::MAX), watch::Sender::new(SpaceLevel::Enough));
         DiskSpace {

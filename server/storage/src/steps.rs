@@ -152,7 +152,6 @@ impl Storage {
     ///
     /// # Errors
     /// The same as for every write.
-    #[doc(hidden)]
     pub async fn drain_from_ended(
         &self,
         user: &BareJid,
@@ -195,7 +194,6 @@ impl Storage {
     ///
     /// # Errors
     /// The same as for every write.
-    #[doc(hidden)]
     pub async fn purge_archived(
         &self,
         user: &BareJid,

@@ -70,7 +70,6 @@ pub struct Storage {
 
 impl Storage {
     /// A store in memory. It lives as long as this value.
-    #[must_use]
     pub fn memory() -> Self {
         Self::of(Arc::new(embedded::Memory::default()), Engine::Memory)
     }
@@ -86,13 +85,11 @@ impl Storage {
     }
 
     /// The store of a clustered node.
-    #[must_use]
     pub fn replicated(store: Arc<replicated::Replicated>) -> Self {
         Self::of(store, Engine::Replicated)
     }
 
     /// The store in PostgreSQL. `group` is the Raft group of the store, if the node belongs to a cluster.
-    #[must_use]
     pub fn postgres(database: Arc<postgres::Postgres>, group: Option<Arc<replicated::Replicated>>) -> Self {
         let backend: Arc<dyn StorageBackend> = match &group {
             Some(group) => {
@@ -108,7 +105,6 @@ impl Storage {
     }
 
     /// The same store, with a meter that times reads and writes and counts failures.
-    #[must_use]
     pub fn metered(self, meter: Arc<dyn Meter>) -> Self {
         Storage { meter: Some(meter), ..self }
     }
@@ -167,7 +163,6 @@ impl Storage {
     ///
     /// # Errors
     /// As [`ask`](Self::ask).
-    #[doc(hidden)]
     pub async fn ask_unhurried<Q: Asked>(&self, question: Q) -> Result<Q::Answer, StorageError> {
         let Engine::Replicated(store) = &self.engine else { return self.ask(question).await };
 
@@ -230,7 +225,6 @@ impl Storage {
     }
 
     /// As [`store_stream_message`](Self::store_stream_message), with the outcome of [`StoreDeduplicated`] once all nodes know it.
-    #[doc(hidden)]
     pub fn store_deduplicated(
         &self,
         message: StoreMessage,
@@ -348,7 +342,6 @@ impl Storage {
     }
 
     /// The size of the largest message that may be stored, in bytes of XML. It is lower until all nodes are upgraded.
-    #[must_use]
     pub fn max_message_bytes(&self) -> usize {
         match self.engine.supports(Feature::LargeMessages) {
             true => MAX_LARGE_MESSAGE_BYTES,
@@ -357,61 +350,51 @@ impl Storage {
     }
 
     /// Whether all nodes run a release that stores invitations.
-    #[must_use]
     pub fn has_invitations(&self) -> bool {
         self.engine.supports(Feature::Invitations)
     }
 
     /// Whether all nodes run a release that stores links that reset passwords.
-    #[must_use]
     pub fn has_reset_links(&self) -> bool {
         self.engine.supports(Feature::ResetLinks)
     }
 
     /// Whether all nodes run a release that stores owed push notifications and the followers of rooms.
-    #[must_use]
     pub fn has_push_ledgers(&self) -> bool {
         self.engine.supports(Feature::PushLedgers)
     }
 
     /// Whether all nodes sort push marks into buckets, and settle them by acknowledgements.
-    #[must_use]
     pub fn has_push_buckets(&self) -> bool {
         self.engine.supports(Feature::PushBuckets)
     }
 
     /// Whether all nodes know read positions, unlisted room members and the queries that go with them.
-    #[must_use]
     pub fn has_read_positions(&self) -> bool {
         self.engine.supports(Feature::ReadPositions)
     }
 
     /// Whether all nodes know isolated domains and event cutoffs.
-    #[must_use]
     pub fn has_isolation(&self) -> bool {
         self.engine.supports(Feature::IsolatedDomains)
     }
 
     /// Whether all nodes run a release that links accounts to the entries of directories.
-    #[must_use]
     pub fn has_directories(&self) -> bool {
         self.engine.supports(Feature::Directories)
     }
 
     /// Whether all nodes run a release in which groups can belong to a domain.
-    #[must_use]
     pub fn has_domain_groups(&self) -> bool {
         self.engine.supports(Feature::DomainGroups)
     }
 
     /// Whether all nodes run a release that has the event log.
-    #[must_use]
     pub fn has_events(&self) -> bool {
         self.engine.supports(Feature::Events)
     }
 
     /// Whether all nodes run a release that stores devices. Until then, no device has a token.
-    #[must_use]
     pub fn has_token_devices(&self, _user: &BareJid) -> bool {
         self.engine.supports(Feature::TokenDevices)
     }

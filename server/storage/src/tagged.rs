@@ -31,14 +31,12 @@ macro_rules! tagged {
             }
 
             /// The first version of the store protocol that knows the kind.
-            #[must_use]
             $vis const fn since(&self) -> u16 {
                 $(if let Some(added) = self.added() { return $added::since(added); })?
                 match *self { $($(#[cfg($cfg)])? $enum::$name(_) => $since,)* }
             }
 
             /// The name of the kind, for logs and metrics.
-            #[must_use]
             $vis const fn name(&self) -> &'static str {
                 $(if let Some(added) = self.added() { return $added::name(added); })?
                 match *self { $($(#[cfg($cfg)])? $enum::$name(_) => stringify!($name),)* }

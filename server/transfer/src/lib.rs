@@ -15,8 +15,6 @@
 //! | `pipeline.rs` | reads a backup while the store writes |
 //! | `restore.rs` | restores one user or room, by an export from a backup and an import |
 
-#![doc(hidden)]
-
 mod account;
 mod backup;
 mod earlier;

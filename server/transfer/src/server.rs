@@ -36,19 +36,16 @@ pub trait Server {
     }
 
     /// Whether all nodes know holds.
-    #[doc(hidden)]
     fn has_holds(&mut self) -> anyhow::Result<bool> {
         Ok(true)
     }
 
     /// Whether all nodes know the added options of pubsub nodes.
-    #[doc(hidden)]
     fn has_added_node_options(&mut self) -> anyhow::Result<bool> {
         Ok(true)
     }
 
     /// Whether all nodes know the rules for occupants among the options of rooms.
-    #[doc(hidden)]
     fn has_occupant_rules(&mut self) -> anyhow::Result<bool> {
         Ok(true)
     }

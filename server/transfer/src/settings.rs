@@ -84,7 +84,6 @@ impl HostSettings {
 
 impl ImportSettings {
     /// The settings of a node with this configuration.
-    #[must_use]
     pub fn of(config: &Config) -> Self {
         let domains = config.xmpp.domains.clone();
         let room_domains: Vec<_> = domains.iter().filter_map(|domain| config.rooms_service(domain)).collect();
@@ -117,7 +116,6 @@ impl ImportSettings {
     }
 
     /// The settings of a running node.
-    #[doc(hidden)]
     pub fn of_node(node: &NodeContext) -> Self {
         let has_extensions = node.storage.engine.supports(Feature::ExtendedImport);
         let is_cluster =
@@ -136,14 +134,12 @@ impl ImportSettings {
     }
 
     /// Whether `address` is `domain` itself, or its room or pubsub service.
-    #[must_use]
     pub fn is_part_of(&self, address: &str, domain: &str) -> bool {
         let has = |host: &HostSettings| host.rooms.iter().chain(&host.pubsub).any(|own| own == address);
         address == domain || self.hosts.get(domain).is_some_and(has)
     }
 
     /// Days after which the archived messages of one of `domains` or `room_domains` are deleted. 0: never.
-    #[must_use]
     pub fn retention_of(&self, domain: &str) -> u32 {
         self.retention_by_domain.get(domain).copied().unwrap_or(self.retention_days)
     }

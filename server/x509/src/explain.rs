@@ -17,19 +17,16 @@ fn cause_of(error: &io::Error) -> Option<&Error> {
 }
 
 /// Whether the handshake has failed because the authority of the certificate is not trusted.
-#[must_use]
 pub fn is_untrusted(error: &io::Error) -> bool {
     matches!(cause_of(error), Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)))
 }
 
 /// Why the handshake with a server has failed.
-#[must_use]
 pub fn explain(error: &io::Error) -> String {
     cause_of(error).map_or_else(|| error.to_string(), explain_refusal)
 }
 
 /// The same for an error of rustls itself.
-#[must_use]
 pub fn explain_refusal(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(flaw) => explain_certificate(flaw),

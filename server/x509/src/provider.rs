@@ -10,7 +10,6 @@ use crate::hybrid::X25519MlKem768;
 
 /// The provider for outgoing connections. Their hello has key shares for X25519MLKEM768 and X25519, and also lists P-256 and
 /// P-384.
-#[must_use]
 pub fn crypto_provider() -> Arc<CryptoProvider> {
     Groups::WithP384.provider()
 }
@@ -20,7 +19,6 @@ pub fn crypto_provider() -> Arc<CryptoProvider> {
 /// As a server, rustls prefers P-384 to X25519 and P-256, whatever the order of the client or of the provider. Nearly all
 /// clients list P-384 but send no key share for it, so each would need a second hello and a much slower key exchange. A
 /// listener therefore reads the hello first, and offers P-384 only to the clients that prefer it.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Groups {
     /// X25519MLKEM768, X25519 and P-256.
@@ -34,7 +32,6 @@ impl Groups {
     ///
     /// rustls does not show the key shares. RFC 8446 §4.2.7: the list is in order of preference, and so clients send a share
     /// for its first curve.
-    #[must_use]
     pub fn for_client(listed: Option<&[NamedGroup]>) -> Groups {
         const CURVES: [NamedGroup; 3] = [NamedGroup::X25519, NamedGroup::secp256r1, NamedGroup::secp384r1];
 
@@ -45,7 +42,6 @@ impl Groups {
     }
 
     /// ring's provider, with these groups.
-    #[must_use]
     pub fn provider(self) -> Arc<CryptoProvider> {
         let mut kx_groups = vec![&X25519MlKem768, X25519, SECP256R1];
         if self == Groups::WithP384 {

@@ -7,7 +7,6 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, PeerMisbehaved};
 use webpki::RawPublicKeyEntity;
 
 /// The algorithms that are accepted for signatures of certificates and handshakes.
-#[must_use]
 pub fn algorithms() -> WebPkiSupportedAlgorithms {
     crate::crypto_provider().signature_verification_algorithms
 }

@@ -69,7 +69,6 @@ pub struct Authorities {
 
 impl Authorities {
     /// Trusts these public authorities, as far as they can be read.
-    #[must_use]
     pub fn new(public: Vec<CertificateDer<'_>>) -> Self {
         let mut roots = RootCertStore::empty();
         let mut public: Vec<_> = public.into_iter().map(CertificateDer::into_owned).collect();
@@ -78,7 +77,6 @@ impl Authorities {
     }
 
     /// Reads the authorities of the system. Those in `SSL_CERT_FILE` count as named by the operator. Blocks.
-    #[must_use]
     pub fn of_system() -> Self {
         let file = std::env::var_os("SSL_CERT_FILE").map(std::path::PathBuf::from);
         let named = rustls_native_certs::load_certs_from_paths(file.as_deref(), None).certs;
@@ -104,13 +102,11 @@ impl Authorities {
     }
 
     /// All of them.
-    #[must_use]
     pub fn roots(&self) -> &RootCertStore {
         &self.roots
     }
 
     /// Those that can issue certificates at `now`. rustls takes each root for an authority that never expires.
-    #[must_use]
     pub fn issuers(&self, now: UnixTime) -> Cow<'_, RootCertStore> {
         let (mut issuers, first) = (Cow::Borrowed(&self.roots), self.roots.len() - self.named.len());
         for (index, _) in self.named.iter().enumerate().rev().filter(|(_, der)| !chain::can_issue(der, now)) {
@@ -249,7 +245,6 @@ pub struct Verifier {
 impl Verifier {
     /// Accepts the certificates of `authorities`; without them, each certificate. With `checks_host` and authorities,
     /// the certificate also has to be for the host.
-    #[must_use]
     pub fn new(authorities: Option<Arc<Authorities>>, checks_host: bool) -> Arc<Self> {
         Arc::new(Verifier { authorities, checks_host, was_asked: AtomicBool::new(false) })
     }
@@ -268,7 +263,6 @@ impl Verifier {
     }
 
     /// Whether a server has presented a certificate.
-    #[doc(hidden)]
     pub fn was_asked(&self) -> bool {
         self.was_asked.load(Ordering::Relaxed)
     }

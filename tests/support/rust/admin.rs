@@ -77,33 +77,28 @@ pub struct MemberStatus {
 
 impl ClusterStatus {
     /// Whether the node serves clients and knows the leader of each group to which it belongs.
-    #[must_use]
     pub fn settled(&self) -> bool {
         let is_led = |group: &GroupStatus| group.leader.is_some() || group.applied.is_none();
         self.serves() && !self.groups.is_empty() && self.groups.iter().all(is_led)
     }
 
     /// Whether the node has a valid lease.
-    #[must_use]
     pub fn serves(&self) -> bool {
         self.node.standing == "serving"
     }
 
     /// The group with this name.
-    #[must_use]
     pub fn group(&self, name: &str) -> Option<&GroupStatus> {
         self.groups.iter().find(|group| group.name == name)
     }
 
     /// The state of a node in the route table: `up`, `down` or `unknown`.
-    #[must_use]
     pub fn state_of(&self, name: &str) -> &str {
         let found = self.members.iter().find(|member| member.name == name);
         found.map_or("unknown", |member| member.state.as_str())
     }
 
     /// Number of nodes that are up according to the route table.
-    #[must_use]
     pub fn up(&self) -> usize {
         self.members.iter().filter(|member| member.state == "up").count()
     }

@@ -88,7 +88,6 @@ pub async fn connect_socket(endpoint: &Endpoint, address: SocketAddr, secure: bo
 }
 
 /// The header of a stream with this content namespace and these attributes.
-#[must_use]
 pub fn stream_header(content: &str, attributes: &[(&str, &str)]) -> String {
     let attributes: String =
         attributes.iter().map(|(name, value)| format!(" {name}='{}'", escape_xml(value))).collect();
@@ -99,7 +98,6 @@ pub fn stream_header(content: &str, attributes: &[(&str, &str)]) -> String {
 pub const XML_DECLARATION: &str = "<?xml version='1.0'?>";
 
 /// The header of a client stream to `domain`.
-#[must_use]
 pub fn client_header(domain: &str) -> String {
     stream_header(ns::CLIENT, &[("to", domain), ("version", "1.0")])
 }
@@ -124,7 +122,6 @@ pub struct Client {
 
 impl Client {
     /// A stream with this content namespace on an open connection. Sends nothing.
-    #[must_use]
     pub fn new(socket: Socket, content: &'static str, domain: &str) -> Client {
         Client {
             socket,
@@ -247,7 +244,6 @@ impl Client {
 
     /// Makes this the client of the full JID `jid`. From now on, a background task reads into an unbounded buffer, so that the
     /// client never slows the server down.
-    #[must_use]
     pub fn bound(mut self, jid: String) -> Client {
         let (mut input, output) = tokio::io::split(self.take_socket());
         let (mut buffer, buffered) = tokio::io::duplex(usize::MAX);
@@ -259,25 +255,21 @@ impl Client {
     }
 
     /// The connection's data for channel binding.
-    #[must_use]
     pub fn bindings(&self) -> &TlsInfo {
         &self.bindings
     }
 
     /// The bound full JID.
-    #[must_use]
     pub fn jid(&self) -> &str {
         &self.jid
     }
 
     /// The bare JID of the account.
-    #[must_use]
     pub fn bare(&self) -> &str {
         self.jid.split('/').next().unwrap_or_default()
     }
 
     /// The domain of the account, or of the component.
-    #[must_use]
     pub fn domain(&self) -> &str {
         &self.domain
     }
@@ -448,7 +440,6 @@ impl Client {
 }
 
 /// The name of the defined condition of a stream or stanza error element.
-#[must_use]
 pub fn condition_of(error: &Element) -> String {
     let condition = error.children().find(|child| {
         (child.ns() == ns::STREAM_ERRORS || child.ns() == ns::STANZA_ERRORS) && child.name() != "text"

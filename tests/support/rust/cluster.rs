@@ -202,7 +202,6 @@ impl TestCluster {
     }
 
     /// All nodes of the cluster except `index`, running or not.
-    #[must_use]
     pub fn others(&self, index: usize) -> Vec<usize> {
         (0..self.nodes.len()).filter(|other| *other != index).collect()
     }
@@ -216,7 +215,6 @@ impl TestCluster {
     }
 
     /// A node.
-    #[must_use]
     pub fn node(&self, index: usize) -> &TestNode {
         &self.nodes[index]
     }
@@ -227,13 +225,11 @@ impl TestCluster {
     }
 
     /// The addresses of a node for clients.
-    #[must_use]
     pub fn endpoint(&self, index: usize) -> Endpoint {
         self.nodes[index].endpoint()
     }
 
     /// The addresses of all nodes for clients.
-    #[must_use]
     pub fn endpoints(&self) -> Vec<Endpoint> {
         self.nodes.iter().map(TestNode::endpoint).collect()
     }

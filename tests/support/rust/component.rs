@@ -48,7 +48,6 @@ async fn open_over(endpoint: &Endpoint, domain: &str, secure: bool) -> Result<(C
 }
 
 /// The handshake for a stream id, with the right secret.
-#[must_use]
 pub fn answer_to(id: &str) -> String {
     handshake(id, &Secret::new(COMPONENT_SECRET))
 }

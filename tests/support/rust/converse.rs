@@ -18,13 +18,11 @@ pub struct Speaker {
 
 impl Speaker {
     /// Creates a side that sends to the full JID `peer`. No other stanzas may arrive at `client`.
-    #[must_use]
     pub fn new(client: Client, peer: String) -> Speaker {
         Speaker { client, peer, sent: 0, received: 0 }
     }
 
     /// Number of messages that were received.
-    #[must_use]
     pub fn received(&self) -> usize {
         self.received
     }

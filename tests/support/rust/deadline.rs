@@ -13,7 +13,6 @@ pub const TIMER_FACTOR: &str = "ALTHING_TEST_TIMER_FACTOR";
 
 /// Maximum time for one step of a test, for example a stanza, a handshake or an answer. It is so long that only missing
 /// events reach it, also on a busy machine. `ALTHING_TEST_DEADLINE_S` (seconds) changes it, to see failures sooner.
-#[must_use]
 pub fn step() -> Duration {
     let seconds = std::env::var("ALTHING_TEST_DEADLINE_S").ok().and_then(|text| text.parse().ok());
     Duration::from_secs(seconds.unwrap_or(60))
@@ -73,13 +72,11 @@ pub async fn eventually<T: Debug, F: Future<Output = Result<T>>>(
 }
 
 /// A number that can be changed by an environment variable, for long runs that are started manually.
-#[must_use]
 pub fn number(variable: &str, usual: usize) -> usize {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(usual)
 }
 
 /// The size of an expensive test: `full` with `ALTHING_TEST_SIZE=full`, which `make test-all` sets.
-#[must_use]
 pub fn sized(usual: usize, full: usize) -> usize {
     if std::env::var("ALTHING_TEST_SIZE").is_ok_and(|size| size == "full") { full } else { usual }
 }

@@ -21,7 +21,6 @@ impl SmallDisk {
     }
 
     /// The mount point.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.0
     }
@@ -108,7 +107,6 @@ impl PowerDisk {
     }
 
     /// The mount point.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.place
     }

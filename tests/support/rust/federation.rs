@@ -71,13 +71,11 @@ pub async fn befriend(one: &mut Client, other: &mut Client) -> Result<()> {
 }
 
 /// A chat message whose id and body are `text`.
-#[must_use]
 pub fn chat(to: &str, text: &str) -> String {
     format!("<message type='chat' to='{to}' id='{text}'><body>{text}</body></message>")
 }
 
 /// The body of a message.
-#[must_use]
 pub fn body_of(stanza: &Element) -> Option<String> {
     stanza.children().find(|child| child.name() == "body").map(Element::text)
 }
@@ -117,13 +115,11 @@ impl Network {
     }
 
     /// The PEM file of the authority.
-    #[must_use]
     pub fn authority(&self) -> PathBuf {
         self.directory.path().join("ca.pem")
     }
 
     /// The directory with `server.pem` and `server.key` of a domain.
-    #[must_use]
     pub fn certificates(&self, domain: &str) -> PathBuf {
         self.directory.path().join(domain).join("certs")
     }
@@ -216,13 +212,11 @@ pub struct Server {
 
 impl Server {
     /// The domain of the server.
-    #[must_use]
     pub fn domain(&self) -> &str {
         &self.domain
     }
 
     /// A node.
-    #[must_use]
     pub fn node(&self, index: usize) -> &TestNode {
         &self.nodes[index]
     }
@@ -233,19 +227,16 @@ impl Server {
     }
 
     /// All nodes.
-    #[must_use]
     pub fn nodes(&self) -> &[TestNode] {
         &self.nodes
     }
 
     /// The addresses of a node for clients and components.
-    #[must_use]
     pub fn endpoint(&self, index: usize) -> Endpoint {
         self.nodes[index].endpoint()
     }
 
     /// The address of a node for other servers, with STARTTLS.
-    #[must_use]
     pub fn address(&self, index: usize) -> SocketAddr {
         SocketAddr::new(self.nodes[index].setup().address, PORT)
     }
@@ -361,7 +352,6 @@ impl Server {
 }
 
 /// The account that [`Server::register`] and [`Server::online`] create for this name.
-#[must_use]
 pub fn account_of(user: &str) -> Account {
     Account { user: user.to_owned(), password: format!("password of {user}") }
 }

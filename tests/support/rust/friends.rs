@@ -24,7 +24,6 @@ pub async fn subscribe(watcher: &mut Client, watched: &mut Client) -> Result<()>
 }
 
 /// Whether `stanza` is presence of this type from the full JID `from`.
-#[must_use]
 pub fn is_presence(stanza: &Element, from: &str, kind: Option<&str>) -> bool {
     stanza.name() == "presence" && stanza.attr("from") == Some(from) && stanza.attr("type") == kind
 }

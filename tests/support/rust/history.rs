@@ -102,19 +102,16 @@ impl History {
     }
 
     /// The number of the next message.
-    #[must_use]
     pub fn now(&self) -> u64 {
         self.records().next
     }
 
     /// The current generation of each JID.
-    #[must_use]
     pub fn generations(&self) -> BTreeMap<String, usize> {
         self.records().generations.clone()
     }
 
     /// The pairs of sender and receiver between which no message with a number of at least `since` has arrived.
-    #[must_use]
     pub fn silent_pairs(&self, since: u64) -> Vec<(String, String)> {
         let records = self.records();
         let arrived = records.received.values().flatten().filter(|number| **number >= since);
@@ -129,7 +126,6 @@ impl History {
     }
 
     /// Describes these pairs: the current nodes, and the results of their messages.
-    #[must_use]
     pub fn silent(&self, since: u64) -> String {
         let pairs = self.silent_pairs(since);
         let records = self.records();
@@ -155,7 +151,6 @@ impl History {
 
     /// The messages in the range `numbers` that were neither received nor returned, although sender and receiver have
     /// not been bound again since `before`.
-    #[must_use]
     pub fn lost(&self, numbers: Range<u64>, before: &BTreeMap<String, usize>) -> Vec<u64> {
         let records = self.records();
         let arrived: BTreeSet<u64> = records.received.values().flatten().copied().collect();
@@ -165,7 +160,6 @@ impl History {
 
     /// The messages in the range `numbers` that were returned with an error, although sender and receiver have not been
     /// bound again since `before`.
-    #[must_use]
     pub fn refused(&self, numbers: Range<u64>, before: &BTreeMap<String, usize>) -> Vec<u64> {
         let records = self.records();
         let sent = records.between_untouched(numbers, before);
@@ -217,7 +211,6 @@ impl History {
     }
 
     /// The statistics of this history.
-    #[must_use]
     pub fn summary(&self) -> Summary {
         let records = self.records();
         let received = records.received.values().map(Vec::len).sum();

@@ -33,7 +33,6 @@ pub struct Lab {
 
 impl Lab {
     /// The lab in which this test is running, if there is one.
-    #[must_use]
     pub fn inside() -> Option<Lab> {
         let text = std::env::var(INSIDE).ok()?;
         let (name, nodes) = text.split_once(' ')?;
@@ -58,7 +57,6 @@ impl Lab {
     }
 
     /// The reason why no lab can be created on this machine; `None` if it is possible.
-    #[must_use]
     pub fn missing() -> Option<&'static str> {
         let works = |program: &str, argument: &str| {
             let mut command = Command::new(program);
@@ -71,13 +69,11 @@ impl Lab {
     }
 
     /// The addresses and the namespaces of the nodes.
-    #[must_use]
     pub fn hosts(&self) -> Vec<(IpAddr, Option<String>)> {
         (1..=self.nodes).map(|host| (address(host), Some(self.host(host)))).collect()
     }
 
     /// The address of host 0, on which the test runs.
-    #[must_use]
     pub fn client_address(&self) -> IpAddr {
         address(0)
     }

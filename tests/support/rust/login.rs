@@ -25,13 +25,11 @@ pub struct Account {
 
 impl Account {
     /// A new account with a random password. Its name is unique and begins with `prefix`.
-    #[must_use]
     pub fn fresh(prefix: &str) -> Account {
         Account { user: format!("{prefix}-{}", random::hex(6)), password: random::hex(8) }
     }
 
     /// The bare JID at `domain`.
-    #[must_use]
     pub fn bare(&self, domain: &str) -> String {
         format!("{}@{domain}", self.user)
     }
@@ -58,7 +56,6 @@ pub enum Verdict {
 }
 
 /// The names of the mechanisms in `features`.
-#[must_use]
 pub fn offered(features: &Element) -> Vec<String> {
     features
         .get_child("mechanisms", ns::SASL)
@@ -168,7 +165,6 @@ pub async fn bind(stream: &mut Client, resource: Option<&str>) -> Result<String>
 }
 
 /// The request that [`bind`] sends. Its id is `bind`.
-#[must_use]
 pub fn bind_request(resource: Option<&str>) -> String {
     let wish = resource.map(|name| format!("<resource>{}</resource>", escape_xml(name))).unwrap_or_default();
     format!("<iq type='set' id='bind'><bind xmlns='{}'>{wish}</bind></iq>", ns::BIND)

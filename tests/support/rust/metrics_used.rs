@@ -39,7 +39,6 @@ pub fn used(root: &Path) -> Result<Used> {
 /// The metrics and labels in `used` that none of the `/metrics` answers contains, one per line.
 ///
 /// Some metrics only exist on one node, for example on the leader. So `answers` must contain the answers of all nodes.
-#[must_use]
 pub fn missing(used: &Used, answers: &[String]) -> Vec<String> {
     let mut have = Used::new();
     for line in answers.iter().flat_map(|answer| answer.lines()).filter(|line| !line.starts_with('#')) {

@@ -186,13 +186,11 @@ impl TestNode {
     }
 
     /// The configuration of the node.
-    #[must_use]
     pub fn setup(&self) -> &Setup {
         &self.setup
     }
 
     /// The addresses for clients and components.
-    #[must_use]
     pub fn endpoint(&self) -> Endpoint {
         Endpoint {
             domain: self.domain.clone(),
@@ -413,7 +411,6 @@ impl TestNode {
     }
 
     /// The log of all starts so far.
-    #[must_use]
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(self.log_path()).unwrap_or_default()).into_owned()
     }
@@ -452,7 +449,6 @@ impl TestNode {
     }
 
     /// The last lines of the log.
-    #[must_use]
     pub fn log_end(&self) -> String {
         let text = self.log();
         let lines: Vec<&str> = text.lines().collect();

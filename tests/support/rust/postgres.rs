@@ -41,7 +41,6 @@ pub fn is_chosen() -> Result<bool> {
 
 /// Reports the current test as skipped if the nodes use PostgreSQL, and returns whether it has. `reason` says what the test
 /// needs the embedded store for.
-#[must_use]
 pub fn skip_unless_embedded(reason: &str) -> bool {
     let is_skipped = matches!(is_chosen(), Ok(true));
     if is_skipped {
@@ -66,7 +65,6 @@ impl Database {
     }
 
     /// Like [`Database::start`]. Without PostgreSQL, it reports the current test as skipped.
-    #[must_use]
     pub fn or_skip() -> Option<Database> {
         Database::start().map_err(|reason| skip(&reason.to_string())).ok()
     }
@@ -82,13 +80,11 @@ impl Database {
     }
 
     /// The value of `storage.url`.
-    #[must_use]
     pub fn url(&self) -> String {
         url(&[&self.server()])
     }
 
     /// TOML that makes a node use this database.
-    #[must_use]
     pub fn overlay(&self) -> String {
         overlay(&self.url())
     }
@@ -145,13 +141,11 @@ impl ReplicatedDatabase {
     }
 
     /// TOML that makes a node use this database. The URL lists the first primary and the first standby.
-    #[must_use]
     pub fn overlay(&self) -> String {
         overlay(&self.url)
     }
 
     /// Starts a server that follows the standby, for [`ReplicatedDatabase::fail_over`].
-    #[must_use]
     pub fn next_standby(&self) -> Server {
         self.standby.standby(STANDBY)
     }

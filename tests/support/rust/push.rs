@@ -28,7 +28,6 @@ impl Notification {
     }
 
     /// `None` if the stanza is no notification.
-    #[must_use]
     pub fn of(iq: &Element) -> Option<Notification> {
         let publish = iq.get_child("pubsub", ns::PUBSUB)?.get_child("publish", ns::PUBSUB)?;
         let form = publish.children().next()?.children().next()?.get_child("x", ns::DATA_FORMS)?;
@@ -41,13 +40,11 @@ impl Notification {
     }
 
     /// The answer that accepts it.
-    #[must_use]
     pub fn result(&self) -> String {
         format!("<iq type='result' {}/>", self.addresses)
     }
 
     /// The answer of Monal's service while Apple fails.
-    #[must_use]
     pub fn passing_error(&self) -> String {
         let error = format!("<error type='cancel'><bad-request xmlns='{}'/></error>", ns::STANZA_ERRORS);
         format!("<iq type='error' {}>{error}</iq>", self.addresses)

@@ -3,7 +3,6 @@
 use ring::rand::{SecureRandom, SystemRandom};
 
 /// `bytes` random bytes in hexadecimal.
-#[must_use]
 pub fn hex(bytes: usize) -> String {
     let mut buffer = vec![0_u8; bytes];
     // If the system had no random numbers, the TLS handshake would already have failed.

@@ -13,25 +13,21 @@ use crate::setup::DOMAIN;
 pub const UNLIMITED: &str = "[rooms]\nmessages_per_minute = 0\ncreated_per_user = 100000\n";
 
 /// The address of the room with this number.
-#[must_use]
 pub fn address(room: usize) -> String {
     format!("room{room}@conference.{DOMAIN}")
 }
 
 /// The number of the room from which a stanza comes.
-#[must_use]
 pub fn room_of(stanza: &Element) -> Option<usize> {
     stanza.attr("from")?.strip_prefix("room")?.split_once("@conference.")?.0.parse().ok()
 }
 
 /// The nickname of the occupant from which a stanza comes.
-#[must_use]
 pub fn nick_of(stanza: &Element) -> Option<&str> {
     Some(stanza.attr("from")?.split_once('/')?.1)
 }
 
 /// The presence that enters a room and asks for its last message.
-#[must_use]
 pub fn join_request(room: usize, nick: &str, status: &str) -> String {
     format!(
         "<presence to='{}/{nick}'><status>{status}</status><x xmlns='{}'><history maxstanzas='1'/></x></presence>",
@@ -41,7 +37,6 @@ pub fn join_request(room: usize, nick: &str, status: &str) -> String {
 }
 
 /// A message to all occupants. `id` is also its text and its origin-id.
-#[must_use]
 pub fn message(room: usize, id: &str) -> String {
     format!(
         "<message to='{}' type='groupchat' id='{id}'><body>{id}</body><origin-id xmlns='{}' id='{id}'/></message>",

@@ -32,7 +32,6 @@ struct Reports {
 
 impl RouteChecker {
     /// Starts to request the routes of these full JIDs from the nodes with these data directories.
-    #[must_use]
     pub fn begin(nodes: Vec<PathBuf>, jids: Vec<String>) -> RouteChecker {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);

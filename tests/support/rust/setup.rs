@@ -81,13 +81,11 @@ impl Setup {
     }
 
     /// The path of the configuration file.
-    #[must_use]
     pub fn file(&self) -> PathBuf {
         self.directory.join("althing.toml")
     }
 
     /// `node.data_dir`.
-    #[must_use]
     pub fn data(&self) -> PathBuf {
         self.directory.join("data")
     }

@@ -52,7 +52,6 @@ pub struct Crowd {
 
 impl Crowd {
     /// Starts a talker that first connects to the node `home`.
-    #[must_use]
     pub fn talker(&self, account: Account, home: usize) -> Talker {
         let (commands, receiver) = watch::channel(Command::At(home));
         let domain = self.endpoints.first().map_or(DOMAIN, |endpoint| endpoint.domain.as_str());
@@ -64,13 +63,11 @@ impl Crowd {
 
 impl Talker {
     /// The full JID of the talker.
-    #[must_use]
     pub fn jid(&self) -> &str {
         &self.jid
     }
 
     /// The node to which the talker first connects.
-    #[must_use]
     pub fn home(&self) -> usize {
         self.home
     }

@@ -41,7 +41,6 @@ impl Authority {
     }
 
     /// The certificate of the authority.
-    #[must_use]
     pub fn pem(&self) -> &str {
         &self.pem
     }

@@ -48,7 +48,6 @@ impl Slot {
 
 /// The content of all test files from the position `from` on. A byte is its position modulo a prime, so a piece in the wrong
 /// place is noticed.
-#[must_use]
 pub fn piece(from: u64, length: usize) -> Vec<u8> {
     const PERIOD: u8 = 251;
     let mut period: Vec<u8> = (0..PERIOD).collect();

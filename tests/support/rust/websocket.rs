@@ -92,7 +92,6 @@ async fn read_head(socket: &mut Socket) -> Result<String> {
 }
 
 /// The header fields of a valid opening handshake.
-#[must_use]
 pub fn handshake_fields() -> String {
     let key = BASE64.encode(&random::hex(8).as_bytes()[..16]);
     format!(

@@ -12,7 +12,6 @@ pub mod watch;
 pub mod world;
 
 pub use task::spawn;
-#[doc(hidden)]
 pub use tokio::select as real_select;
 pub use tokio::{io, join};
 

@@ -66,7 +66,6 @@ impl<T> Sender<T> {
     }
 
     /// Creates a receiver that has seen the present value.
-    #[must_use]
     pub fn subscribe(&self) -> Receiver<T> {
         Receiver(self.0.subscribe())
     }

@@ -238,7 +238,6 @@ impl Process {
     const OBSERVER: Process = Process { number: 0, host: usize::MAX, drift_ppm: 0 };
 
     /// Creates a process without tasks, whose clock gains `drift_ppm` nanoseconds in a million.
-    #[must_use]
     pub fn new(host: usize, drift_ppm: i64) -> Self {
         WORLD.with_borrow_mut(|world| {
             world.processes.push(ProcessState::default());
@@ -247,14 +246,12 @@ impl Process {
     }
 
     /// The process of the calling task.
-    #[must_use]
     #[inline]
     pub fn current() -> Self {
         CURRENT.get()
     }
 
     /// The number of its host; `None` for the process of [`run`].
-    #[must_use]
     pub fn host(self) -> Option<usize> {
         (self != Process::OBSERVER).then_some(self.host)
     }
@@ -315,7 +312,6 @@ impl Process {
 }
 
 /// The true time since the start of the run.
-#[must_use]
 pub fn now() -> Duration {
     Duration::from_nanos(NOW.get())
 }
@@ -326,7 +322,6 @@ pub(crate) fn now_nanos() -> u64 {
 }
 
 /// The clock of the calling process.
-#[must_use]
 #[inline]
 pub fn local_time() -> Duration {
     Duration::from_nanos(local_nanos())
@@ -364,14 +359,12 @@ pub(crate) fn schedule_wake(at: u64, waker: Waker) {
 }
 
 /// The next random number of this run.
-#[must_use]
 #[inline]
 pub fn random() -> u64 {
     RANDOM.with_borrow_mut(Xoshiro256PlusPlus::next_u64)
 }
 
 /// A random duration.
-#[must_use]
 pub fn random_time(range: Range<Duration>) -> Duration {
     range.start + Duration::from_nanos(random() % nanos(range.end - range.start).max(1))
 }

@@ -15,7 +15,6 @@ use crate::task::{ClusterTask, Reply, TaskReply};
 
 impl Links {
     /// The numbers of sent and executed tasks by kind.
-    #[must_use]
     pub fn counts(&self) -> Vec<TaskCount> {
         self.runner.counts.by_kind()
     }

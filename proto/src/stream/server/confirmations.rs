@@ -38,7 +38,6 @@ pub struct Confirmations {
 
 impl Confirmations {
     /// The counters of a new stream.
-    #[must_use]
     pub fn new(method: Method) -> Self {
         let requests = VecDeque::new();
         Confirmations { method, sent: 0, confirmed: 0, needed: 0, requests, bytes_since_request: 0 }
@@ -92,19 +91,16 @@ impl Confirmations {
     }
 
     /// The number of confirmed stanzas.
-    #[must_use]
     pub fn confirmed(&self) -> u64 {
         self.confirmed
     }
 
     /// Whether a stanza waits for its confirmation.
-    #[must_use]
     pub fn is_waiting(&self) -> bool {
         self.confirmed < self.needed
     }
 
     /// Whether further stanzas must wait for a confirmation.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         self.requests.len() >= MAX_REQUESTS
     }

@@ -13,7 +13,6 @@ pub const NS_DIALBACK: &str = "jabber:server:dialback";
 pub const NS_DIALBACK_FEATURE: &str = "urn:xmpp:features:dialback";
 
 /// The key with which `pair.local()` proves itself to `pair.remote()` on the stream `stream_id` (XEP-0185 §2).
-#[must_use]
 pub fn key(secret: &[u8], pair: &Pair, stream_id: &str) -> String {
     let hashed = hex(digest(&SHA256, secret).as_ref());
     let message = [pair.remote().as_str(), pair.local().as_str(), stream_id].join(" ");
@@ -21,7 +20,6 @@ pub fn key(secret: &[u8], pair: &Pair, stream_id: &str) -> String {
 }
 
 /// Whether this server has made `claimed` for that stream. The comparison takes constant time.
-#[must_use]
 pub fn is_own_key(secret: &[u8], pair: &Pair, stream_id: &str, claimed: &str) -> bool {
     key(secret, pair, stream_id).as_bytes().ct_eq(claimed.trim().as_bytes()).into()
 }

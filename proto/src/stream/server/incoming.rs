@@ -183,7 +183,6 @@ pub struct IncomingMachine {
 
 impl IncomingMachine {
     /// Creates the machine for a new connection. `seed` must be random, and is only used once.
-    #[must_use]
     pub fn new(limits: IncomingLimits, seed: [u8; 32]) -> Self {
         IncomingMachine {
             limits,
@@ -249,25 +248,21 @@ impl IncomingMachine {
     }
 
     /// Whether the peer has proven at least one pair.
-    #[must_use]
     pub fn is_authenticated(&self) -> bool {
         !self.pairs.is_empty()
     }
 
     /// Whether the peer waits for an acknowledgement, so that [`IncomingInput::Handled`] is needed after each change.
-    #[must_use]
     pub fn awaits_handled(&self) -> bool {
         self.counters.requested.is_some()
     }
 
     /// Whether the stream has ended: [`IncomingAction::Close`] was returned.
-    #[must_use]
     pub fn is_ended(&self) -> bool {
         matches!(self.state, State::Ended(_))
     }
 
     /// The domain that the peer has named in its header. It is not proven.
-    #[must_use]
     pub fn named_remote(&self) -> Option<&DomainPart> {
         self.remote.as_ref()
     }

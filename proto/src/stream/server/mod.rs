@@ -21,25 +21,21 @@ pub struct Pair {
 
 impl Pair {
     /// The pair of these domains.
-    #[must_use]
     pub fn new(local: DomainPart, remote: DomainPart) -> Self {
         Pair { local: local.into(), remote: remote.into() }
     }
 
     /// The pair of the domains of these addresses.
-    #[must_use]
     pub fn of(local: &Jid, remote: &Jid) -> Self {
         Pair::new(local.domain().to_owned(), remote.domain().to_owned())
     }
 
     /// The domain of this server.
-    #[must_use]
     pub fn local(&self) -> &DomainRef {
         self.local.domain()
     }
 
     /// The domain of the other server.
-    #[must_use]
     pub fn remote(&self) -> &DomainRef {
         self.remote.domain()
     }

@@ -183,7 +183,6 @@ pub struct OutgoingMachine {
 
 impl OutgoingMachine {
     /// Creates the machine for a new connection.
-    #[must_use]
     pub fn new(pair: Pair, purpose: Purpose) -> Self {
         OutgoingMachine {
             pair,
@@ -222,7 +221,6 @@ impl OutgoingMachine {
     }
 
     /// The step that the machine waits for, as text for an operator.
-    #[must_use]
     pub fn awaited(&self) -> &'static str {
         match self.state {
             State::Connecting => "the TLS handshake",

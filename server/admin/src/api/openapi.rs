@@ -15,14 +15,12 @@ use crate::operations::{Entry, ErrorKind, SUBJECTS};
 pub(super) const PATH: &str = "/v1/openapi.json";
 
 /// The description in JSON.
-#[must_use]
 pub fn text() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| format!("{:#}\n", document()));
     &TEXT
 }
 
 /// The description.
-#[must_use]
 pub fn document() -> Value {
     let settings = SchemaSettings::draft2020_12().with(|settings| {
         settings.definitions_path = "/components/schemas".into();

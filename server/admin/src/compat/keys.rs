@@ -107,7 +107,6 @@ impl From<ApiKey> for Key {
 }
 
 /// A key, without its secret.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Key")]
 pub struct ScopedKey {
@@ -137,7 +136,6 @@ impl From<ApiKey> for ScopedKey {
 
 impl ScopedKey {
     /// The names of all its scopes, for display.
-    #[must_use]
     pub fn scope_labels(&self) -> Vec<String> {
         list::label_scopes(&self.scopes, &self.implied_scopes)
     }

@@ -74,7 +74,6 @@ impl From<get::User> for User {
 }
 
 /// Get a user
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetBoundUser {
@@ -93,7 +92,6 @@ impl Operation for GetBoundUser {
 }
 
 /// A user.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct BoundUser {
     #[serde(flatten)]
@@ -110,7 +108,6 @@ pub struct BoundUser {
 
 impl BoundUser {
     /// The bindings as labels and texts.
-    #[must_use]
     pub fn binding_facts(&self) -> Vec<(&'static str, String)> {
         let identity = Identity {
             sign_on: self.sign_on.as_ref(),
@@ -122,7 +119,6 @@ impl BoundUser {
 }
 
 /// Get a user
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DescribeUser {
@@ -152,7 +148,6 @@ impl Operation for DescribeUser {
 }
 
 /// A user.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "User")]
 #[non_exhaustive]
@@ -172,13 +167,11 @@ pub struct DescribedUser {
 
 impl DescribedUser {
     /// The link, SCIM's id and the bindings, as labels and texts.
-    #[must_use]
     pub fn facts(&self) -> Vec<(&'static str, String)> {
         self.identity().facts()
     }
 
     /// Whether SCIM has the id with which the account's person has logged in.
-    #[must_use]
     pub fn is_identified(&self) -> bool {
         self.identity().is_identified()
     }
@@ -253,7 +246,6 @@ pub struct UserChange {
 }
 
 /// [`PutUser`] with the holds in its output.
-#[doc(hidden)]
 #[derive(Debug, Deserialize)]
 #[serde(from = "PutUser")]
 pub struct PutHeldUser {
@@ -300,7 +292,6 @@ impl Operation for PutHeldUser {
 }
 
 /// The result of creating or changing a user.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "UserChange")]
 pub struct HeldUserChange {
@@ -360,7 +351,6 @@ impl From<list::ListedUser> for ListedUser {
 }
 
 /// A user in a list.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ListedUser")]
 pub struct FoundUser {
@@ -457,14 +447,12 @@ impl From<ListedDevice> for Device {
 
 impl Device {
     /// Whether it logs in with a device password.
-    #[must_use]
     pub fn is_password(&self) -> bool {
         is_device_password(&self.id)
     }
 }
 
 /// A device.
-#[doc(hidden)]
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Device")]
 pub struct MarkedDevice<T> {

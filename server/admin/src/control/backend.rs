@@ -53,7 +53,6 @@ pub struct NodeAdmin {
 
 impl NodeAdmin {
     /// Creates a backend for `context`. `status` returns the status of the cluster, and `reloader` reads the configuration again.
-    #[must_use]
     pub fn new(context: Arc<NodeContext>, status: StatusSource, reloader: Option<Arc<Reloader>>) -> Self {
         NodeAdmin {
             operations: Operations { node: Arc::clone(&context), status, members: Members::default() },

@@ -22,7 +22,6 @@ use crate::operations::values::Page;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The error if the node's answer belongs to another request.
-#[doc(hidden)]
 pub const OTHER_ANSWER: &str = "the node's response does not match the request";
 
 /// A stream of bytes in both directions: a Unix socket, TCP or TLS.
@@ -33,13 +32,11 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug> Transpor
 /// The node does not know a request.
 #[derive(Debug, thiserror::Error)]
 #[error("the running server is an older release that does not support this command: restart the server")]
-#[doc(hidden)]
 pub struct OlderRelease;
 
 /// The node has responded with a failure, so the connection can still be used.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-#[doc(hidden)]
 pub struct RequestFailed(String);
 
 /// A connection to a running node.
@@ -138,7 +135,6 @@ impl AdminClient {
     }
 
     /// As [`ask`](Self::ask), for a request in JSON and a response of at most `limit` bytes.
-    #[doc(hidden)]
     pub async fn ask_encoded(&mut self, request: Vec<u8>, limit: usize) -> anyhow::Result<Answer> {
         let answer = timeout(ANSWER_TIMEOUT, async {
             line::write(&mut self.stream, request).await?;

@@ -52,13 +52,11 @@ pub enum StoreCopyState {
 
 impl StoreCopy {
     /// Whether the copy will become current without an operator.
-    #[must_use]
     pub fn is_progressing(&self) -> bool {
         matches!(self.state, StoreCopyState::Behind | StoreCopyState::Filling)
     }
 
     /// Whether the node is running, and is known to lack a current copy.
-    #[must_use]
     pub fn is_incomplete(&self) -> bool {
         self.is_progressing() || self.state == StoreCopyState::Stuck
     }
@@ -94,8 +92,6 @@ impl From<ReplicaCopy> for StoreCopy {
 }
 
 /// Whether writes must wait for an incomplete copy. Such a replica votes, so there is a leader, but it cannot commit new entries.
-#[doc(hidden)]
-#[must_use]
 pub fn are_writes_blocked(status: &ClusterStatus, copies: &[StoreCopy]) -> bool {
     let mut working = 0;
     let mut incomplete = 0;
@@ -159,7 +155,6 @@ fn estimate(time: Duration) -> String {
 }
 
 /// A number of bytes in the largest unit that fits.
-#[must_use]
 pub fn size(bytes: u64) -> String {
     let units: [(u64, &str); 4] = [(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
     match units.into_iter().find(|(unit, _)| bytes >= *unit) {

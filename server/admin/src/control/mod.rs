@@ -3,10 +3,8 @@
 mod adapters;
 pub mod backend;
 pub mod bans;
-#[doc(hidden)]
 pub mod check;
 pub mod client;
-#[doc(hidden)]
 pub mod copies;
 pub mod domain_check;
 mod gate;

@@ -21,7 +21,6 @@ pub use althing_transfer::{HostSettings, ImportSettings};
 use super::protocol::Answer;
 
 /// How long a change is repeated if the store does not accept it. This is shorter than the socket's timeout for a request.
-#[doc(hidden)]
 pub const RETRY_PERIOD: Duration = Duration::from_secs(15);
 
 fn check_version(node: &NodeContext, since: u16) -> anyhow::Result<()> {

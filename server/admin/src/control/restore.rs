@@ -24,15 +24,12 @@ use crate::cached_tables::TABLES;
 use crate::operations::Operations;
 
 /// The operation that returns how many bytes of rows a request should have. Like all steps of a restore, it is not in the API.
-#[doc(hidden)]
 pub const GET_PART_BYTES: &str = "get_restore_part_bytes";
 
 /// The operation that returns the node's settings as a backup records them, for a new backup or for a comparison with one.
-#[doc(hidden)]
 pub const GET_SETTINGS: &str = "get_backup_settings";
 
 /// The operation that returns whether the node permanently refuses the backup with this head. Errors on the admin socket have no type.
-#[doc(hidden)]
 pub const IS_REFUSED: &str = "is_restore_refused";
 
 pub(super) fn part_bytes(node: &NodeContext) -> usize {
@@ -44,7 +41,6 @@ pub(super) fn part_bytes(node: &NodeContext) -> usize {
 ///
 /// # Errors
 /// It does not fit. The error says what to change.
-#[doc(hidden)]
 pub fn check_fit(head: &Head, config: &Config) -> anyhow::Result<Step> {
     let Some(step) = LADDER.find(head.format) else {
         bail!(
@@ -144,8 +140,6 @@ pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::R
 }
 
 /// Whether `althing restore --rollback` can replace the store of this server.
-#[doc(hidden)]
-#[must_use]
 pub fn supports_rollback(config: &Config) -> bool {
     !config.cluster.enabled && config.storage.backend == Backend::Embedded
 }

@@ -68,7 +68,6 @@ impl AdminSocket {
     }
 
     /// The socket's file.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -49,7 +49,6 @@ pub struct DatabaseStatus {
 
 impl ClusterStatus {
     /// Whether the node serves and knows a leader of every group that it belongs to.
-    #[must_use]
     pub fn settled(&self) -> bool {
         self.node.standing == Standing::Serving
             && self.database.as_ref().is_none_or(|database| database.problem.is_none())
@@ -57,7 +56,6 @@ impl ClusterStatus {
     }
 
     /// The name of the member with this id.
-    #[must_use]
     pub fn name_of(&self, id: &str) -> Option<&str> {
         self.members.iter().find(|member| member.id == id).map(|member| member.name.as_str())
     }
@@ -123,7 +121,6 @@ pub struct GroupStatus {
 
 impl GroupStatus {
     /// Whether the node is not in the group, for example because it has no copy of the store.
-    #[must_use]
     pub fn is_foreign(&self) -> bool {
         self.last_log.is_none_or(|last| last == 0 && self.voters.is_empty() && self.learners.is_empty())
     }
@@ -182,7 +179,6 @@ pub enum MemberState {
 }
 
 /// The status of a single server.
-#[must_use]
 pub fn single(context: &Arc<NodeContext>) -> StatusSource {
     let context = Arc::clone(context);
     Arc::new(move || {
@@ -217,7 +213,6 @@ pub fn single(context: &Arc<NodeContext>) -> StatusSource {
 }
 
 /// Adds to the status from `source` why the store refuses all clients, if it does.
-#[doc(hidden)]
 pub fn with_store(source: StatusSource, context: &Arc<NodeContext>) -> StatusSource {
     let context = Arc::clone(context);
     Arc::new(move || {

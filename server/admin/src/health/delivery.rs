@@ -305,7 +305,6 @@ fn has_heartbeat(node: &NodeContext) -> bool {
 
 /// The result of a test notification for one destination.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[doc(hidden)]
 pub struct HealthTestResult {
     /// An administrator's address, `health.notify_url` or `health.heartbeat_url`.
     pub destination: String,

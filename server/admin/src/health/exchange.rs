@@ -123,7 +123,6 @@ pub(crate) async fn read(operations: &Operations) -> HealthReport {
 }
 
 /// The other nodes that report that they are serving clients, which includes reaching the database.
-#[doc(hidden)]
 pub async fn serving_peers(node: &NodeContext) -> Vec<NodeId> {
     let replies = ask_peers(node, None, POLL_TIMEOUT).await;
     replies.into_iter().filter(|(_, reply)| reply.health.is_serving).map(|(peer, _)| peer).collect()

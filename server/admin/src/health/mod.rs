@@ -51,6 +51,5 @@ pub(crate) use delivery::send_test;
 pub(crate) use exchange::{SharedState, read};
 pub use exchange::{respond, serving_peers};
 pub use notifier::run;
-#[doc(hidden)]
 pub use older_keys::report_older_keys;
 pub use report::{HealthReport, HealthStatus};

@@ -20,7 +20,6 @@ const REACH: &str =
     "can change people's groups at the identity provider, which fill rooms, and deactivate administrators";
 
 /// Keeps the conditions up to date. Never returns.
-#[doc(hidden)]
 pub async fn report_older_keys(node: Arc<NodeContext>) {
     let round = async || {
         if !node.lease.holds() {

@@ -26,13 +26,11 @@ macro_rules! scopes {
             pub const ALL: &[Scope] = &[$(Scope::$scope),*];
 
             /// The name in keys and errors.
-            #[must_use]
             pub fn name(self) -> &'static str {
                 AnyScope::from(self).name()
             }
 
             /// A description of the scope's permissions.
-            #[must_use]
             pub fn about(self) -> &'static str {
                 AnyScope::from(self).about()
             }
@@ -40,7 +38,6 @@ macro_rules! scopes {
 
         // `Scope` is frozen, so this type also has the scopes that were added later. See `added_scopes.rs`.
         /// A permission granted to an API key.
-        #[doc(hidden)]
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
         #[schemars(rename = "Scope")]
         pub enum AnyScope {
@@ -54,7 +51,6 @@ macro_rules! scopes {
             pub const ALL: &[AnyScope] = &[$(AnyScope::$scope,)* $(AnyScope::$added,)* $(AnyScope::$new,)*];
 
             /// The name in keys and errors.
-            #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
                     $(AnyScope::$scope => $name,)*
@@ -64,7 +60,6 @@ macro_rules! scopes {
             }
 
             /// A description of the scope's permissions.
-            #[must_use]
             pub fn about(self) -> &'static str {
                 match self {
                     $(AnyScope::$scope => $about,)*
@@ -74,7 +69,6 @@ macro_rules! scopes {
             }
 
             /// The frozen scope that a later one needs. A frozen scope is its own base.
-            #[must_use]
             pub fn base(self) -> Scope {
                 match self {
                     $(AnyScope::$scope => Scope::$scope,)*
@@ -84,7 +78,6 @@ macro_rules! scopes {
             }
 
             /// Whether it was split from its base, so that older keys keep it. A new permission must be granted by name.
-            #[must_use]
             pub fn is_split(self) -> bool {
                 [$(AnyScope::$added),*].contains(&self)
             }
@@ -124,13 +117,11 @@ scopes! {
 
 impl AnyScope {
     /// The scope with this name.
-    #[must_use]
     pub fn named(name: &str) -> Option<AnyScope> {
         AnyScope::ALL.iter().copied().find(|scope| scope.name() == name)
     }
 
     /// Whether [`Scope`] lacks it.
-    #[must_use]
     pub fn is_added(self) -> bool {
         self != AnyScope::from(self.base())
     }
@@ -138,13 +129,11 @@ impl AnyScope {
 
 impl Scope {
     /// The scope with this name.
-    #[must_use]
     pub fn named(name: &str) -> Option<Scope> {
         Scope::ALL.iter().copied().find(|scope| scope.name() == name)
     }
 
     /// Whether operations with this scope concern all domains.
-    #[must_use]
     pub fn is_for_whole_server(self) -> bool {
         matches!(self, Scope::All | Scope::ServerRead | Scope::ServerWrite)
     }
@@ -202,7 +191,6 @@ pub struct Caller {
 
 impl Caller {
     /// An operator at the command line, who may do everything.
-    #[must_use]
     pub fn operator() -> Self {
         let name = OPERATOR_NAME.try_with(String::clone).unwrap_or_else(|_| "unknown".to_owned());
         Caller {
@@ -215,7 +203,6 @@ impl Caller {
     }
 
     /// One of `xmpp.admins`, who may do everything.
-    #[must_use]
     pub fn administrator(name: String) -> Self {
         Caller { role: Role::Administrator, name, ..Caller::operator() }
     }
@@ -264,7 +251,6 @@ impl Caller {
     }
 
     /// Whether the caller may act on `domain`, one of `xmpp.domains`.
-    #[must_use]
     pub fn has_domain(&self, domain: &str) -> bool {
         self.domains.is_empty() || self.domains.iter().any(|own| own == domain)
     }

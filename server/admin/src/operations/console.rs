@@ -31,7 +31,6 @@ pub fn new_secret(node: &NodeContext) -> Result<String, Error> {
 }
 
 /// The hash that the store keeps in place of a secret.
-#[must_use]
 pub fn hash_of(secret: &str) -> [u8; 32] {
     let mut hash = [0; 32];
     hash.copy_from_slice(digest(&SHA256, secret.as_bytes()).as_ref());

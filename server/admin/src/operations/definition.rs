@@ -30,7 +30,6 @@ pub trait Operation: DeserializeOwned + JsonSchema + Send + 'static {
     fn run(self, call: &Call<'_>) -> impl Future<Output = Result<Self::Output, Error>> + Send;
 
     /// The name that a console role must list to make this call. A use that more roles may make has a name of its own.
-    #[doc(hidden)]
     fn permission(&self) -> &'static str {
         Self::SPEC.name
     }
@@ -56,7 +55,6 @@ pub enum Method {
 
 impl Method {
     /// The name in a request.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Method::Get => "GET",
@@ -88,43 +86,36 @@ pub struct Spec {
 
 impl Spec {
     /// An operation with [`Method::Get`].
-    #[must_use]
     pub const fn get(name: &'static str, path: &'static str, scope: Scope) -> Self {
         Spec { name, method: Method::Get, path, scope, errors: &[], is_long: false, example: "{}" }
     }
 
     /// An operation with [`Method::Put`].
-    #[must_use]
     pub const fn put(name: &'static str, path: &'static str, scope: Scope) -> Self {
         Spec { method: Method::Put, ..Spec::get(name, path, scope) }
     }
 
     /// An operation with [`Method::Post`].
-    #[must_use]
     pub const fn post(name: &'static str, path: &'static str, scope: Scope) -> Self {
         Spec { method: Method::Post, ..Spec::get(name, path, scope) }
     }
 
     /// An operation with [`Method::Delete`].
-    #[must_use]
     pub const fn delete(name: &'static str, path: &'static str, scope: Scope) -> Self {
         Spec { method: Method::Delete, ..Spec::get(name, path, scope) }
     }
 
     /// Declares errors besides [`ErrorKind::COMMON`].
-    #[must_use]
     pub const fn errors(self, errors: &'static [ErrorKind]) -> Self {
         Spec { errors, ..self }
     }
 
     /// Declares that [`Operation::is_pending`] can be true.
-    #[must_use]
     pub const fn long_running(self) -> Self {
         Spec { is_long: true, ..self }
     }
 
     /// Sets the example input. The default is `{}`.
-    #[must_use]
     pub const fn example(self, example: &'static str) -> Self {
         Spec { example, ..self }
     }
@@ -156,7 +147,6 @@ pub struct Entry {
 
 impl Entry {
     /// The entry of `O`.
-    #[must_use]
     pub const fn of<O: Operation>() -> Self {
         Entry {
             spec: O::SPEC,

@@ -17,19 +17,16 @@ macro_rules! kinds {
             pub const ALL: &[ErrorKind] = &[$(ErrorKind::$kind),*];
 
             /// The name in answers and metrics.
-            #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $(ErrorKind::$kind => $name,)* }
             }
 
             /// The HTTP status.
-            #[must_use]
             pub fn status(self) -> u16 {
                 match self { $(ErrorKind::$kind => $status,)* }
             }
 
             /// What it means.
-            #[must_use]
             pub fn title(self) -> &'static str {
                 match self { $(ErrorKind::$kind => $title,)* }
             }

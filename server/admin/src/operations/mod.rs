@@ -36,7 +36,6 @@ pub mod spam;
 pub mod users;
 pub mod values;
 pub mod webhooks;
-#[doc(hidden)]
 pub mod why;
 
 #[cfg(test)]
@@ -50,19 +49,15 @@ use crate::control::members::Members;
 use crate::control::status::StatusSource;
 
 pub use addresses::{parse_account, parse_address, parse_domain};
-#[doc(hidden)]
 pub use audit::{record_own_action, record_refused_form};
 pub use call::Call;
-#[doc(hidden)]
 pub use caller::AnyScope;
 pub(crate) use caller::OPERATOR_NAME;
 pub use caller::{Caller, Role, Scope};
 pub use definition::{Entry, Method, Operation, Performed, Spec};
 pub(crate) use error::if_found;
 pub use error::{Error, ErrorKind};
-#[doc(hidden)]
 pub use roles::Roles;
-#[doc(hidden)]
 pub use running::{AnyOperation, AnyOutput};
 
 /// The names with which every operation is declared.
@@ -132,7 +127,6 @@ pub(crate) struct CurrentOperations(OnceLock<Weak<Operations>>);
 
 impl Operations {
     /// Lets [`of`](Self::of) find these operations, for as long as the result is kept.
-    #[must_use]
     pub fn publish(self) -> Arc<Self> {
         let operations = Arc::new(self);
         operations.node.state::<CurrentOperations>().0.get_or_init(|| Arc::downgrade(&operations));

@@ -85,14 +85,12 @@ pub struct Roles {
 
 impl Roles {
     /// The role of a session that a link has opened.
-    #[must_use]
     pub fn of_link(is_read_only: bool) -> Self {
         let role = if is_read_only { Auditor } else { Administrator };
         Roles { held: vec![HeldRole { role, domain: None }], explaining: Vec::new(), administered: None }
     }
 
     /// The roles of `user`, who is in `groups` at the provider. Returns `None` if there are none. A bot has none.
-    #[must_use]
     pub fn of_account(node: &NodeContext, user: &BareJid, groups: &[String]) -> Option<Self> {
         let (config, own) = (node.config(), user.domain().as_str());
         let privilege = privilege_of(node, user, groups)?;
@@ -111,13 +109,11 @@ impl Roles {
     }
 
     /// Each role with its domain.
-    #[must_use]
     pub fn held(&self) -> &[HeldRole] {
         &self.held
     }
 
     /// Whether a role has `permission` in `domain`, or for `None`, anywhere.
-    #[must_use]
     pub fn permit(&self, permission: &str, domain: Option<&str>) -> bool {
         let covers = |held: &HeldRole| held.domain.as_deref().zip(domain).is_none_or(|(own, it)| own == it);
         self.held.iter().any(|held| covers(held) && self.allows(held, permission))
@@ -128,7 +124,6 @@ impl Roles {
     }
 
     /// Gives `caller` its rights for one operation. Only the roles with `permission` contribute their domains.
-    #[must_use]
     pub fn restrict(&self, caller: Caller, permission: &str) -> Caller {
         let permitting = self.held.iter().filter(|held| self.allows(held, permission));
         let domains: Option<Vec<String>> = permitting.map(|held| held.domain.clone()).collect();

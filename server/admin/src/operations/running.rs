@@ -42,7 +42,6 @@ impl AnyOperation {
     }
 
     /// Makes the audit record name the role among `roles` that permits the operation.
-    #[must_use]
     pub fn by_holder_of(self, roles: &Roles) -> Self {
         AnyOperation { console_roles: ConsoleRoles::new(roles, self.permission), ..self }
     }
@@ -66,7 +65,6 @@ impl AnyOutput {
 
 impl Operations {
     /// Whether `caller` is refused all changes of `account`, whatever its scopes permit for others.
-    #[doc(hidden)]
     pub async fn is_protected(&self, caller: &Caller, account: &str) -> bool {
         let call =
             Call { node: &self.node, operations: self, caller, method: Method::Put, audit: Record::none() };
@@ -74,7 +72,6 @@ impl Operations {
     }
 
     /// As [`run`](Self::run), for front ends that have code of their own around each operation.
-    #[doc(hidden)]
     pub fn start<'a>(&'a self, caller: &'a Caller, operation: AnyOperation) -> Running<'a> {
         let AnyOperation { spec, is_audited, console_roles, run, .. } = operation;
         Box::pin(async move {

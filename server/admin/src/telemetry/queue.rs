@@ -161,13 +161,11 @@ impl LineQueue {
     }
 
     /// Whether a flush has timed out, and the destination has not caught up since. Another short wait would be useless.
-    #[must_use]
     pub fn is_lagging(&self) -> bool {
         self.0.state.lock().is_lagging
     }
 
     /// The current problems of the destination.
-    #[must_use]
     pub fn status(&self) -> WriteStatus {
         let state = self.0.state.lock();
         WriteStatus {

@@ -71,7 +71,6 @@ section! {
 
 impl Auth {
     /// Whether `peer` is in `shared_addresses`.
-    #[must_use]
     pub fn is_shared_address(&self, peer: std::net::IpAddr) -> bool {
         super::network::contains(&self.shared_addresses, peer)
     }
@@ -106,15 +105,11 @@ section! {
 
 impl Config {
     /// Whether `registration.reserved_names` has this account.
-    #[doc(hidden)]
-    #[must_use]
     pub fn reserves_name(&self, user: &BareJid) -> bool {
         self.is_listed(user, &self.extensions().registration.reserved_names)
     }
 
     /// Whether `auth.blocked_accounts` has this account.
-    #[doc(hidden)]
-    #[must_use]
     pub fn blocks_account(&self, user: &BareJid) -> bool {
         self.is_listed(user, &self.extensions().auth.blocked_accounts)
     }

@@ -240,13 +240,11 @@ impl Sources {
     }
 
     /// Whether the accounts of `domain` come from a source.
-    #[must_use]
     pub fn has(&self, domain: &str) -> bool {
         self.domains().any(|(_, own)| own == domain)
     }
 
     /// Whether a source decides about `user`: its domain has one, and it is not in `local_accounts`.
-    #[must_use]
     pub fn manages(&self, user: &BareJid) -> bool {
         self.has(user.domain().as_str()) && !self.local_accounts.iter().any(|local| local == user.as_str())
     }
@@ -257,7 +255,6 @@ impl Sources {
     }
 
     /// Whether some source can tell which users exist. An issuer of tokens cannot.
-    #[must_use]
     pub fn has_lookups(&self) -> bool {
         !self.ldap.is_empty() || !self.http.is_empty()
     }
@@ -426,8 +423,6 @@ impl JwtSource {
     }
 
     /// Whether its tokens need both `iss` and `aud`. Otherwise only the key and the JID tie a token to this source.
-    #[doc(hidden)]
-    #[must_use]
     pub fn has_issuer_and_audience(&self) -> bool {
         !self.issuer.is_empty() && !self.audience.is_empty()
     }

@@ -39,7 +39,6 @@ section! {
 }
 
 /// `name` as it stands in a certificate: in A-labels and lower case. `None` if it is an IP address, a wildcard, or no name.
-#[must_use]
 pub fn dns_name(name: &str) -> Option<String> {
     let name = idna::domain_to_ascii_strict(name.strip_suffix('.').unwrap_or(name)).ok()?;
     name.parse::<IpAddr>().is_err().then_some(name)
@@ -59,7 +58,6 @@ impl Acme {
 
 impl Config {
     /// Whether the node has a certificate for clients: from a file, or by ACME.
-    #[must_use]
     pub fn has_certificate(&self) -> bool {
         self.acme.enabled || (self.tls.certificate.is_some() && self.tls.key.is_some())
     }
@@ -85,7 +83,6 @@ impl Config {
     }
 
     /// The names that get a certificate each by ACME, in A-labels, the domains first. Empty unless `acme.enabled` is true.
-    #[must_use]
     pub fn acme_names(&self) -> Vec<String> {
         let (acme, mut names) = (&self.acme, Vec::new());
         for name in self.tls_names().iter().filter(|_| acme.enabled).filter_map(|name| dns_name(name)) {

@@ -38,7 +38,6 @@ section! {
 
 impl Backup {
     /// `time` as an offset from midnight. `None` if it is invalid.
-    #[must_use]
     pub fn time_of_day(&self) -> Option<Duration> {
         let parts: Vec<u64> = self.time.split(':').map(|part| part.parse().ok()).collect::<Option<_>>()?;
         let (hour, minute, second) = match parts[..] {
@@ -70,8 +69,6 @@ impl Backup {
 
 impl Config {
     /// Whether `backup.continuous` is set.
-    #[doc(hidden)]
-    #[must_use]
     pub fn has_continuous_backups(&self) -> bool {
         self.extensions().backup.continuous
     }
@@ -85,7 +82,6 @@ impl Config {
 }
 
 /// The text after `s3://`, if `path` names a location in a bucket.
-#[must_use]
 pub fn bucket_address(path: &Path) -> Option<&str> {
     path.to_str()?.strip_prefix("s3://")
 }
@@ -104,7 +100,6 @@ impl AgeRecipients {
         "public keys from age-keygen, either all X25519 (age1...) or all post-quantum (age1pq1...)";
 
     /// `None` if a key is invalid, or the types are mixed.
-    #[must_use]
     #[allow(deprecated, reason = "age-keygen creates X25519 keys by default")]
     pub fn parse(texts: &[String]) -> Option<Self> {
         let is_post_quantum = texts.iter().any(|text| text.starts_with("age1pq1"));

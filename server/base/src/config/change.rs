@@ -59,7 +59,6 @@ impl Config {
     }
 
     /// A number that is the same on all nodes where what can change is the same; 48 bits of a hash.
-    #[must_use]
     pub fn fingerprint(&self) -> u64 {
         let mut table = table(&self.with_stored_blocks(&[]));
         for section in SECTIONS {

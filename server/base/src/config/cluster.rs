@@ -89,44 +89,37 @@ impl InitialNode {
 impl Cluster {
     /// The initial set, in the order of the configuration. Entries that cannot be read are left out; the checks
     /// have refused them.
-    #[must_use]
     pub fn initial_set(&self) -> Vec<InitialNode> {
         self.initial.iter().filter_map(|entry| InitialNode::parse(entry).ok()).collect()
     }
 
     /// Where the others reach the node called `name`: `advertise`, or what the initial set says.
-    #[must_use]
     pub fn advertised(&self, name: &str) -> Option<String> {
         let listed = || self.initial_set().into_iter().find(|node| node.name == name);
         self.advertise.clone().or_else(|| listed().map(|node| node.address))
     }
 
     /// `heartbeat_ms`.
-    #[must_use]
     pub fn heartbeat(&self) -> Duration {
         Duration::from_millis(self.heartbeat_ms)
     }
 
     /// `election_ms`: an election begins 1.5 to 2 times that after the leader was heard last.
-    #[must_use]
     pub fn election(&self) -> Duration {
         Duration::from_millis(self.election_ms)
     }
 
     /// `suspend_ms`, T1 of the lease.
-    #[must_use]
     pub fn suspend(&self) -> Duration {
         Duration::from_millis(self.suspend_ms)
     }
 
     /// `close_ms`, T2 of the lease.
-    #[must_use]
     pub fn close(&self) -> Duration {
         Duration::from_millis(self.close_ms)
     }
 
     /// `down_ms`, T3 of the lease.
-    #[must_use]
     pub fn down(&self) -> Duration {
         Duration::from_millis(self.down_ms)
     }
@@ -136,7 +129,6 @@ const NAME_RULE: &str = "lower-case letters, digits, '-' and '.', at most 63 cha
 
 /// Whether a node of a cluster may be called so: its certificate bears the name as a DNS name (RFC 5280
 /// §4.2.1.6), and DNS makes no difference between cases.
-#[must_use]
 pub fn is_cluster_name(name: &str) -> bool {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     let label = |label: &str| {

@@ -89,7 +89,6 @@ pub struct Privileges {
 
 impl Privileges {
     /// Whether they apply to `domain`.
-    #[must_use]
     pub fn has_domain(&self, domain: &str) -> bool {
         self.domains.iter().any(|own| own == domain)
     }
@@ -113,7 +112,6 @@ impl Described for Vec<External> {
 
 impl Config {
     /// The privileges of the component with this domain, if it is configured.
-    #[must_use]
     pub fn privileges_of(&self, component: &str) -> Option<&Privileges> {
         let external = self.components.external.iter().find(|external| external.domain == component)?;
         Some(&external.privileges)

@@ -83,8 +83,6 @@ impl RoleGrant {
 
 impl Config {
     /// The groups of the provider of `domain` that grant a role.
-    #[doc(hidden)]
-    #[must_use]
     pub fn role_groups(&self, domain: &str) -> Vec<&str> {
         let grants = self.extensions().console.roles.iter();
         let grants = grants.filter(|grant| grant.provider(self) == Some(domain));
@@ -92,15 +90,11 @@ impl Config {
     }
 
     /// The roles that `console.roles` gives to `user`, who is in `groups` at the provider.
-    #[doc(hidden)]
-    #[must_use]
     pub fn console_roles(&self, user: &BareJid, groups: &[String]) -> Vec<HeldRole> {
         self.granted_roles(user, groups, |_| true)
     }
 
     /// Those of [`console_roles`](Self::console_roles) that come with `why = true`.
-    #[doc(hidden)]
-    #[must_use]
     pub fn console_roles_with_why(&self, user: &BareJid, groups: &[String]) -> Vec<HeldRole> {
         self.granted_roles(user, groups, |grant| grant.why)
     }

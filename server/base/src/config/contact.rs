@@ -44,19 +44,16 @@ fn address_of_uri(uri: &str) -> Option<BareJid> {
 
 impl Contact {
     /// The accounts and rooms in all lists.
-    #[doc(hidden)]
     pub fn addresses(&self) -> impl Iterator<Item = BareJid> {
         self.lists().into_iter().flat_map(|(_, uris)| uris).filter_map(|uri| address_of_uri(uri))
     }
 
     /// The accounts and rooms in `abuse`.
-    #[doc(hidden)]
     pub fn abuse_addresses(&self) -> impl Iterator<Item = BareJid> {
         self.abuse.iter().filter_map(|uri| address_of_uri(uri))
     }
 
     /// The lists by the names of XEP-0157 without `-addresses`, those without an entry too.
-    #[must_use]
     pub fn lists(&self) -> [(&'static str, &[String]); 7] {
         [
             ("abuse", &self.abuse),

@@ -9,7 +9,6 @@ const URL_FORM: &str = "a URL such as \"postgresql://USER@HOST/DATABASE\", or a 
 
 impl Storage {
     /// The options of the database; `None` for the other backends.
-    #[must_use]
     pub fn postgres(&self) -> Option<PostgresOptions> {
         let url = self.url.as_ref().filter(|_| self.backend == Backend::Postgres)?;
         Some(PostgresOptions {

@@ -78,7 +78,6 @@ impl EffectiveSettings {
     ];
 
     /// The values as text, in the order of [`NAMES`](Self::NAMES).
-    #[must_use]
     pub fn texts(&self) -> [String; 8] {
         let creators = if self.room_creators == Creators::Users { "users" } else { "admins" };
         [
@@ -161,7 +160,6 @@ pub(super) struct Overrides {
 
 impl Config {
     /// This configuration with the stored values of each domain. [`Config::with_added`] keeps them.
-    #[must_use]
     pub fn with_stored_settings(mut self, stored: BTreeMap<String, OwnSettings>) -> Config {
         let server = self.server_settings();
         let (mut effective, mut offers) = (HashMap::new(), RegistrationOffers::new());
@@ -177,13 +175,11 @@ impl Config {
     }
 
     /// The values of [`Config::with_stored_settings`].
-    #[must_use]
     pub fn stored_settings(&self) -> &BTreeMap<String, OwnSettings> {
         &self.added.overrides.stored
     }
 
     /// The settings of a domain that has no values of its own.
-    #[must_use]
     pub fn server_settings(&self) -> EffectiveSettings {
         EffectiveSettings {
             registration: self.registration.enabled,
@@ -198,7 +194,6 @@ impl Config {
     }
 
     /// The settings for `address`, which is a domain or one of its services. Any other address gets those of the server.
-    #[must_use]
     pub fn settings_of(&self, address: &str) -> EffectiveSettings {
         self.overridden(address).unwrap_or_else(|| self.server_settings())
     }
@@ -212,28 +207,23 @@ impl Config {
     }
 
     /// Whether the settings of the server, or those of any domain, pass `test`.
-    #[must_use]
     pub fn has_domain_with(&self, test: impl Fn(&EffectiveSettings) -> bool) -> bool {
         let mut overridden = self.added.overrides.effective.iter();
         test(&self.server_settings()) || overridden.any(|(domain, own)| test(own) && self.serves(domain))
     }
 
     /// Whether the server federates, but the domain of `address` does not.
-    #[must_use]
     pub fn is_excluded_from_federation(&self, address: &str) -> bool {
         self.federation.enabled && !self.settings_of(address).federation
     }
 
     /// Whether the remote domain of `pair` is not permitted, or the local one is excluded from federation.
-    #[must_use]
-    #[doc(hidden)]
     pub fn forbids_pair(&self, pair: &Pair) -> bool {
         !self.federation.permits(pair.remote().as_str())
             || self.is_excluded_from_federation(pair.local().as_str())
     }
 
     /// Whether a message between these addresses can go into the archive of either.
-    #[must_use]
     pub fn has_archive_for(&self, from: Option<&Jid>, to: Option<&Jid>) -> bool {
         if self.added.overrides.effective.is_empty() {
             return self.archive.enabled;
@@ -243,7 +233,6 @@ impl Config {
     }
 
     /// What streams offer before login, for the domains that have values of their own.
-    #[must_use]
     pub fn registration_offers(&self) -> Arc<RegistrationOffers> {
         let stored = &self.added.overrides.registration;
         if stored.is_empty() && self.offers_of_providers().next().is_some() {

@@ -47,7 +47,6 @@ impl ConfigError {
     }
 
     /// What is wrong, in the order of the sections.
-    #[must_use]
     pub fn problems(&self) -> &[Problem] {
         &self.problems
     }

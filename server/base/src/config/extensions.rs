@@ -177,14 +177,11 @@ impl<'de> Deserialize<'de> for Config {
 
 impl Config {
     /// The keys that have no public field, by section: `config.extensions().restore.wait`.
-    #[doc(hidden)]
-    #[must_use]
     pub fn extensions(&self) -> &Extensions {
         &self.added.extensions
     }
 
     /// As [`extensions`](Self::extensions), for changing them.
-    #[doc(hidden)]
     pub fn extensions_mut(&mut self) -> &mut Extensions {
         &mut self.added.extensions
     }

@@ -102,7 +102,6 @@ fn prepared(text: &str) -> Option<String> {
 
 impl Federation {
     /// The entries of `hosts` for `domain`, or else for its nearest parent that has some.
-    #[must_use]
     pub fn hosts_of(&self, domain: &str) -> Vec<HostEntry> {
         let entries = self.hosts.iter().filter_map(|text| HostEntry::parse(text));
         let mut entries: Vec<HostEntry> = entries.filter(|entry| is_within(domain, &entry.domain)).collect();
@@ -112,19 +111,16 @@ impl Federation {
     }
 
     /// Whether the server of `domain` must present a valid certificate when this one connects to it.
-    #[must_use]
     pub fn requires_certificate(&self, domain: &str) -> bool {
         self.dialback != Some(true) && !self.insecure_domains.iter().any(|listed| is_within(domain, listed))
     }
 
     /// Whether a caller may prove `domain` by dialback. `None` stands for a caller that has not named its domain yet.
-    #[must_use]
     pub fn accepts_dialback(&self, domain: Option<&str>) -> bool {
         self.dialback != Some(false) || domain.is_some_and(|domain| !self.requires_certificate(domain))
     }
 
     /// Tells an operator how to admit `domain` without a valid certificate. It ends with TOML, so it has no full stop.
-    #[must_use]
     pub fn exception_advice(&self, domain: &str) -> String {
         if self.insecure_domains.is_empty() {
             format!("To accept it anyway, add to [federation]: insecure_domains = [\"{domain}\"]")
@@ -135,7 +131,6 @@ impl Federation {
     }
 
     /// Whether `private_targets` contains `address`.
-    #[must_use]
     pub fn permits_private_target(&self, address: IpAddr) -> bool {
         network::contains(&self.private_targets, address)
     }
@@ -178,7 +173,6 @@ impl Federation {
     }
 
     /// Whether `allow` and `block` permit streams to and from `domain`.
-    #[must_use]
     pub fn permits(&self, domain: &str) -> bool {
         let names = |list: &[String]| list.iter().any(|listed| is_within(domain, listed));
         (self.allow.is_empty() || names(&self.allow)) && !names(&self.block)
@@ -192,15 +186,11 @@ impl Config {
     }
 
     /// The entries of `federation.block` that come from the store.
-    #[must_use]
-    #[doc(hidden)]
     pub fn stored_blocks(&self) -> &[String] {
         &self.federation.block[self.configured_blocks()..]
     }
 
     /// This configuration with `domains` in place of its [`stored_blocks`](Self::stored_blocks).
-    #[must_use]
-    #[doc(hidden)]
     pub fn with_stored_blocks(&self, domains: &[String]) -> Config {
         let mut config = self.clone();
         config.federation.block.truncate(self.configured_blocks());
@@ -210,7 +200,6 @@ impl Config {
     }
 
     /// The domains of rooms and publish-subscribe, which other servers have to find and verify. Empty if federation is off.
-    #[must_use]
     pub fn federated_services(&self) -> Vec<String> {
         let is_federated =
             |host: &&String| self.federation.enabled && !self.auth.anonymous_hosts.contains(*host);
@@ -219,7 +208,6 @@ impl Config {
     }
 
     /// Whether `domain` is a domain of this server, of one of its services, or of one of its components.
-    #[must_use]
     pub fn is_own_domain(&self, domain: &str) -> bool {
         self.serves(domain)
             || self.rooms_host(domain).is_some()

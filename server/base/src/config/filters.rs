@@ -135,7 +135,6 @@ pub enum AddressPattern {
 
 impl AddressPattern {
     /// `None` if the text has none of the three forms.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let parent = text.strip_prefix("*.");
         let address = jid::parse(parent.unwrap_or(text)).ok().filter(Jid::is_bare)?.into_bare();

@@ -15,7 +15,6 @@ pub struct Hidden(String);
 
 impl Hidden {
     /// The secret itself: for what it is needed for, never for a log.
-    #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
     }

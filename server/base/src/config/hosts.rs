@@ -47,7 +47,6 @@ impl DomainService {
     }
 
     /// Its address for `domain`, unless another one is chosen.
-    #[must_use]
     pub fn default_address(self, domain: &str) -> String {
         format!("{}{domain}", self.label())
     }
@@ -187,27 +186,23 @@ impl AddedDomains {
 
 impl Config {
     /// Whether `domain` is one of `xmpp.domains`, which include the added ones.
-    #[must_use]
     pub fn serves(&self, domain: &str) -> bool {
         self.configured_domains().iter().any(|served| served == domain)
             || self.added.hosts.contains_key(domain)
     }
 
     /// `xmpp.domains` without the added ones.
-    #[must_use]
     pub fn configured_domains(&self) -> &[String] {
         let domains = &self.xmpp.domains;
         domains.split_at(domains.len().saturating_sub(self.added.appended)).0
     }
 
     /// The settings of `domain`, if it has any of its own.
-    #[must_use]
     pub fn host(&self, domain: &str) -> Option<&Host> {
         self.added.hosts.get(domain).or_else(|| self.xmpp.hosts.iter().find(|host| host.domain == domain))
     }
 
     /// The address of a service of `domain`, even if that service is off.
-    #[must_use]
     pub fn service_address(&self, service: DomainService, domain: &str) -> String {
         self.host(domain).map_or_else(|| service.default_address(domain), |host| host.address(service))
     }
@@ -235,7 +230,6 @@ impl Config {
     }
 
     /// The domain that `address` is, or whose service it is.
-    #[must_use]
     pub fn domain_of<'a>(&'a self, address: &'a str) -> Option<&'a str> {
         let of_service =
             || DomainService::ALL.iter().find_map(|service| self.service_host(*service, address));
@@ -243,8 +237,6 @@ impl Config {
     }
 
     /// The address of the user search service of `domain`, as on Openfire. `None` if there is no such service.
-    #[doc(hidden)]
-    #[must_use]
     pub fn search_service(&self, domain: &str) -> Option<String> {
         let address = format!("{SEARCH_LABEL}{domain}");
         self.search_host(&address).is_some().then_some(address)
@@ -261,7 +253,6 @@ impl Config {
     }
 
     /// Whether the bare address `account` is among the administrators of its own domain.
-    #[must_use]
     pub fn is_domain_admin(&self, account: &str) -> bool {
         let host = account.split_once('@').and_then(|(_, domain)| self.host(domain));
         host.is_some_and(|host| host.admins.iter().any(|admin| admin == account))
@@ -269,7 +260,6 @@ impl Config {
 
     /// Days after which the archived messages of a domain, or of the rooms at an address, are deleted. 0: never. This is also the
     /// answer for an address that is not served, whose retention is not known.
-    #[must_use]
     pub fn retention_days(&self, address: &str) -> u32 {
         let domain =
             self.serves(address).then_some(address).or_else(|| self.owner_of(DomainService::Rooms, address));
@@ -278,13 +268,11 @@ impl Config {
     }
 
     /// [`Archive::sweep_rules`] with [the retention of `address`](Self::retention_days).
-    #[must_use]
     pub fn sweep_rules(&self, address: &str, now: Timestamp) -> SweepRules {
         Archive { retention_days: self.retention_days(address), ..self.archive.clone() }.sweep_rules(now)
     }
 
     /// This configuration as it is in the file.
-    #[must_use]
     pub fn without_added(&self) -> Config {
         let mut config = Config { added: AddedDomains::empty(self.extensions().clone()), ..self.clone() };
         config.xmpp.domains.truncate(self.configured_domains().len());
@@ -294,7 +282,6 @@ impl Config {
 
     /// This configuration with the `stored` domains in place of those that it has, and the ones that do not fit. A stored domain that
     /// is in the file too keeps its addresses and retention, as far as its entry of `xmpp.hosts` leaves them out.
-    #[must_use]
     pub fn with_added(&self, stored: &[StoredDomain]) -> (Config, Vec<RefusedDomain>) {
         let (mut config, mut refused) = (self.without_added(), Vec::new());
         config.added.isolated.clone_from(&self.added.isolated);

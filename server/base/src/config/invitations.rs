@@ -27,7 +27,6 @@ section! {
 
 impl Config {
     /// The URL without a path at which browsers reach the invitations of `domain`. `None` if they cannot.
-    #[must_use]
     pub fn invitation_url(&self, domain: &str) -> Option<String> {
         match &self.invitations.url {
             Some(url) => Some(url.trim_end_matches('/').to_owned()),

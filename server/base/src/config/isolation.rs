@@ -4,7 +4,6 @@ use super::Config;
 
 impl Config {
     /// This configuration with the domains that the store marks as isolated. [`Config::with_added`] keeps them.
-    #[must_use]
     pub fn with_stored_isolation(mut self, mut domains: Vec<String>) -> Config {
         domains.sort();
         self.added.isolated = domains;
@@ -12,26 +11,22 @@ impl Config {
     }
 
     /// The domains of [`Config::with_stored_isolation`], sorted.
-    #[must_use]
     pub fn stored_isolation(&self) -> &[String] {
         &self.added.isolated
     }
 
     /// Whether any domain may be isolated. Without one, this is the whole cost of a check.
-    #[must_use]
     pub fn has_isolation(&self) -> bool {
         !self.added.isolated.is_empty() || self.xmpp.hosts.iter().any(|host| host.isolated == Some(true))
     }
 
     /// Whether `domain` is isolated. A value in `xmpp.hosts` overrides the stored one.
-    #[must_use]
     pub fn is_isolated(&self, domain: &str) -> bool {
         let is_stored = || self.added.isolated.binary_search_by(|name| name.as_str().cmp(domain)).is_ok();
         self.host(domain).and_then(|host| host.isolated).unwrap_or_else(is_stored)
     }
 
     /// The isolated domain that `address` belongs to: as the domain itself, one of its services, or a component below it.
-    #[must_use]
     pub fn isolated_domain_of<'a>(&'a self, address: &'a str) -> Option<&'a str> {
         let above_component = || {
             let mut name = Some(address).filter(|address| self.is_component(address))?;
@@ -44,7 +39,6 @@ impl Config {
     }
 
     /// Whether isolation separates the addresses with these two domain parts.
-    #[must_use]
     pub fn separates(&self, one: &str, other: &str) -> bool {
         // The operator has explicitly given such a component access to the domain.
         let is_privileged = |component: &str, address: &str| {

@@ -114,7 +114,6 @@ section! {
 
 impl Limits {
     /// After how much silence a client is asked whether it is there; `None`: never.
-    #[must_use]
     pub fn client_ping(&self) -> Option<std::time::Duration> {
         (self.client_ping_s > 0).then(|| std::time::Duration::from_secs(self.client_ping_s))
     }

@@ -47,7 +47,6 @@ section! {
 
 impl Listen {
     /// Whether connections from `peer` begin with a header of the PROXY protocol.
-    #[must_use]
     pub fn expects_proxy_header(&self, peer: IpAddr) -> bool {
         super::network::contains(&self.proxy_protocol, peer)
     }
@@ -55,7 +54,6 @@ impl Listen {
 
 impl Config {
     /// Whether the operator has chosen `listen.http`, and with it who may read the metrics.
-    #[must_use]
     pub fn has_chosen_metrics_address(&self) -> bool {
         self.explicit_keys.contains("listen.http") || self.listen.http != Listen::default().http
     }

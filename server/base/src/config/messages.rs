@@ -75,20 +75,17 @@ impl Described for Vec<HostMessages> {
 
 impl Messages {
     /// The durability of acknowledged messages for `account`.
-    #[must_use]
     pub fn durability_for(&self, account: &BareJid) -> Durability {
         self.durability_of(account.domain().as_str())
     }
 
     /// The same for all accounts of a domain.
-    #[must_use]
     pub fn durability_of(&self, domain: &str) -> Durability {
         let host = self.hosts.iter().find(|host| host.domain == domain);
         host.map_or(self.durability, |host| host.durability)
     }
 
     /// Whether an acknowledgement means on one of `domains` at least that a message is in the store.
-    #[must_use]
     pub fn commits_somewhere(&self, domains: &[String]) -> bool {
         domains.iter().any(|domain| self.durability_of(domain) == Durability::Commit)
     }
@@ -223,13 +220,11 @@ section! {
 
 impl Receipts {
     /// How old a message without a receipt may be.
-    #[must_use]
     pub fn validity(&self) -> Duration {
         Duration::from_secs(self.validity_s)
     }
 
     /// After how long it is sent again.
-    #[must_use]
     pub fn repeat(&self) -> Duration {
         Duration::from_secs(self.repeat_s)
     }
@@ -245,7 +240,6 @@ fn days_before(now: Timestamp, days: u32) -> Timestamp {
 
 impl Archive {
     /// The retention rules at `now`.
-    #[must_use]
     pub fn sweep_rules(&self, now: Timestamp) -> SweepRules {
         SweepRules {
             now,
@@ -257,32 +251,27 @@ impl Archive {
 
 impl Offline {
     /// The quota for the offline messages of one user.
-    #[must_use]
     pub fn quota(&self) -> InboxQuota {
         InboxQuota { messages: self.messages, bytes: self.bytes }
     }
 
     /// The parts of the quota that senders can use.
-    #[must_use]
     pub fn shares(&self) -> InboxShares {
         let percent = |value: u32| u8::try_from(value).unwrap_or(100);
         InboxShares { sender: percent(self.sender_percent), strangers: percent(self.strangers_percent) }
     }
 
     /// The days for which every message stays pending.
-    #[must_use]
     pub fn pending_days(&self) -> u32 {
         self.expiry_days.unwrap_or(30)
     }
 
     /// Until when a message waits that came at `now`.
-    #[must_use]
     pub fn expires(&self, now: Timestamp) -> Timestamp {
         now.after(DAY * self.pending_days())
     }
 
     /// Devices that were not seen since are forgotten at `now`.
-    #[must_use]
     pub fn forget(&self, now: Timestamp) -> Timestamp {
         days_before(now, self.device_days)
     }

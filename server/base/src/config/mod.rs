@@ -20,7 +20,6 @@ mod database;
 mod domain_settings;
 mod error;
 mod events;
-#[doc(hidden)]
 pub mod extensions;
 mod federation;
 mod filters;
@@ -37,7 +36,6 @@ mod moderation;
 mod network;
 mod node;
 mod oidc;
-#[doc(hidden)]
 pub mod origin;
 mod properties;
 mod proxy65;
@@ -69,12 +67,9 @@ pub use backup::{AgeRecipients, Backup, bucket_address};
 pub use change::Change;
 pub use cluster::check_address;
 pub use cluster::{Cluster, InitialNode, is_cluster_name};
-#[doc(hidden)]
 pub use commands::Commands;
-#[doc(hidden)]
 pub use compatibility::Compatibility;
 pub use components::{Components, External, LEAST_SECRET, Privileges};
-#[doc(hidden)]
 pub use console::{Console, ConsoleRole, HeldRole, RoleGrant};
 pub use contact::Contact;
 pub use domain_settings::{EffectiveSettings, OwnSettings, SettingError};
@@ -95,25 +90,20 @@ pub use messages::{Archive, ArchiveWhat, Durability, HostMessages, Messages, Off
 pub use moderation::{BlockListAddress, Moderation};
 pub use network::Network;
 pub use node::{Backend, Log, LogFormat, Node, Runtime, Storage, StorageEngine, Xmpp};
-#[doc(hidden)]
 pub use oidc::OidcSource;
 pub use properties::needs_restart;
-#[doc(hidden)]
 pub use properties::{KeyClass, key_class};
 pub use proxy65::Proxy65;
 pub use pubsub::{Creators, Pubsub};
-#[doc(hidden)]
 pub use restore::Restore;
 pub use rooms::Rooms;
 pub use services::{ExternalService, Services};
-#[doc(hidden)]
 pub use sites::Site;
 pub use sources::ENV_PREFIX;
 pub use text::{decode_text, read_pem, read_text};
 pub use upload::Upload;
 pub use validate::Finding;
 pub use web::Web;
-#[doc(hidden)]
 pub use why::Why;
 
 use section::{Key, Section};

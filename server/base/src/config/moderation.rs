@@ -36,7 +36,6 @@ pub struct BlockListAddress {
 
 impl BlockListAddress {
     /// Parses `xmpp:SERVICE?;node=NODE` (XEP-0060, "PubSub URIs").
-    #[must_use]
     pub fn parse(uri: &str) -> Option<Self> {
         let (service, query) = uri.strip_prefix("xmpp:")?.split_once('?')?;
         let node = query.split(';').find_map(|pair| pair.strip_prefix("node="))?;

@@ -107,13 +107,11 @@ section! {
 
 impl Storage {
     /// `cache_mib` in bytes.
-    #[must_use]
     pub fn cache_bytes(&self) -> u64 {
         self.cache_mib.saturating_mul(1024 * 1024)
     }
 
     /// `reserve_mib` in bytes.
-    #[must_use]
     pub fn reserve_bytes(&self) -> u64 {
         self.reserve_mib.saturating_mul(1024 * 1024)
     }

@@ -94,7 +94,6 @@ impl OidcSource {
     }
 
     /// Whether `passwords_until` has been reached.
-    #[must_use]
     pub fn refuses_passwords(&self, now: Timestamp) -> bool {
         self.end_of_passwords().is_some_and(|end| now >= end)
     }
@@ -161,30 +160,22 @@ impl OidcSource {
 
 impl Config {
     /// The OpenID provider of `domain`, if it has one.
-    #[doc(hidden)]
-    #[must_use]
     pub fn oidc(&self, domain: &str) -> Option<&OidcSource> {
         self.extensions().sources.oidc.iter().find(|source| source.domain == domain)
     }
 
     /// The OpenID provider of the domain of `user`, unless the user is in `sources.local_accounts`.
-    #[doc(hidden)]
-    #[must_use]
     pub fn oidc_of(&self, user: &BareJid) -> Option<&OidcSource> {
         let is_local = || self.sources.local_accounts.iter().any(|local| local == user.as_str());
         self.oidc(user.domain().as_str()).filter(|_| !is_local())
     }
 
     /// Whether another system decides who gets an account in `domain`, so that users can neither register nor invite.
-    #[doc(hidden)]
-    #[must_use]
     pub fn has_external_accounts(&self, domain: &str) -> bool {
         (self.sources.has(domain) && !self.has_tokens_beside_passwords(domain)) || self.oidc(domain).is_some()
     }
 
     /// Whether the accounts of `domain` are ordinary ones, to which an issuer's tokens also log in.
-    #[doc(hidden)]
-    #[must_use]
     pub fn has_tokens_beside_passwords(&self, domain: &str) -> bool {
         self.extensions().sources.tokens_beside_passwords.iter().any(|own| own == domain)
     }

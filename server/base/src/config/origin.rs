@@ -3,7 +3,6 @@
 use hyper::Uri;
 
 /// The origin of an HTTP URL without credentials, in a form that can be compared (§6.2).
-#[must_use]
 pub fn origin_of(url: &Uri) -> Option<String> {
     let (scheme, authority) = (url.scheme_str()?, url.authority()?);
     let default_port = match scheme {
@@ -24,14 +23,12 @@ pub fn origin_of(url: &Uri) -> Option<String> {
 }
 
 /// Whether `pattern` is a result of [`origin_of`], except that its host may begin with `*.`.
-#[must_use]
 pub fn is_pattern(pattern: &str) -> bool {
     let example = pattern.replacen("://*.", "://any.", 1);
     example.parse().ok().as_ref().and_then(origin_of) == Some(example)
 }
 
 /// Whether a result of [`origin_of`] matches a pattern. A wildcard stands for one or more labels.
-#[must_use]
 pub fn matches(pattern: &str, origin: &str) -> bool {
     let Some((scheme, suffix)) = pattern.split_once('*') else { return pattern == origin };
     let labels = origin.strip_prefix(scheme).and_then(|rest| rest.strip_suffix(suffix));

@@ -5,7 +5,6 @@ use std::path::Path;
 use super::extensions::properties_of;
 
 /// Whether a key's value travels in a backup.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyClass {
     /// A restriction or policy, which a recovery keeps. Only these values are written to a backup, so a table of this class must not
@@ -75,14 +74,11 @@ fn find(section: &str, key: &str) -> Option<&'static Properties> {
 }
 
 /// The class of a key. `None` if there is no such key.
-#[doc(hidden)]
-#[must_use]
 pub fn key_class(section: &str, key: &str) -> Option<KeyClass> {
     find(section, key).map(|properties| properties.class)
 }
 
 /// Whether a key is read at the start of the node only. For an unknown key, whether its whole section is.
-#[must_use]
 pub fn needs_restart(section: &str, key: &str) -> bool {
     if let Some(properties) = find(section, key) {
         return properties.effect.needs_restart();

@@ -37,13 +37,11 @@ section! {
 
 impl Config {
     /// The domain whose proxy has the address `domain`, if it is one.
-    #[must_use]
     pub fn proxy65_host<'a>(&'a self, domain: &'a str) -> Option<&'a str> {
         self.service_host(DomainService::Proxy, domain).filter(|_| self.proxy65.enabled)
     }
 
     /// The address of the proxy of `host`, if there is one.
-    #[must_use]
     pub fn proxy65_service(&self, host: &str) -> Option<String> {
         let domain = self.service_address(DomainService::Proxy, host);
         self.proxy65_host(&domain).is_some().then_some(domain)

@@ -33,13 +33,11 @@ section! {
 
 impl Config {
     /// The domain whose publish-subscribe service has the address `domain`, if it is one.
-    #[must_use]
     pub fn pubsub_host<'a>(&'a self, domain: &'a str) -> Option<&'a str> {
         self.service_host(DomainService::Pubsub, domain).filter(|_| self.pubsub.service)
     }
 
     /// The address of the publish-subscribe service of `host`, if there is one.
-    #[must_use]
     pub fn pubsub_service(&self, host: &str) -> Option<String> {
         let domain = self.service_address(DomainService::Pubsub, host);
         (self.pubsub_host(&domain) == Some(host)).then_some(domain)

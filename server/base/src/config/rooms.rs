@@ -76,13 +76,11 @@ section! {
 
 impl Config {
     /// The domain whose rooms are at the address `domain`, if it is such an address.
-    #[must_use]
     pub fn rooms_host<'a>(&'a self, domain: &'a str) -> Option<&'a str> {
         self.service_host(DomainService::Rooms, domain).filter(|_| self.rooms.service)
     }
 
     /// The domain of the rooms of `host`, if it has any.
-    #[must_use]
     pub fn rooms_service(&self, host: &str) -> Option<String> {
         let domain = self.service_address(DomainService::Rooms, host);
         (self.rooms_host(&domain) == Some(host)).then_some(domain)

@@ -22,7 +22,6 @@ pub struct Key {
 
 impl Key {
     /// What an operator may write, in words: `whole number from 1 to 100`.
-    #[must_use]
     pub fn allowed(&self) -> String {
         let kind = match self.kind {
             Kind::Flag => "true or false".to_owned(),
@@ -71,13 +70,11 @@ pub enum Kind {
 
 impl Kind {
     /// Whether the value is written as one string in TOML.
-    #[must_use]
     pub fn is_text(self) -> bool {
         matches!(self, Kind::Text | Kind::Path | Kind::Address | Kind::OneOf(_))
     }
 
     /// Whether the value is a list of strings in TOML.
-    #[must_use]
     pub fn is_list(self) -> bool {
         matches!(self, Kind::Texts | Kind::Addresses)
     }
@@ -89,7 +86,6 @@ pub trait Described {
     const KIND: Kind;
 
     /// Makes the relative paths in the value count from `base`. A table that names files must implement it.
-    #[doc(hidden)]
     fn resolve_paths(&mut self, _base: &Path) {}
 }
 

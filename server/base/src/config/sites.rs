@@ -39,13 +39,11 @@ impl Described for Vec<Site> {
 
 impl Site {
     /// Whether `host`, in A-labels and without a port, is a spelling of this site's host.
-    #[must_use]
     pub fn has_host(&self, host: &str) -> bool {
         self.host.eq_ignore_ascii_case(host.strip_suffix('.').unwrap_or(host))
     }
 
     /// Whether an HTTP or WebSocket URL leads to this site's host, on any port.
-    #[must_use]
     pub fn has_url(&self, url: &str) -> bool {
         self.has_name(host_and_port(url).0)
     }
@@ -58,22 +56,16 @@ impl Site {
 
 impl Config {
     /// The entries of `web.sites`.
-    #[doc(hidden)]
-    #[must_use]
     pub fn sites(&self) -> &[Site] {
         &self.extensions().web.sites
     }
 
     /// The site for the host of a request.
-    #[doc(hidden)]
-    #[must_use]
     pub fn site(&self, host: &str) -> Option<&Site> {
         self.sites().iter().find(|site| site.has_host(host))
     }
 
     /// Whether the scripts of `site` run. Its host then serves none of the server's pages.
-    #[doc(hidden)]
-    #[must_use]
     pub fn runs_scripts(&self, site: &Site) -> bool {
         // A domain can be added after the file was validated.
         site.scripts && self.key_that_claims(site).is_none()
@@ -95,15 +87,11 @@ impl Config {
     }
 
     /// The URL of `site`, without a path.
-    #[doc(hidden)]
-    #[must_use]
     pub fn site_url(&self, site: &Site) -> String {
         self.direct_web_url(&site.host).unwrap_or_else(|| format!("https://{}", site.host))
     }
 
     /// The hosts of the sites, if this node needs certificates for them. Without `listen.web_tls`, a proxy has them.
-    #[doc(hidden)]
-    #[must_use]
     pub fn tls_site_hosts(&self) -> Vec<String> {
         if self.listen.web_tls.is_empty() {
             return Vec::new();
@@ -116,7 +104,6 @@ impl Config {
     ///
     /// # Errors
     /// A path is not in UTF-8.
-    #[doc(hidden)]
     pub fn private_paths(&self) -> Result<Vec<(String, PathBuf)>, serde_json::Error> {
         let values = serde_json::to_value(self)?;
         let mut paths = Vec::new();

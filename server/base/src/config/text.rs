@@ -25,7 +25,6 @@ pub fn decode_text(bytes: Vec<u8>) -> io::Result<String> {
 ///
 /// # Errors
 /// As [`read_text`].
-#[doc(hidden)]
 pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
     text::decode_pem(std::fs::read(path)?)
 }

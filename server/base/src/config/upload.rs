@@ -66,7 +66,6 @@ impl Upload {
     pub const MIN_DEFAULT_DAYS: u32 = 30;
 
     /// When a file that is uploaded at `now` expires by an explicit `expiry_days`. `None`: never, or the key is not set.
-    #[must_use]
     pub fn expires(&self, now: Timestamp) -> Option<Timestamp> {
         const DAY: Duration = Duration::from_secs(24 * 60 * 60);
         self.expiry_days.filter(|days| *days > 0).map(|days| now.after(DAY * days))
@@ -76,7 +75,6 @@ impl Upload {
 impl Config {
     /// The days for which a new file of a user of `domain` is kept. 0: until the account is deleted. Any other address, such as
     /// that of a component, gets the value of the server.
-    #[must_use]
     pub fn upload_days(&self, domain: &str) -> u32 {
         let retention =
             if self.serves(domain) { self.retention_days(domain) } else { self.archive.retention_days };
@@ -85,7 +83,6 @@ impl Config {
     }
 
     /// The URL without a path at which clients of `domain` upload files. `None` if they cannot.
-    #[must_use]
     pub fn upload_url(&self, domain: &str) -> Option<String> {
         if !self.upload.enabled {
             return None;
@@ -108,19 +105,16 @@ impl Config {
     }
 
     /// The XMPP address of the upload service of `domain`.
-    #[must_use]
     pub fn upload_address(&self, domain: &str) -> String {
         self.service_address(DomainService::Upload, domain)
     }
 
     /// The domain whose upload service has this XMPP address, if it is one.
-    #[must_use]
     pub fn upload_host<'a>(&'a self, address: &'a str) -> Option<&'a str> {
         self.service_host(DomainService::Upload, address)
     }
 
     /// Why `domain` cannot have an upload service although there may be a URL. `None` if it can.
-    #[must_use]
     pub fn upload_obstacle(&self, domain: &str) -> Option<Finding> {
         let address = self.upload_address(domain);
         let taken = |key| {
@@ -141,13 +135,11 @@ impl Config {
     }
 
     /// Whether the component with this domain gets upload slots.
-    #[must_use]
     pub fn is_uploading_component(&self, domain: &str) -> bool {
         self.components.external.iter().any(|external| external.upload && external.domain == domain)
     }
 
     /// The directory for uploaded files.
-    #[must_use]
     pub fn upload_directory(&self) -> PathBuf {
         self.upload.directory.clone().unwrap_or_else(|| self.node.data_dir.join("uploads"))
     }

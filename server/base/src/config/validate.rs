@@ -22,7 +22,6 @@ pub struct Finding {
 
 impl Finding {
     /// What is wrong with it, in words.
-    #[must_use]
     pub fn what(&self) -> &str {
         &self.what
     }
@@ -46,7 +45,6 @@ impl Config {
     /// Everything wrong with the values; empty when the configuration can be used.
     ///
     /// It reads no files: whether a certificate fits its key is found out when it is loaded.
-    #[must_use]
     pub fn validate(&self) -> Vec<Finding> {
         let mut found = self.out_of_range();
         self.check_node(&mut found);

@@ -14,7 +14,6 @@ const DOWNGRADE: &str = "clients that have used it will suspect a downgrade atta
 impl Config {
     /// The settings that have no effect, or that clients cannot use. They do not stop a node: a part of the service is better
     /// than none, and in a cluster, another node may have the listener that this one lacks.
-    #[must_use]
     pub fn warnings(&self) -> Vec<Finding> {
         let mut found = Vec::new();
         self.warn_about_listeners(&mut found);
@@ -33,7 +32,6 @@ impl Config {
     }
 
     /// Warns of the login methods that clients lose if this configuration replaces `before`.
-    #[must_use]
     pub fn weaker_logins_than(&self, before: &Config) -> Vec<Finding> {
         let mut found = Vec::new();
         let removed = before.auth.mechanisms.iter().filter(|name| !self.auth.mechanisms.contains(name));

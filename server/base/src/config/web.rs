@@ -38,7 +38,6 @@ section! {
 
 impl Web {
     /// Whether `peer` is one of the proxies that are believed.
-    #[must_use]
     pub fn trusts(&self, peer: IpAddr) -> bool {
         network::contains(&self.trusted_proxies, peer)
     }

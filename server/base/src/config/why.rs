@@ -14,7 +14,6 @@ section! {
 
 impl Why {
     /// `retention_s` as a duration.
-    #[must_use]
     pub fn retention(&self) -> Duration {
         Duration::from_secs(self.retention_s)
     }

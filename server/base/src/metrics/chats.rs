@@ -31,7 +31,6 @@ const STAGE_BITS: u32 = 3;
 const TAG_MASK: u64 = 0xffff_ffff_0000_0000;
 
 /// Times the chats of a node. Clones share one state.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct ChatMetrics(Arc<Tables>);
 
@@ -52,7 +51,6 @@ struct Tables {
 }
 
 /// What one stage has done since the node started.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct StageNumbers {
     /// The stage.
@@ -72,7 +70,6 @@ impl ChatMetrics {
     pub const SLOW: Duration = Duration::from_millis(500);
 
     /// Starts to time `stanza` in `stage`, if it is a chat. This continues a timer that was [paused](ChatTimer::pause).
-    #[must_use]
     pub fn begin(&self, stanza: &Stanza, stage: ChatStage) -> ChatTimer {
         let Some(from) = stanza.from().filter(|_| is_chat(stanza)) else { return ChatTimer::default() };
         let tables = &self.0;
@@ -98,7 +95,6 @@ impl ChatMetrics {
     }
 
     /// The numbers of all stages.
-    #[must_use]
     pub fn numbers(&self) -> Vec<StageNumbers> {
         let tables = &self.0;
         let of_stage = |stage: &ChatStage| StageNumbers {
@@ -210,7 +206,6 @@ impl Drop for BacklogEntry {
 }
 
 /// Times one chat. Dropping it records the chat as done. The default times nothing.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct ChatTimer {
     backlog: Option<BacklogEntry>,

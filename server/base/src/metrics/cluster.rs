@@ -50,7 +50,6 @@ impl ClusterMetrics {
     }
 
     /// Counts a read that is sent to the replica of another node.
-    #[doc(hidden)]
     pub fn record_remote_read(&self, kind: &str) {
         self.remote_reads.with_label_values(&[kind]).inc();
     }

@@ -22,7 +22,6 @@ impl FilterMetrics {
     }
 
     /// The counts that are not 0, each with the name `RULE/RESULT`.
-    #[must_use]
     pub fn counts(&self) -> Vec<(String, u64)> {
         let mut counts = Vec::new();
         for series in self.matches.collect().iter().flat_map(|family| family.get_metric()) {

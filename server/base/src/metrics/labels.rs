@@ -404,7 +404,6 @@ Refused = "refused",
 
 impl Listener {
     /// The name of the listener in the log and the metrics.
-    #[must_use]
     pub fn name(self) -> &'static str {
         self.word()
     }
@@ -412,7 +411,6 @@ impl Listener {
 
 impl WebAnswer {
     /// The name of the answer in the log and the metrics.
-    #[must_use]
     pub fn name(self) -> &'static str {
         self.word()
     }

@@ -40,10 +40,8 @@ use althing_proto::stream::error::StreamCondition;
 use althing_proto::time::Timestamp;
 
 pub use acme::AcmeMetrics;
-#[doc(hidden)]
 pub use balance::{BalanceCollector, BalanceReading};
 pub use block_lists::BlockListMetrics;
-#[doc(hidden)]
 pub use chats::{ChatMetrics, ChatTimer, StageNumbers};
 pub use cluster::{ClusterCollector, ClusterMetrics};
 pub use database::DatabaseCollector;
@@ -57,16 +55,13 @@ pub use labels::{
     IncomingEvent, Listener, Login, OwnRequest, ProxyConnection, Pushed, Registration, Rejection, Reload,
     Report, Resumed, Slowed, SourceAnswer, SourceKind, StoreOp, StoreResult, WebAnswer,
 };
-#[doc(hidden)]
 pub use labels::{ChatStage, SiteAnswer};
 use labels::{CounterMatrix, Counters, Gauges, Histograms, Label, Name};
 use module::Modules;
 pub use module::{ModuleMetrics, ModuleNumbers, SAMPLED};
-#[doc(hidden)]
 pub use objectives::ObjectiveTotals;
 pub use operations::OperationMetrics;
 pub use plugins::PluginMetrics;
-#[doc(hidden)]
 pub use process::count_dropped_log_line;
 pub use process::{count_panics, count_unreadable_xml, take_unreadable_xml};
 pub use proxy65::ProxyMetrics;
@@ -160,7 +155,6 @@ metrics! {
         /// Metrics of stored messages.
         pub stored_messages: StoredMessageMetrics,
         /// How long chats wait for the server.
-        #[doc(hidden)]
         pub chats: ChatMetrics,
         components: IntGauge = "althing_components",
         component_handshakes: Counters<Attachment> = "althing_component_handshakes_total",
@@ -231,8 +225,6 @@ impl NodeMetrics {
     }
 
     /// The number of connections that all listeners have accepted so far.
-    #[doc(hidden)]
-    #[must_use]
     pub fn accepted_connections(&self) -> u64 {
         <Listener as labels::Label>::ALL.iter().map(|listener| self.accepted.get(*listener)).sum()
     }
@@ -270,13 +262,11 @@ impl NodeMetrics {
     }
 
     /// Counts an answer to a request for a file of `web.sites`.
-    #[doc(hidden)]
     pub fn site_answer(&self, answer: SiteAnswer) {
         self.site_answers.inc(answer);
     }
 
     /// The gauge for BOSH sessions.
-    #[must_use]
     pub fn bosh_sessions(&self) -> Waiting {
         Waiting(self.bosh_sessions.clone())
     }
@@ -346,7 +336,6 @@ impl NodeMetrics {
     }
 
     /// The number of stanzas of this kind that were read from clients or written to them.
-    #[must_use]
     pub fn stanzas(&self, kind: Kind, direction: Direction) -> u64 {
         self.stanzas.get(direction, kind.into())
     }
@@ -392,7 +381,6 @@ impl NodeMetrics {
     }
 
     /// The gauge for presence that waits because its client is slow.
-    #[must_use]
     pub fn presence_waiting(&self) -> Waiting {
         Waiting(self.presence_waiting.clone())
     }
@@ -403,7 +391,6 @@ impl NodeMetrics {
     }
 
     /// Counts a stranger's stanza for which its recipient had no space.
-    #[doc(hidden)]
     pub fn stranger_overflow(&self) {
         self.stranger_overflows.inc();
     }

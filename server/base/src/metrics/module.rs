@@ -35,7 +35,6 @@ impl Modules {
 
 impl NodeMetrics {
     /// The series of the module `name`. They exist from now on with zero, because a rate needs a zero before the first packet.
-    #[must_use]
     pub fn module(&self, name: &str) -> ModuleMetrics {
         self.modules.of(name)
     }
@@ -110,7 +109,6 @@ impl ModuleMetrics {
     }
 
     /// The numbers of the module since the start.
-    #[must_use]
     pub fn numbers(&self) -> ModuleNumbers {
         self.0.as_ref().map_or_else(ModuleNumbers::default, |series| ModuleNumbers {
             handled: series.handled.get(),

@@ -9,7 +9,6 @@ use super::{BindRefused, Login, NodeMetrics, Slowed, mechanism_labels};
 const QUICK_CHAT_S: f64 = 1.0;
 
 /// Counts since the start of the node.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ObjectiveTotals {
     /// The chats that were timed.
@@ -28,8 +27,6 @@ pub struct ObjectiveTotals {
 
 impl NodeMetrics {
     /// The current counts.
-    #[doc(hidden)]
-    #[must_use]
     pub fn objective_totals(&self) -> ObjectiveTotals {
         let chats = self.chats.snapshot();
         let histogram = chats.get_histogram();

@@ -39,7 +39,6 @@ fn dropped_log_lines() -> Result<&'static IntCounter> {
 }
 
 /// Counts a line that the log has lost, even before the first node exists.
-#[doc(hidden)]
 pub fn count_dropped_log_line() {
     if let Ok(counter) = dropped_log_lines() {
         counter.inc();
@@ -55,8 +54,6 @@ pub fn count_unreadable_xml() {
 }
 
 /// Whether unreadable XML was counted since the last call. Only the health list calls this.
-#[doc(hidden)]
-#[must_use]
 pub fn take_unreadable_xml() -> bool {
     HAS_NEW_UNREADABLE.swap(false, Ordering::Relaxed)
 }

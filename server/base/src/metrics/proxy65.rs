@@ -22,7 +22,6 @@ impl ProxyMetrics {
     }
 
     /// The gauge for active transfers.
-    #[must_use]
     pub fn transfers(&self) -> Waiting {
         Waiting(self.transfers.clone())
     }

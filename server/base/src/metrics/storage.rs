@@ -6,7 +6,6 @@ use super::{NodeMetrics, StoreOp};
 
 impl NodeMetrics {
     /// Counts rows that range scans have read.
-    #[doc(hidden)]
     pub fn count_scanned_rows(&self, rows: u64) {
         self.storage_scanned.inc_by(rows);
     }
@@ -22,7 +21,6 @@ impl NodeMetrics {
     }
 
     /// The size of the store in bytes, as last measured.
-    #[must_use]
     pub fn storage_size_bytes(&self) -> u64 {
         self.storage_size.get().unsigned_abs()
     }

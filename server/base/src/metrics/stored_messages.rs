@@ -34,19 +34,16 @@ impl StoredMessageMetrics {
     }
 
     /// Starts to time a wait before routing. It is recorded when the timer is dropped.
-    #[must_use]
     pub fn time_admission(&self, stage: AdmissionStage) -> Option<HistogramTimer> {
         self.admission.get(stage).map(Histogram::start_timer)
     }
 
     /// The number of times that [`record_wait`](Self::record_wait) has recorded.
-    #[must_use]
     pub fn wait_count(&self) -> u64 {
         self.wait.get_sample_count()
     }
 
     /// The sum of these times, in seconds.
-    #[must_use]
     pub fn wait_seconds(&self) -> f64 {
         self.wait.get_sample_sum()
     }

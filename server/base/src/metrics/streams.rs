@@ -18,19 +18,16 @@ metrics! {
 
 impl StreamMetrics {
     /// The gauge for stanzas that clients have not acknowledged.
-    #[must_use]
     pub fn unacknowledged(&self) -> Waiting {
         Waiting(self.unacknowledged.clone())
     }
 
     /// The gauge for sessions that have no connection and wait to be resumed.
-    #[must_use]
     pub fn detached(&self) -> Waiting {
         Waiting(self.detached.clone())
     }
 
     /// The gauge for connections that this node relays.
-    #[must_use]
     pub fn relayed(&self) -> Waiting {
         Waiting(self.relayed.clone())
     }

@@ -36,7 +36,6 @@ impl ThrottleMetrics {
     }
 
     /// The gauge for binds that wait.
-    #[must_use]
     pub fn binds_waiting(&self) -> Waiting {
         Waiting(self.binds_waiting.clone())
     }

@@ -16,10 +16,8 @@ metrics! {
         /// The memory that this process can use, in bytes; 0 if that is not known.
         pub memory_limit: IntGauge = "althing_memory_limit_bytes",
         /// The time of the newest restorable point, in seconds since 1970; 0 if none is known.
-        #[doc(hidden)]
         pub restorable_point: IntGauge = "althing_backup_restorable_timestamp_seconds",
         /// The age above which that point is overdue, in seconds; 0 without scheduled backups.
-        #[doc(hidden)]
         pub restorable_max_age: IntGauge = "althing_backup_restorable_max_age_seconds",
         connection_limit: IntGauge = "althing_connections_limit",
         connection_ratio: Gauge = "althing_connections_utilization_ratio",
@@ -36,7 +34,6 @@ impl UpkeepMetrics {
     }
 
     /// Sets the limit on client connections, and the share of it that is in use.
-    #[doc(hidden)]
     pub fn set_connection_usage(&self, limit: usize, ratio: f64) {
         self.connection_limit.set(i64::try_from(limit).unwrap_or(i64::MAX));
         self.connection_ratio.set(ratio);

@@ -48,13 +48,11 @@ pub(super) fn is_conversation_namespace(namespace: &str) -> bool {
 }
 
 /// Whether a message to `account` alerts it. Its own messages, from another device, do not.
-#[must_use]
 pub fn is_alert_for(account: &BareJid, message: &Stanza) -> bool {
     is_alert(message.element()) && message.from().is_none_or(|from| from.to_bare() != *account)
 }
 
 /// Whether a message has something new to read or to answer, also inside a room's event for a subscriber.
-#[must_use]
 pub fn is_alert(message: &Element) -> bool {
     has_news(message) || alerting_message_in(message).is_some_and(has_news)
 }
@@ -75,7 +73,6 @@ fn has_news(message: &Element) -> bool {
 
 /// Whether the sender of a stanza is waiting for the user to pick up: a message that proposes a call, or an IQ that initiates a
 /// Jingle session (XEP-0166 §6.2).
-#[must_use]
 pub fn is_call(stanza: &Element) -> bool {
     if stanza.name() != "iq" {
         return CALLS.iter().any(|(name, ns)| stanza.has_child(name, *ns));
@@ -85,7 +82,6 @@ pub fn is_call(stanza: &Element) -> bool {
 }
 
 /// Whether the server cannot read the message (XEP-0380, XEP-0384).
-#[must_use]
 pub fn is_encrypted(message: &Element) -> bool {
     message.has_child("encryption", EXPLICIT_ENCRYPTION) || omemo(message).is_some()
 }

@@ -14,20 +14,16 @@ pub struct Groups(pub Vec<Arc<MemberList>>);
 
 impl Groups {
     /// Differs if the groups or their members differ.
-    #[must_use]
     pub fn version(&self) -> u64 {
         self.0.iter().fold(0, |sum, list| sum.wrapping_add(list.version))
     }
 
     /// Whether `user` is a member of one of the groups.
-    #[must_use]
     pub fn has_member(&self, user: &BareJid) -> bool {
         self.is_shared_with(user) || self.is_visible(user)
     }
 
     /// Whether `user` is a member of a visible group.
-    #[doc(hidden)]
-    #[must_use]
     pub fn is_visible(&self, user: &BareJid) -> bool {
         self.visible().is_some_and(|list| list.members.contains(user))
     }
@@ -45,7 +41,6 @@ impl Groups {
     }
 
     /// The users who are in other groups than they were `before`.
-    #[must_use]
     pub fn changed_members<'a>(&'a self, before: &'a Groups) -> BTreeSet<&'a BareJid> {
         let mut changed = BTreeSet::new();
         for list in &self.0 {
@@ -85,7 +80,6 @@ pub struct Contacts {
 
 impl Contacts {
     /// The other members of the groups of `account`, with subscriptions in both directions.
-    #[must_use]
     pub fn of_groups(account: &BareJid, groups: Groups) -> Self {
         let visible_owner = groups.is_visible(account).then(|| Box::new(account.clone()));
         let mut contacts = Contacts { own: HashMap::new(), groups, visible_owner };
@@ -94,13 +88,11 @@ impl Contacts {
     }
 
     /// The groups.
-    #[must_use]
     pub fn groups(&self) -> &Groups {
         &self.groups
     }
 
     /// The subscription with `contact`.
-    #[must_use]
     pub fn subscription(&self, contact: &BareJid) -> Subscription {
         self.own.get(contact).copied().unwrap_or_else(|| self.given(contact))
     }
@@ -130,15 +122,11 @@ impl Contacts {
     }
 
     /// Whether `user` receives the account's presence through a visible group, and is missing from [`iter`](Self::iter).
-    #[doc(hidden)]
-    #[must_use]
     pub fn is_unlisted_viewer(&self, user: &BareJid) -> bool {
         self.given(user) == Subscription::From && !self.own.contains_key(user)
     }
 
     /// The subscription with `contact` that visible groups give.
-    #[doc(hidden)]
-    #[must_use]
     pub fn given_by_visibility(&self, contact: &BareJid) -> Subscription {
         match &self.visible_owner {
             Some(owner) if !is_domain_peer(owner, contact) => Subscription::None,
@@ -147,7 +135,6 @@ impl Contacts {
     }
 
     /// The contacts whose subscription may be another one than `before`.
-    #[must_use]
     pub fn changed<'a>(&'a self, before: &'a Contacts) -> BTreeSet<&'a BareJid> {
         let mut changed = self.groups.changed_members(&before.groups);
         changed.extend(self.own.keys().chain(before.own.keys()));

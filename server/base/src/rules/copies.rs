@@ -21,14 +21,12 @@ pub struct Copies {
 
 impl Copies {
     /// Copies of the stanza with this number for `count` sessions.
-    #[must_use]
     pub fn new(number: u64, count: usize, is_one_node: bool) -> Arc<Self> {
         let on_one_node = u32::try_from(count).ok().filter(|_| is_one_node).unwrap_or(0);
         Arc::new(Copies { number, on_one_node, remaining: AtomicUsize::new(count) })
     }
 
     /// Records that a copy has failed. Returns `true` if it was the last one, so no session gets the stanza.
-    #[must_use]
     pub fn record_failure(&self) -> bool {
         self.remaining.fetch_sub(1, Ordering::AcqRel) == 1
     }
@@ -47,7 +45,6 @@ pub enum OtherReceivers {
 
 impl OtherReceivers {
     /// The session has ended without the stanza. Returns `true` if no other session has it or will get it.
-    #[must_use]
     pub fn record_failure(&self) -> bool {
         match self {
             OtherReceivers::Alone => true,

@@ -103,7 +103,6 @@ pub enum Rule {
 }
 
 /// Looks up the rule in the table.
-#[must_use]
 pub fn rule(kind: Kind, there: Presence) -> Rule {
     use Presence::{Account, ResourceAbsent, ResourceBound};
 
@@ -137,14 +136,12 @@ pub fn rule(kind: Kind, there: Presence) -> Rule {
 }
 
 /// The highest priority of the available sessions, if it is at least 0.
-#[must_use]
 pub fn top_priority(priorities: impl Iterator<Item = i8>) -> Option<i8> {
     priorities.filter(|priority| *priority >= 0).max()
 }
 
 /// The lowest priority with which an available session receives a stanza under this rule. `None` if the rule delivers to none of
 /// them. `priorities` contains the priorities of the available sessions.
-#[must_use]
 pub fn least_priority(rule: Rule, priorities: impl Iterator<Item = i8>) -> Option<i8> {
     match rule {
         Rule::ToAvailable => Some(i8::MIN),
@@ -168,7 +165,6 @@ impl StoragePolicy {
 }
 
 /// Applies the table above to a stanza.
-#[must_use]
 pub fn policy_of(stanza: &Stanza) -> StoragePolicy {
     let Kind::Message(kind) = stanza.kind() else { return StoragePolicy::NOWHERE };
     let mut policy = match kind {
@@ -193,7 +189,6 @@ pub fn policy_of(stanza: &Stanza) -> StoragePolicy {
 
 /// Whether a message between two users has a chat state (XEP-0085) and nothing that would be stored. If it cannot be delivered,
 /// it is discarded without an error (XEP-0085 §5.8): clients would show the error as a lost message.
-#[must_use]
 pub fn is_chat_state(stanza: &Stanza) -> bool {
     let message = stanza.element();
     matches!(stanza.kind(), Kind::Message(MessageType::Chat | MessageType::Normal))
@@ -203,7 +198,6 @@ pub fn is_chat_state(stanza: &Stanza) -> bool {
 }
 
 /// Whether a message has no content other than delivery receipts (XEP-0184) and chat markers (XEP-0333).
-#[must_use]
 pub fn is_receipt(message: &Element) -> bool {
     let mut content =
         message.children().filter(|child| !matches!(weight(child), ContentKind::None)).peekable();
@@ -213,7 +207,6 @@ pub fn is_receipt(message: &Element) -> bool {
 
 /// Whether a chat room archives a message to all occupants. Any content counts, such as a reaction, because no message stays
 /// pending for absent occupants.
-#[must_use]
 pub fn is_archived_in_room(message: &Element) -> bool {
     let hint = |name| message.has_child(name, ns::HINTS);
     (by_content(message).is_pending || hint("store")) && !hint("no-store") && !hint("no-permanent-store")
@@ -272,7 +265,6 @@ fn weight(child: &Element) -> ContentKind {
 }
 
 /// Whether `jid` is `account` or one of its resources. Does not allocate.
-#[must_use]
 pub fn is_of_account(jid: &Jid, account: &BareJid) -> bool {
     jid.as_str().strip_prefix(account.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

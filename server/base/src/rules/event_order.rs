@@ -34,7 +34,6 @@ pub struct EventOrder {
 
 impl EventOrder {
     /// Whether the client was notified of a later change of the same item or of the whole node.
-    #[must_use]
     pub fn is_outdated(&self, change: &ReportedChange) -> bool {
         self.reported.iter().any(|other| other.overlaps(change) && other.position > change.position)
     }

@@ -38,7 +38,6 @@ impl KnownPresences {
     }
 
     /// Whether the client sees the address as available.
-    #[must_use]
     pub fn contains(&self, hash: u64) -> bool {
         self.hashes.binary_search(&hash).is_ok()
     }
@@ -49,13 +48,11 @@ impl KnownPresences {
     }
 
     /// The number of addresses.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.hashes.len()
     }
 
     /// Whether there are no addresses.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.hashes.is_empty()
     }
@@ -76,7 +73,6 @@ pub struct Lost {
 
 impl Lost {
     /// Hashes the addresses with `keys`, the keys of this node.
-    #[must_use]
     pub fn new(sessions: impl IntoIterator<Item = FullJid>, keys: &RandomState) -> Self {
         let hashed = sessions.into_iter().map(|jid| (keys.hash_one(jid.as_str()), jid));
         Lost { sessions: hashed.collect(), is_crash: false }
@@ -88,7 +84,6 @@ impl Lost {
     }
 
     /// The lost sessions that a client sees as available. Iterates over the smaller of the two sets.
-    #[must_use]
     pub fn seen_by<'a>(&'a self, seen: &KnownPresences) -> Vec<&'a FullJid> {
         if seen.len() < self.sessions.len() {
             return seen.iter().filter_map(|hash| self.sessions.get(&hash)).collect();
@@ -99,7 +94,6 @@ impl Lost {
 }
 
 /// The unavailable presence of a session that can no longer send it itself (RFC 6121 §4.5.2).
-#[must_use]
 pub fn unavailable(from: &FullJid, to: impl Into<Jid>) -> Stanza {
     Stanza::presence(PresenceType::Unavailable, from.clone(), Some(to.into()))
 }

@@ -26,7 +26,6 @@ pub struct MessageText {
 
 impl MessageText {
     /// Reads the first body of a message. Both parts are empty if it has none.
-    #[must_use]
     pub fn of(message: &Element) -> Self {
         let whole = message.get_child("body", ns::CLIENT).map(Element::text).unwrap_or_default();
         let ranges = fallback_ranges(message);
@@ -46,7 +45,6 @@ impl MessageText {
     }
 
     /// The quoted text of a reply, without the `>` that begins each line (XEP-0393 §6.1.3).
-    #[must_use]
     pub fn quote(&self) -> Option<String> {
         let lines = Vec::from_iter(self.fallback.trim().lines().map(without_quote_mark));
         Some(lines.join("\n")).filter(|quote| !quote.is_empty())

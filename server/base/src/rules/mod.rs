@@ -6,20 +6,16 @@ pub mod copies;
 pub mod delivery_rules;
 pub mod event_order;
 pub mod known_presences;
-#[doc(hidden)]
 pub mod message_text;
 pub mod occupant_presence;
 pub mod own_xml;
 pub mod passwords;
 pub mod privacy_rules;
 pub mod published_presence;
-#[doc(hidden)]
 pub mod push;
 pub mod queues;
 pub mod removed_messages;
 pub mod room_events;
 pub mod shared_stanza;
-#[doc(hidden)]
 pub mod subscription_events;
-#[doc(hidden)]
 pub mod wildcard;

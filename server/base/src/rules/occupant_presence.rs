@@ -36,7 +36,6 @@ pub enum OccupantPresence<'a> {
 
 impl<'a> OccupantPresence<'a> {
     /// `None` if the stanza is no presence of an occupant.
-    #[must_use]
     pub fn of(stanza: &'a Stanza) -> Option<Self> {
         let is_available = match stanza.kind() {
             Kind::Presence(PresenceType::Available) => true,
@@ -63,7 +62,6 @@ impl<'a> OccupantPresence<'a> {
     }
 
     /// Whether the stanza is the presence of another occupant than its receiver. Such a presence never ends a session.
-    #[must_use]
     pub fn is_of_other(stanza: &Stanza) -> bool {
         OccupantPresence::of(stanza).is_some_and(|presence| !matches!(presence, OccupantPresence::Own { .. }))
     }

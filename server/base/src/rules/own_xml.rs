@@ -11,7 +11,6 @@ use althing_storage::StorageError;
 use crate::metrics;
 
 /// Parses a stanza that this server has serialized. `None`, after the error is reported, if the bytes are damaged.
-#[must_use]
 #[track_caller]
 pub fn read_stanza(xml: &[u8]) -> Option<Stanza> {
     match Stanza::from_own(xml) {

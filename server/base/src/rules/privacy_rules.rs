@@ -97,7 +97,6 @@ fn form(jid: &Jid) -> u8 {
 impl Rules {
     /// Prepares `list`. Returns `None` if the list has no rules. `roster` contains the groups of the contacts and is only used if
     /// [`needs_roster`] returns `true`.
-    #[must_use]
     pub fn of(list: &List, roster: &[RosterItem], keys: &RandomState) -> Option<Rules> {
         if list.entries.is_empty() && list.items.is_empty() {
             return None;
@@ -164,7 +163,6 @@ impl Rules {
     }
 
     /// Rules that block nobody yet.
-    #[must_use]
     pub fn empty(keys: &RandomState) -> Rules {
         Rules {
             keys: keys.clone(),
@@ -181,7 +179,6 @@ impl Rules {
 
     /// The decision about a stanza of this `kind` to or from `peer`. `subscription` returns the user's subscription with the
     /// peer.
-    #[must_use]
     pub fn decide(&self, peer: &Jid, subscription: impl FnOnce() -> Subscription, kind: Kinds) -> Decision {
         let mut first: Option<RankedRule> = None;
         let mut consider = |ranked: &RankedRules| {
@@ -223,26 +220,22 @@ impl Rules {
     }
 
     /// Whether the list has rules for single resources. Then a check of the bare JID is not sufficient.
-    #[must_use]
     pub fn names_resources(&self) -> bool {
         self.forms & (FULL | DOMAIN_RESOURCE) != 0
     }
 
     /// Whether the rules depend on the roster groups of contacts.
-    #[must_use]
     pub fn by_group(&self) -> bool {
         self.by_group
     }
 
     /// Whether the block list contains the address.
-    #[must_use]
     pub fn shows(&self, jid: &Jid) -> bool {
         let hash = self.hash(jid);
         self.entries.contains(&hash) || self.later.contains(&hash)
     }
 
     /// The number of addresses in the block list.
-    #[must_use]
     pub fn shown(&self) -> usize {
         self.entries.union(&self.later).count()
     }
@@ -290,7 +283,6 @@ fn write_part(hasher: &mut impl Hasher, part: u8, text: &str) {
 }
 
 /// Whether the list has rules for roster groups.
-#[must_use]
 pub fn needs_roster(list: &List) -> bool {
     list.items.iter().any(|item| matches!(item.subject, Subject::Group(_)))
 }

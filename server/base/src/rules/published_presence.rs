@@ -30,7 +30,6 @@ const REBALANCE_INTERVAL: Duration = Duration::from_secs(3_600);
 const REBALANCE_MEMORY: Duration = Duration::from_secs(86_400);
 
 /// What a session carries to its next node once it has been moved as a used one. This type never changes.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rebalanced {
     /// When that last happened.
@@ -54,7 +53,6 @@ pub struct PresenceView {
 
 impl PresenceView {
     /// The presence that the session `jid` broadcast last, for all `contacts` whose subscription permits it.
-    #[must_use]
     pub fn new(jid: FullJid, account: BareJid, presence: Stanza, contacts: Arc<Contacts>) -> Self {
         PresenceView { jid, account, presence, contacts, rules: None, prepared: OnceLock::new() }
     }
@@ -67,26 +65,22 @@ impl PresenceView {
     }
 
     /// The presence, regardless of who may see it.
-    #[must_use]
     pub fn presence(&self) -> &Stanza {
         &self.presence
     }
 
     /// The presence for a user who asks, if this user may see it: a contact with a subscription, or another resource of the
     /// account (RFC 6121 §4.3.2).
-    #[must_use]
     pub fn answer(&self, from: &Jid) -> Option<Stanza> {
         self.may_see(from).then(|| self.prepared().copy_for(from.clone()))
     }
 
     /// As [`PresenceView::answer`], for a user on another node: a standalone XML document without `to`.
-    #[must_use]
     pub fn answer_elsewhere(&self, from: &Jid) -> Option<Vec<u8>> {
         self.may_see(from).then(|| self.presence.to_standalone())
     }
 
     /// Whether `from` may see the presence.
-    #[must_use]
     pub fn may_see(&self, from: &Jid) -> bool {
         let asker = from.to_bare();
         if asker == self.account {
@@ -153,13 +147,11 @@ impl WatchedServers {
     }
 
     /// Whether the session watches no domain.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.lock().is_empty()
     }
 
     /// Whether the session watches the domain.
-    #[must_use]
     pub fn contains(&self, hash: u64) -> bool {
         let hashes = self.0.lock();
         hashes.len() >= Self::MAX_DOMAINS || hashes.binary_search(&hash).is_ok()
@@ -177,19 +169,16 @@ pub struct Interests {
 
 impl PublishedPresence {
     /// The other servers whose loss concerns the session.
-    #[must_use]
     pub fn watched_servers(&self) -> &WatchedServers {
         &self.watched_servers
     }
 
     /// The accounts and rooms on other servers that have got presence of the session without a subscription.
-    #[must_use]
     pub fn addressed(&self) -> &WatchedServers {
         &self.addressed
     }
 
     /// Whether the session is available, and has a subscription with `account` in either direction.
-    #[must_use]
     pub fn has_contact(&self, account: &BareJid) -> bool {
         self.visible
             .read()
@@ -208,7 +197,6 @@ impl PublishedPresence {
     }
 
     /// Whether the client fetches pending messages itself (XEP-0013).
-    #[must_use]
     pub fn fetches(&self) -> bool {
         self.fetches.load(Ordering::Acquire)
     }
@@ -225,7 +213,6 @@ impl PublishedPresence {
     }
 
     /// Whether the session waits to be resumed (XEP-0198).
-    #[must_use]
     pub fn is_detached(&self) -> bool {
         self.detached.load(Ordering::Relaxed)
     }
@@ -236,7 +223,6 @@ impl PublishedPresence {
     }
 
     /// Whether the session is detached and its client has not returned. Only then does it give way to other sessions.
-    #[must_use]
     pub fn is_client_away(&self) -> bool {
         self.is_detached() && !self.resuming.load(Ordering::Relaxed)
     }
@@ -253,21 +239,17 @@ impl PublishedPresence {
 
     /// Whether somebody is using the client: it has sent a message or presence within [`IDLE_AFTER`] and is not declared
     /// inactive. IQs do not count, because they can be keep-alives or automatic answers.
-    #[must_use]
     pub fn is_used(&self, now: Timestamp) -> bool {
         let spoke = Timestamp::from_millis(self.spoke.load(Ordering::Relaxed));
         !self.unwatched.load(Ordering::Relaxed) && now.since(spoke) < IDLE_AFTER
     }
 
     /// Records that the session is moved for balance as a used one.
-    #[doc(hidden)]
     pub fn set_rebalanced(&self, at: Timestamp) {
         self.rebalanced.store(at.as_millis(), Ordering::Relaxed);
     }
 
     /// The last move as a used session, if there was one within a day.
-    #[doc(hidden)]
-    #[must_use]
     pub fn rebalanced(&self, now: Timestamp) -> Option<Rebalanced> {
         let at = Timestamp::from_millis(self.rebalanced.load(Ordering::Relaxed));
         let last_active = Timestamp::from_millis(self.spoke.load(Ordering::Relaxed));
@@ -279,15 +261,11 @@ impl PublishedPresence {
 
     /// Whether balancing treats the session as used. One that it has moved as such stays in that class during pauses, or else it
     /// would move back and forth between replicas and spares.
-    #[doc(hidden)]
-    #[must_use]
     pub fn counts_as_used(&self, now: Timestamp) -> bool {
         self.is_used(now) || self.rebalanced(now).is_some()
     }
 
     /// Whether the hourly limit for clients that are in use permits a move.
-    #[doc(hidden)]
-    #[must_use]
     pub fn may_rebalance(&self, now: Timestamp) -> bool {
         !self.is_used(now) || self.rebalanced(now).is_none_or(|last| now.since(last.at) >= REBALANCE_INTERVAL)
     }
@@ -308,7 +286,6 @@ impl PublishedPresence {
     }
 
     /// What the client wants to be notified of.
-    #[must_use]
     pub fn interests(&self) -> Arc<Interests> {
         Arc::clone(&self.interests.read())
     }
@@ -360,7 +337,6 @@ fn update(presence: &Element) -> Option<&Element> {
 
 /// The available presence as other users get it: with the hash of the avatar, unless the client says that it shows none. Without
 /// an avatar, the presence is returned unchanged and not copied.
-#[must_use]
 pub fn advertise(presence: &Stanza, avatar: &Avatar) -> Stanza {
     let Some(hash) = &avatar.hash else { return presence.clone() };
     let photo = update(presence.element()).and_then(|x| x.get_child("photo", ns::VCARD_UPDATE));
@@ -379,7 +355,6 @@ pub fn advertise(presence: &Stanza, avatar: &Avatar) -> Stanza {
 
 /// The presence that announces a change of the avatar, or `None` if other users would see no difference. `shown` is the presence
 /// that they have.
-#[must_use]
 pub fn changed(own: &Stanza, shown: &Stanza, avatar: &Avatar) -> Option<Stanza> {
     let hash = |presence: &Stanza| {
         let photo = update(presence.element()).and_then(|x| x.get_child("photo", ns::VCARD_UPDATE));
@@ -407,13 +382,11 @@ fn with_photo(presence: &Stanza, hash: &str) -> Stanza {
 }
 
 /// The names of the documents whose heads a session reads when it begins.
-#[must_use]
 pub fn login_documents() -> Vec<String> {
     vec![ns::VCARD.to_owned()]
 }
 
 /// The avatar, from the head of a vCard.
-#[must_use]
 pub fn from_document(vcard: Option<DocumentHead>) -> Avatar {
     vcard.map_or_else(Avatar::default, |head| {
         let hash = String::from_utf8(head.note.to_vec()).ok().filter(|hash| !hash.is_empty());

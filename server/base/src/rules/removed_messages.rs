@@ -12,7 +12,6 @@ use super::own_xml;
 
 /// The stored message `xml` without its content (XEP-0424 §5). Only its addresses, its type and its ids stay, of which an
 /// imported message has one in the archive of `owner`.
-#[must_use]
 pub fn tombstone(xml: &[u8], owner: &BareJid, now: Timestamp) -> Stanza {
     let mark = Element::builder("retracted", ns::RETRACTION).set(name!("stamp"), now.to_xep0082());
     let mut element = Element::builder("message", ns::CLIENT).append(mark).build();

@@ -36,7 +36,6 @@ pub struct Publication {
 
 impl Publication {
     /// Tells all occupants of `room` the number of its last events.
-    #[must_use]
     pub fn position(room: &BareJid, number: u64) -> Self {
         Publication {
             room: room.clone(),
@@ -49,7 +48,6 @@ impl Publication {
     }
 
     /// Whether all occupants are notified.
-    #[must_use]
     pub fn is_for_all(&self) -> bool {
         self.is_repeated || self.events.iter().any(|event| event.receiver().is_none())
     }
@@ -70,7 +68,6 @@ pub struct StoredEvents {
 
 impl StoredEvents {
     /// The events, to be published or applied again.
-    #[must_use]
     pub fn repeated(self, room: &BareJid) -> Publication {
         let (number, previous) = (self.number, self.number.saturating_sub(1));
         let events = self.events;
@@ -103,7 +100,6 @@ pub enum Event {
 
 impl Event {
     /// The only receiver; `None` for a broadcast.
-    #[must_use]
     pub fn receiver(&self) -> Option<&Jid> {
         match self {
             Event::Broadcast { .. } => None,
@@ -112,13 +108,11 @@ impl Event {
     }
 
     /// Whether the event is committed before it is published.
-    #[must_use]
     pub fn is_stored(&self) -> bool {
         !matches!(self, Event::Direct { is_stored: false, .. })
     }
 
     /// The size of its stanzas in bytes.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         let size = |stanza: &SharedStanza| stanza.xml().len();
         match self {
@@ -160,7 +154,6 @@ pub enum Notice {
 
 impl Notice {
     /// The stanzas for the client.
-    #[must_use]
     pub fn stanzas(&self) -> &[SharedStanza] {
         match self {
             Notice::Stanzas(stanzas) | Notice::Entered { stanzas, .. } => stanzas,
@@ -204,25 +197,21 @@ pub struct Occupancy {
 
 impl Occupancy {
     /// A session that has applied the events up to `position`.
-    #[must_use]
     pub fn new(identity: OccupantIdentity, position: u64) -> Self {
         Occupancy { identity, position, is_confirmed: true }
     }
 
     /// The same state for a session that was resumed.
-    #[must_use]
     pub fn moved(self) -> Self {
         Occupancy { is_confirmed: false, ..self }
     }
 
     /// Whether the room sends its events to the session's node.
-    #[must_use]
     pub fn is_confirmed(&self) -> bool {
         self.is_confirmed
     }
 
     /// Whether the session has to read earlier events from the store before it applies `publication`.
-    #[must_use]
     pub fn is_behind(&self, publication: &Publication) -> bool {
         self.position < if self.is_confirmed { publication.required } else { publication.previous }
     }

@@ -22,19 +22,16 @@ struct Forms {
 
 impl SharedStanza {
     /// The stanza as a standalone XML document.
-    #[must_use]
     pub fn xml(&self) -> &Bytes {
         &self.0.xml
     }
 
     /// The stanza; `None` if the bytes from another node or from the store are none.
-    #[must_use]
     pub fn stanza(&self) -> Option<&Stanza> {
         self.parsed().map(Broadcast::stanza)
     }
 
     /// The copy for one receiver.
-    #[must_use]
     pub fn copy_for(&self, to: &Jid) -> Option<Stanza> {
         self.parsed().map(|parsed| parsed.copy_for(to.clone()))
     }

@@ -21,7 +21,6 @@ pub enum Payload {
 
 impl Payload {
     /// The content without a recipient.
-    #[must_use]
     pub fn element(&self) -> &Element {
         match self {
             Payload::Stanza(stanza) => stanza.element(),
@@ -30,7 +29,6 @@ impl Payload {
     }
 
     /// The size of its XML in bytes.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
             Payload::Stanza(stanza) => stanza.to_bytes().len(),
@@ -59,7 +57,6 @@ pub struct NodeEvent {
 
 impl NodeEvent {
     /// The stanza for one subscriber.
-    #[must_use]
     pub fn stanza_for(&self, to: &BareJid) -> Stanza {
         let item = Element::builder("item", ns::PUBSUB_EVENT)
             .set(name!("id"), &self.id)
@@ -87,7 +84,6 @@ pub struct Event {
 #[allow(deprecated, reason = "converts the released type")]
 impl Event {
     /// The stanza for one subscriber.
-    #[must_use]
     pub fn stanza_for(&self, to: &BareJid) -> Stanza {
         let event = NodeEvent {
             room: self.room.clone(),
@@ -106,7 +102,6 @@ fn is_of_room(items: &Element) -> bool {
 }
 
 /// Whether the child of a message is an `<event/>` that has only items of a room's nodes.
-#[must_use]
 pub fn is_event_element(child: &Element) -> bool {
     child.is("event", ns::PUBSUB_EVENT)
         && child.children().next().is_some()
@@ -114,26 +109,22 @@ pub fn is_event_element(child: &Element) -> bool {
 }
 
 /// The `<item/>` of an event.
-#[must_use]
 pub fn item_in(event: &Element) -> Option<&Element> {
     let items = event.get_child("event", ns::PUBSUB_EVENT)?.get_child("items", ns::PUBSUB_EVENT);
     items.filter(|items| is_of_room(items))?.get_child("item", ns::PUBSUB_EVENT)
 }
 
 /// The message in an event.
-#[must_use]
 pub fn message_in(event: &Element) -> Option<&Element> {
     item_in(event)?.get_child("message", ns::CLIENT)
 }
 
 /// As [`message_in`], unless the event is [silent](NodeEvent::is_silent).
-#[must_use]
 pub fn alerting_message_in(event: &Element) -> Option<&Element> {
     message_in(event).filter(|_| !event.has_child("silent", PUSH_HINTS))
 }
 
 /// As [`alerting_message_in`], as a stanza. Anybody can send an event, so the message must come from its sender.
-#[must_use]
 pub fn alerting_stanza_in(event: &Stanza) -> Option<Stanza> {
     let message = Stanza::parse(alerting_message_in(event.element())?.clone()).ok()?;
     (*event.from()? == message.from()?.to_bare()).then_some(message)

@@ -1,7 +1,6 @@
 //! PURE: patterns in which `*` stands for any text, and `?` for one character.
 
 /// Whether `pattern` matches all of `text`. The time is at most proportional to the product of their lengths.
-#[must_use]
 pub fn matches(pattern: &str, text: &str) -> bool {
     let (mut pattern, mut text) = (pattern.chars(), text.chars());
     // The positions after the last `*`. After a mismatch, that `*` takes one more character.

@@ -21,7 +21,6 @@ const MAX_MICROS: u128 = 1 << 58;
 static TIME: LazyLock<SteadyClock> = LazyLock::new(SteadyClock::default);
 
 /// The current time of this process.
-#[must_use]
 pub fn now() -> Timestamp {
     TIME.read()
 }
@@ -32,7 +31,6 @@ pub fn set(offset: Offset) {
 }
 
 /// The offset of the system clock. A clock before 1970 counts as 1970.
-#[must_use]
 pub fn system_offset() -> Offset {
     let measure = || {
         let system = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -43,13 +41,11 @@ pub fn system_offset() -> Offset {
 }
 
 /// The offset of a clock that shows `time` now.
-#[must_use]
 pub fn offset_of(time: Timestamp) -> Offset {
     micros(Duration::from_millis(time.as_millis())) - micros(boot_time())
 }
 
 /// The time that a clock with this offset shows now.
-#[must_use]
 pub fn time_at(offset: Offset) -> Timestamp {
     Timestamp::from_millis(u64::try_from(offset.saturating_add(micros(boot_time())) / 1_000).unwrap_or(0))
 }
@@ -70,7 +66,6 @@ impl Default for SteadyClock {
 
 impl SteadyClock {
     /// Its current time.
-    #[must_use]
     pub fn read(&self) -> Timestamp {
         time_at(self.0.load(Ordering::Relaxed))
     }
@@ -95,7 +90,6 @@ impl Default for Stopwatch {
 
 impl Stopwatch {
     /// The time since the start.
-    #[must_use]
     pub fn elapsed(&self) -> Duration {
         self.0.elapsed()
     }

@@ -19,7 +19,6 @@ pub struct Connections {
 
 impl Connections {
     /// The total number of open connections.
-    #[must_use]
     pub fn open(&self) -> usize {
         self.total.load(Ordering::Relaxed)
     }

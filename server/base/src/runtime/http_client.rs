@@ -118,13 +118,11 @@ fn cause(error: &(dyn std::error::Error + 'static)) -> HttpError {
 }
 
 /// Whether body parsers, validators or web application firewalls use `status` to reject a request for its content.
-#[must_use]
 pub fn may_reject_content(status: StatusCode) -> bool {
     matches!(status.as_u16(), 400 | 403 | 406 | 413 | 422)
 }
 
 /// The delay in `Retry-After` (RFC 9110 §10.2.3). A date counts from the response's `Date`, because clocks differ.
-#[must_use]
 pub fn retry_after(headers: &HeaderMap, now: Timestamp) -> Option<Duration> {
     let date = |value: &HeaderValue| httpdate::parse_http_date(value.to_str().ok()?).ok();
     let value = headers.get(RETRY_AFTER)?;
@@ -136,13 +134,11 @@ pub fn retry_after(headers: &HeaderMap, now: Timestamp) -> Option<Duration> {
 }
 
 /// A body without content.
-#[must_use]
 pub fn empty() -> RequestBody {
     Empty::new().map_err(|never| match never {}).boxed()
 }
 
 /// A body with this content.
-#[must_use]
 pub fn full(content: Bytes) -> RequestBody {
     Full::new(content).map_err(|never| match never {}).boxed()
 }
@@ -303,7 +299,6 @@ impl std::fmt::Debug for HttpClient {
 }
 
 /// A client with HTTP/2 that is created for its first request, on a thread that may wait for the system's CA files.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct LazyHttpClient(tokio::sync::OnceCell<HttpClient>);
 
@@ -332,7 +327,6 @@ impl HttpClient {
     ///
     /// # Errors
     /// As [`new`](Self::new).
-    #[doc(hidden)]
     pub fn with_http2(authority: Option<&Path>) -> io::Result<Self> {
         Self::build(authority, true)
     }
@@ -380,19 +374,16 @@ impl HttpClient {
     }
 
     /// Whether the client trusts any certificate authority. Otherwise, no request over TLS succeeds.
-    #[must_use]
     pub fn has_authorities(&self) -> bool {
         !self.authorities().is_empty()
     }
 
     /// The certificate authorities that the client trusts.
-    #[must_use]
     pub fn authorities(&self) -> &RootCertStore {
         self.authorities.roots()
     }
 
     /// A connector that trusts these authorities.
-    #[must_use]
     pub fn connector(&self) -> TlsConnector {
         TlsConnector::from(Arc::clone(&self.tls))
     }

@@ -65,7 +65,6 @@ impl SigningKey {
     }
 
     /// The public key. For P-256, it is an uncompressed point.
-    #[must_use]
     pub fn public_key(&self) -> &[u8] {
         match &self.0 {
             Pair::P256(pair) => pair.public_key().as_ref(),

@@ -5,7 +5,6 @@ pub mod connections;
 pub mod http_client;
 mod http_gate;
 mod http_proxy;
-#[doc(hidden)]
 pub mod jwt;
 pub mod rate_limit;
 pub mod s3;
@@ -14,6 +13,5 @@ pub mod standard_webhooks;
 pub mod throttle;
 pub mod wait;
 pub mod web_body;
-#[doc(hidden)]
 pub mod web_part;
 pub mod workers;

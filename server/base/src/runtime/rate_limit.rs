@@ -33,20 +33,17 @@ impl Rate {
     const HOUR_NANOS: u128 = 3_600_000_000_000;
 
     /// `tokens` per hour, and `burst` at once.
-    #[must_use]
     pub const fn per_hour(tokens: u32, burst: u32) -> Self {
         let rate = Rate { per_hour: tokens as u64, fill_time: Duration::ZERO };
         Rate { fill_time: rate.time_for(burst as u64), ..rate }
     }
 
     /// `tokens` per second, and those of the time `burst` at once.
-    #[must_use]
     pub const fn per_second(tokens: u64, burst: Duration) -> Self {
         Rate { per_hour: tokens.saturating_mul(3_600), fill_time: burst }
     }
 
     /// The time in which a bucket gains `tokens`.
-    #[must_use]
     pub const fn time_for(self, tokens: u64) -> Duration {
         match (Self::HOUR_NANOS * tokens as u128).checked_div(self.per_hour as u128) {
             Some(nanos) if nanos <= u64::MAX as u128 => Duration::from_nanos(nanos as u64),
@@ -64,19 +61,16 @@ pub struct Bucket {
 
 impl Bucket {
     /// A bucket that has no tokens until `time`.
-    #[must_use]
     pub fn empty_until(rate: Rate, time: Duration) -> Self {
         Bucket { full_at: time + rate.fill_time }
     }
 
     /// Whether a new bucket would behave the same.
-    #[must_use]
     pub fn is_full(self, now: Duration) -> bool {
         self.full_at <= now
     }
 
     /// The number of tokens that can be taken without a delay.
-    #[must_use]
     pub fn available(self, rate: Rate, now: Duration) -> u64 {
         if rate.per_hour == 0 {
             return u64::MAX;
@@ -86,7 +80,6 @@ impl Bucket {
     }
 
     /// The delay that [`take`](Self::take) would return.
-    #[must_use]
     pub fn delay(mut self, rate: Rate, tokens: u64, now: Duration) -> Duration {
         self.take(rate, tokens, now)
     }
@@ -131,7 +124,6 @@ impl<K> Default for Buckets<K> {
 
 impl<K: Hash + Eq> Buckets<K> {
     /// A copy of the bucket of `key`.
-    #[must_use]
     pub fn get(&self, key: &K, rate: Rate) -> Bucket {
         self.buckets.get(key).filter(|_| self.rate == rate).copied().unwrap_or_default()
     }
@@ -213,7 +205,6 @@ impl RateLimit {
 }
 
 /// The network of an address. An IPv6 /64 counts as one address, because a provider usually assigns this much to one customer.
-#[must_use]
 pub fn network(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V6(v6) => match v6.to_ipv4_mapped() {

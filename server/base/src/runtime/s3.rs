@@ -43,7 +43,6 @@ pub async fn error_code_of(answer: Response<Incoming>, deadline: Duration) -> Re
 }
 
 /// An error from a storage provider, or from a proxy in front of it.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct ErrorResponse {
     /// The HTTP status, which can be 200.
@@ -66,7 +65,6 @@ impl ErrorResponse {
     }
 
     /// PURE: extracts the explanation from S3's XML, an HTML page or plain text.
-    #[must_use]
     pub fn parse(status: StatusCode, body: &[u8]) -> Self {
         let body = String::from_utf8_lossy(body);
         // Google puts the reason into `Details`. Elements that are not listed here can contain the session token.
@@ -88,7 +86,6 @@ impl ErrorResponse {
     }
 
     /// The response as text, followed by `advice` if there is any.
-    #[must_use]
     pub fn with_advice(&self, advice: &str) -> String {
         if advice.is_empty() { self.to_string() } else { format!("{self}; {advice}") }
     }
@@ -121,8 +118,6 @@ fn loggable(text: &str) -> String {
 }
 
 /// PURE: parses a response. Servers pad slow responses with white space, and differ in their XML declarations and namespaces.
-#[doc(hidden)]
-#[must_use]
 pub fn parse_xml(body: &[u8]) -> Option<Element> {
     let text = std::str::from_utf8(body).ok()?.trim_start_matches('\u{feff}').trim_start();
     let root = if text.starts_with("<?xml") { text.split_once("?>")?.1.trim_start() } else { text };
@@ -130,27 +125,22 @@ pub fn parse_xml(body: &[u8]) -> Option<Element> {
 }
 
 /// PURE: the text of the first child called `name`, in any namespace.
-#[doc(hidden)]
-#[must_use]
 pub fn child_text(parent: &Element, name: &str) -> Option<String> {
     parent.children().find(|child| child.name() == name).map(Element::text)
 }
 
 /// PURE: the code in the XML that describes an error.
-#[must_use]
 pub fn error_code(body: &str) -> Option<&str> {
     element_text(body, "Code")
         .filter(|code| code.len() <= 64 && code.chars().all(|c| c.is_ascii_alphanumeric()))
 }
 
 /// PURE: the raw text of the first element called `name`.
-#[must_use]
 pub fn element_text<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
     Some(xml.split_once(&format!("<{name}>"))?.1.split_once("</")?.0)
 }
 
 /// PURE: percent-encodes a path segment or a parameter.
-#[must_use]
 pub fn escape(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
@@ -168,7 +158,6 @@ pub struct Location {
 
 impl Location {
     /// PURE: normalizes a URL. `None` if it has no scheme.
-    #[must_use]
     pub fn parse(url: &str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://")?;
         let mut parts = rest.trim_end_matches('/').split('/');
@@ -191,7 +180,6 @@ impl Location {
     }
 
     /// Whether requests use TLS.
-    #[must_use]
     pub fn is_https(&self) -> bool {
         self.scheme == "https"
     }
@@ -222,7 +210,6 @@ pub struct Signer {
 }
 
 /// A request that lists a single key.
-#[doc(hidden)]
 pub struct KeyListing {
     /// The signed URL.
     pub url: String,
@@ -232,7 +219,6 @@ pub struct KeyListing {
 
 impl KeyListing {
     /// PURE: whether the response lists the key. `None` unless it is a complete listing of the expected bucket.
-    #[must_use]
     pub fn has_key(&self, body: &[u8]) -> Option<bool> {
         let page = parse_xml(body).filter(|page| page.name() == "ListBucketResult")?;
         let is_same_bucket = self.bucket.is_none() || child_text(&page, "Name") == self.bucket;
@@ -244,8 +230,6 @@ impl KeyListing {
 impl Signer {
     /// The requests that may list `key`. A location does not show whether its path begins with the bucket's name or is only a
     /// prefix, so there is one request for each reading.
-    #[doc(hidden)]
-    #[must_use]
     pub fn key_listings(&self, key: &str, now: Timestamp) -> Vec<KeyListing> {
         let path = format!("{}/{key}", percent_decode_str(&self.location.path).decode_utf8_lossy());
         let path = path.trim_start_matches('/');
@@ -270,7 +254,6 @@ impl Signer {
     }
 
     /// A URL with which everybody can do `method` with the object `key`, or with the bucket if `key` is empty.
-    #[must_use]
     pub fn sign(
         &self,
         method: &Method,

@@ -13,7 +13,6 @@ const GROUP_PARTS: usize = 2;
 
 /// On whose behalf work is done, as hashes.
 #[derive(Debug, Clone, Copy)]
-#[doc(hidden)]
 pub struct Holder {
     /// The sender.
     pub sender: u64,
@@ -22,7 +21,6 @@ pub struct Holder {
 }
 
 /// A fixed number of permits. Their queue is fair, and has only a few entries of each sender.
-#[doc(hidden)]
 pub struct Shares {
     permits: usize,
     all: Arc<Semaphore>,
@@ -31,21 +29,17 @@ pub struct Shares {
 }
 
 /// The permission for one piece of work.
-#[doc(hidden)]
 pub struct Share {
     _permits: [Option<OwnedSemaphorePermit>; 3],
 }
 
 impl Shares {
     /// Allows this much concurrent work.
-    #[must_use]
-    #[doc(hidden)]
     pub fn new(permits: usize) -> Self {
         Shares { permits, all: Arc::new(Semaphore::new(permits)), holders: Mutex::default() }
     }
 
     /// Waits for a permit. The semaphores are never closed, so there always is one.
-    #[doc(hidden)]
     pub async fn take(&self, Holder { sender, group }: Holder) -> Share {
         let of_sender = self.part_of(sender, SENDER_PARTS).acquire_owned().await.ok();
         let of_group = match group {

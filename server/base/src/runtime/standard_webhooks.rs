@@ -24,7 +24,6 @@ pub struct SigningKey(hmac::Key);
 
 impl SigningKey {
     /// The key with these bytes.
-    #[must_use]
     pub fn new(secret: &[u8]) -> Self {
         SigningKey(hmac::Key::new(hmac::HMAC_SHA256, secret))
     }
@@ -48,7 +47,6 @@ impl SigningKey {
 }
 
 /// A secret in the form that [`SigningKey::parse`] takes.
-#[must_use]
 pub fn secret_text(secret: &[u8]) -> String {
     format!("{PREFIX}{}", STANDARD.encode(secret))
 }

@@ -91,7 +91,6 @@ enum PermitState {
 
 impl BurstThrottle {
     /// The throttle of this thread.
-    #[must_use]
     pub fn here(metrics: &ThrottleMetrics) -> BurstThrottle {
         let queue = HERE.with_borrow(Arc::clone);
         if !std::mem::replace(&mut *queue.served.lock(), true) {

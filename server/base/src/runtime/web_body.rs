@@ -21,7 +21,6 @@ pub const NODE_SEND_BYTES: usize = 128 << 20;
 pub type WebBody = UnsyncBoxBody<Bytes, io::Error>;
 
 /// A body that is in memory.
-#[must_use]
 pub fn whole(bytes: impl Into<Bytes>) -> WebBody {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
@@ -32,7 +31,6 @@ pub struct SendBudget(Arc<Semaphore>);
 
 impl SendBudget {
     /// A budget of this many bytes.
-    #[must_use]
     pub fn new(bytes: usize) -> Self {
         SendBudget(Arc::new(Semaphore::new(bytes)))
     }
@@ -47,14 +45,12 @@ pub struct Reservation {
 
 impl Reservation {
     /// Takes `bytes` from both budgets. `None` if one of them has less.
-    #[must_use]
     pub fn take(connection: &SendBudget, node: &SendBudget, bytes: u32) -> Option<Self> {
         let take = |budget: &SendBudget| Arc::clone(&budget.0).try_acquire_many_owned(bytes).ok();
         Some(Reservation { _of_connection: take(connection)?, _of_node: take(node)? })
     }
 
     /// Ties the reservation to `piece`, so that it ends when the HTTP library has written the piece.
-    #[must_use]
     pub fn attach(self, piece: Bytes) -> Bytes {
         Bytes::from_owner(ReservedPiece { piece, _reservation: self })
     }

@@ -16,7 +16,6 @@ pub enum Selection {
 
 impl Selection {
     /// Evaluates a `GET` or `HEAD` request for a file with this strong entity tag and size, in the order of §13.2.2.
-    #[must_use]
     pub fn of<B>(request: &Request<B>, tag: &str, size: u64) -> Self {
         let headers = request.headers();
         // §5.3: a list may be spread over several lines.

@@ -53,7 +53,6 @@ impl Drop for CountGuard {
 
 impl Workers {
     /// Distributes connections over these threads.
-    #[must_use]
     pub fn new(arbiters: impl IntoIterator<Item = ArbiterHandle>) -> Self {
         let worker = |arbiter| Worker { arbiter, carried: Arc::default(), on_their_way: Arc::default() };
         Workers(arbiters.into_iter().map(worker).collect())

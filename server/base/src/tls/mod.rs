@@ -35,7 +35,6 @@ const ALPN_HTTP: &[u8] = b"http/1.1";
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
 
 /// What a listener speaks after the handshake.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Service {
     /// XMPP with direct TLS.
@@ -164,8 +163,6 @@ impl TlsContext {
     }
 
     /// The configuration for a new connection to `service`.
-    #[doc(hidden)]
-    #[must_use]
     pub fn config(&self, service: Service, groups: Groups) -> Arc<ServerConfig> {
         Arc::clone(match (groups, service) {
             (Groups::Usual, Service::Direct) => &self.usual.direct,
@@ -219,7 +216,6 @@ impl TlsContext {
     }
 
     /// The domains that no certificate covers, and for which none is ordered. Their clients refuse the one that they get.
-    #[must_use]
     pub fn uncovered(&self, domains: &[String]) -> Vec<String> {
         let ordered = self.inputs.acme.as_ref().map_or(&[][..], |acme| &acme.ordered);
         let is_covered = |domain: &str| {
@@ -231,7 +227,6 @@ impl TlsContext {
     }
 
     /// When the first of all certificates expires. Zero if there is only a self-signed one.
-    #[must_use]
     pub fn first_expiry(&self) -> Timestamp {
         let all = self.certificates.others.iter().chain([&self.certificates.default]);
         let real = all.filter(|certificate| certificate.source != Source::SelfSigned);
@@ -239,20 +234,17 @@ impl TlsContext {
     }
 
     /// Whether clients of the first domain get a self-signed certificate, because the authority has issued none yet.
-    #[must_use]
     pub fn is_self_signed(&self) -> bool {
         self.certificates.default.source == Source::SelfSigned
     }
 
     /// From when on the node is not ready. With ACME it stays ready, because a load balancer has to pass on the challenge.
-    #[must_use]
     pub fn ready_until(&self) -> Timestamp {
         if self.inputs.acme.is_some() { Timestamp::from_millis(u64::MAX) } else { self.not_after }
     }
 
     /// Defects that concern only some domains, and so do not stop the node: an entry of `tls.certificates` that is not valid at
     /// `now`, and services whose names other servers miss.
-    #[must_use]
     pub fn warnings(&self, config: &Config, now: Timestamp) -> Vec<String> {
         let mut warnings = Vec::new();
         let files = &self.inputs.files;
@@ -285,7 +277,6 @@ impl TlsContext {
     }
 
     /// Whether `tls.certificate` is valid at `now`, or else ACME replaces it.
-    #[must_use]
     pub fn is_valid(&self, now: Timestamp) -> bool {
         self.inputs.acme.is_some() || (self.not_before..=self.not_after).contains(&now)
     }
@@ -295,7 +286,6 @@ impl TlsContext {
 ///
 /// The exporter value is unique for each connection only in TLS 1.3, or in TLS 1.2 with the extended master secret. The library
 /// does not tell whether the latter was used, so the value is returned for TLS 1.3 only (RFC 9266 §4.2).
-#[must_use]
 pub fn channel_bindings(
     connection: &ServerConnection,
     context: &TlsContext,
@@ -366,13 +356,11 @@ pub struct ServedCertificate(ArcSwapOption<TlsContext>);
 
 impl ServedCertificate {
     /// Serves this certificate.
-    #[must_use]
     pub fn new(tls: Option<Arc<TlsContext>>) -> Self {
         ServedCertificate(ArcSwapOption::new(tls))
     }
 
     /// The current certificate with its TLS configuration, if one is configured.
-    #[must_use]
     pub fn get(&self) -> Option<Arc<TlsContext>> {
         self.0.load_full()
     }
@@ -390,7 +378,6 @@ impl ServedCertificate {
 }
 
 /// Converts a domain to A-labels. Returns it unchanged if this is not possible.
-#[must_use]
 pub fn a_label(domain: &str) -> Cow<'_, str> {
     idna::domain_to_ascii_cow(domain.as_bytes(), idna::AsciiDenyList::EMPTY).unwrap_or(Cow::Borrowed(domain))
 }

@@ -30,7 +30,6 @@ impl AnonymousLogins {
 }
 
 /// Whether `user` is a temporary account of an anonymous login.
-#[must_use]
 pub fn is_anonymous(user: &BareJid) -> bool {
     super::policy::has_guest_name(user)
 }

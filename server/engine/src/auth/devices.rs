@@ -47,7 +47,6 @@ pub enum DeviceState {
 
 impl DeviceState {
     /// The name for people.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             DeviceState::Connected => "connected",
@@ -144,7 +143,6 @@ async fn mark_detached(node: &NodeContext, session: &mut AccountSession) {
 }
 
 /// Lists stored devices, for a server that is not running.
-#[must_use]
 pub fn list_stored(stored: &[TokenDevice], now: Timestamp) -> DeviceList {
     combine(stored, &[], now)
 }

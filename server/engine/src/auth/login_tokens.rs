@@ -36,7 +36,6 @@ const GENERATION: &str = "generation";
 pub const RIGHTS_VERSION: u16 = Feature::Rights.since();
 
 /// Makes a token for `account`, which belongs to `user`. Returns `None` until the node has read the shared secret.
-#[must_use]
 pub fn issue(
     node: &NodeContext,
     user: &BareJid,

@@ -3,16 +3,13 @@
 pub mod anonymous;
 pub mod deleted_names;
 pub mod devices;
-#[doc(hidden)]
 pub mod holds;
 pub mod key_sessions;
 pub mod life_cycle;
 pub mod login_tokens;
-#[doc(hidden)]
 pub mod password_forms;
 pub mod policy;
 pub mod sealed;
-#[doc(hidden)]
 pub mod sign_on;
 pub mod slowdown;
 pub mod sources;
@@ -294,7 +291,6 @@ pub async fn fetch_credentials(
 }
 
 /// Adds single sign-on to the `reply` of [`fetch_credentials`]. Returns the keys of the account's device passwords.
-#[doc(hidden)]
 pub async fn fetch_device_passwords(
     node: &NodeContext,
     user: &BareJid,
@@ -324,8 +320,6 @@ pub async fn fetch_device_passwords(
 }
 
 /// A key that all nodes share, and that differs for each `purpose`. Returns `None` until the node has read the shared secret.
-#[doc(hidden)]
-#[must_use]
 pub fn signing_key(node: &NodeContext, purpose: &str) -> Option<hmac::Key> {
     let shared = hmac::Key::new(hmac::HMAC_SHA256, node.stream_secret.get()?);
     Some(hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&shared, purpose.as_bytes()).as_ref()))

@@ -22,13 +22,11 @@ const RESULT_LIFETIME: Duration = Duration::from_secs(30 * 60);
 const MAX_TEXT_CHARS: usize = 250;
 
 /// Whether the response will be an entry in a browser's history. Scripts and other programs have none, and get the result directly.
-#[must_use]
 pub fn is_navigation(headers: &HeaderMap) -> bool {
     headers.get_all(ACCEPT).iter().any(|line| line.to_str().is_ok_and(|line| line.contains("text/html")))
 }
 
 /// The beginning of a text that a result is to carry.
-#[must_use]
 pub fn shortened(text: &str) -> String {
     text.chars().take(MAX_TEXT_CHARS).collect()
 }

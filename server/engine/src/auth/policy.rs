@@ -130,7 +130,6 @@ impl Rule {
 
 /// Whether the account of `user`, which may be a session's address, has `ability`. Settings can restrict it further, and the
 /// caller checks that the address is one of this server.
-#[must_use]
 pub fn allows(node: &NodeContext, user: &Jid, ability: Ability) -> bool {
     if matches!(ability, Ability::LogIn | Ability::UseConsole)
         && node.config().blocks_account(&user.to_bare())
@@ -192,13 +191,11 @@ pub struct Privilege {
 
 impl Privilege {
     /// Whether the account administers the server or its own domain.
-    #[must_use]
     pub fn is_administrator(self) -> bool {
         self.administers_server || self.administers_domain
     }
 
     /// Whether it includes more than the administrators of the account's domain may give away.
-    #[must_use]
     pub fn exceeds_domain(self) -> bool {
         self.administers_server || self.reads_reports || self.has_role
     }
@@ -207,7 +204,6 @@ impl Privilege {
 /// The privilege of `user`, who is in `groups` at the provider. Returns `None` for an ordinary account.
 ///
 /// This describes the account, whatever its sessions have logged in with. [`NodeContext::is_admin`] checks the sender of a request.
-#[must_use]
 pub fn privilege_of(node: &NodeContext, user: &BareJid, groups: &[String]) -> Option<Privilege> {
     let config = node.config();
     let privilege = Privilege {
@@ -220,7 +216,6 @@ pub fn privilege_of(node: &NodeContext, user: &BareJid, groups: &[String]) -> Op
 }
 
 /// The accounts that receive abuse reports: those of this server in `contact.abuse`, or else the administrators.
-#[must_use]
 pub fn report_readers(node: &NodeContext) -> BTreeSet<BareJid> {
     let config = node.config();
     let named: BTreeSet<BareJid> =

@@ -63,14 +63,12 @@ pub struct Attempt<'a> {
 
 impl<'a> Attempt<'a> {
     /// Begins an attempt. `time_left` is the rest of `limits.login_timeout_s`.
-    #[must_use]
     pub fn new(node: &'a NodeContext, user: &'a BareJid, peer: IpAddr, time_left: Duration) -> Self {
         let (began, is_shared) = (Instant::now(), node.config().auth.is_shared_address(peer));
         Attempt { node, user, peer, is_shared, began, latest: began + time_left.saturating_sub(BIND_MARGIN) }
     }
 
     /// Begins an attempt that an application makes for a user whose address is not known. It is refused instead of delayed.
-    #[must_use]
     pub fn of_application(node: &'a NodeContext, user: &'a BareJid) -> Self {
         Attempt { is_shared: true, ..Attempt::new(node, user, Ipv4Addr::UNSPECIFIED.into(), Duration::ZERO) }
     }

@@ -35,7 +35,6 @@ const REFUSED: SaslCondition = SaslCondition::CredentialsExpired;
 
 /// Whether users of `domain` get tokens. A web service or a token issuer does not show that a password has changed, so it has to
 /// decide each login.
-#[must_use]
 pub fn is_offered(config: &Config, domain: &str) -> bool {
     let has_basis = !config.sources.has(domain)
         || config.oidc(domain).is_some()
@@ -93,7 +92,6 @@ pub async fn issue(
 }
 
 /// As [`issue`], for a token that expires after `max_lifetime` at the latest.
-#[doc(hidden)]
 pub async fn issue_limited(
     node: &NodeContext,
     user: &BareJid,
@@ -121,7 +119,6 @@ pub async fn check(node: &NodeContext, login: TokenLogin) -> TokenCheck {
 }
 
 /// As [`check`]. Also returns the device that the session belongs to, which is the device password if the token stands in for one.
-#[doc(hidden)]
 pub async fn check_device(node: &NodeContext, login: TokenLogin) -> (TokenCheck, DeviceId) {
     let agent = login.agent.id;
     let unknown = |condition| (TokenCheck { verdict: Err(condition), is_known: false, grant: None }, agent);

@@ -176,7 +176,6 @@ pub struct End(pub EndReason);
 
 impl SessionHandle {
     /// The handle of a session whose actor belongs to the caller.
-    #[must_use]
     pub fn new(
         start: SessionStart,
         actor: impl SessionActor + 'static,

@@ -22,7 +22,6 @@ impl Activity {
     }
 
     /// How many pieces of work are unfinished.
-    #[must_use]
     pub fn count(&self) -> usize {
         Arc::strong_count(&self.0) - 1
     }

@@ -56,20 +56,17 @@ impl fmt::Debug for Queue {
 
 impl Queue {
     /// An empty queue of the module called `name`.
-    #[must_use]
     pub fn new(name: &'static str, capacity: Capacity, counts: ModuleMetrics) -> Self {
         let schedule = Mutex::new(Schedule::new(capacity.jobs, capacity.workers));
         Queue { name, schedule, counts }
     }
 
     /// The number of jobs.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.schedule.lock().held()
     }
 
     /// Whether there are no jobs.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -92,7 +89,6 @@ impl fmt::Debug for Job {
 
 impl Job {
     /// A job for `queue`, the queue of the module that starts it.
-    #[must_use]
     pub fn new(queue: Arc<Queue>, packet: Packet, future: BoxFuture<'static, Effects>) -> Self {
         Job { queue, packet, future, permit: None }
     }
@@ -105,13 +101,11 @@ impl Job {
     }
 
     /// The packet on whose behalf the job runs.
-    #[must_use]
     pub fn packet(&self) -> &Packet {
         &self.packet
     }
 
     /// The same job for a session that has ended: it returns only the effects that are still necessary.
-    #[must_use]
     pub fn effects_after_close(mut self, jid: &FullJid) -> Self {
         let jid = jid.clone();
         self.future = Box::pin(self.future.map(move |effects| effects_after_close(effects, &jid)));
@@ -190,7 +184,6 @@ pub struct Schedule<J> {
 
 impl<J> Schedule<J> {
     /// A schedule for at most `bound` jobs, of which `workers` run at the same time.
-    #[must_use]
     pub fn new(bound: usize, workers: usize) -> Self {
         Schedule {
             bound,
@@ -205,13 +198,11 @@ impl<J> Schedule<J> {
     }
 
     /// The number of jobs that are waiting, running, or returning their effects.
-    #[must_use]
     pub fn held(&self) -> usize {
         self.held
     }
 
     /// Whether half of the jobs that fit are there.
-    #[must_use]
     pub fn is_half_full(&self) -> bool {
         self.held * 2 >= self.bound
     }

@@ -11,7 +11,6 @@ pub struct Bound(Arc<AtomicUsize>);
 
 impl Bound {
     /// The current value.
-    #[must_use]
     pub fn get(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
@@ -42,7 +41,6 @@ pub struct Bounds {
 
 impl Bounds {
     /// The limits of a configuration.
-    #[must_use]
     pub fn new(limits: &Limits) -> Self {
         Bounds {
             outbox_bytes: limits.outbox_bytes.into(),

@@ -77,7 +77,6 @@ enum Restore {
 
 /// Whether a login that began at `began` may have used the tables from before a restore. Its client could have been offered a
 /// mechanism for which its account has no keys, or be banned.
-#[must_use]
 pub fn predates_restore(node: &NodeContext, began: Instant) -> bool {
     match *node.state::<TableStates>().restore.borrow() {
         Restore::None => false,
@@ -88,7 +87,6 @@ pub fn predates_restore(node: &NodeContext, began: Instant) -> bool {
 
 impl CachedTable {
     /// A table without the optional properties.
-    #[must_use]
     pub const fn new(name: &'static str, feature: Feature, interval: Duration, load: Load) -> Self {
         CachedTable {
             name,
@@ -113,7 +111,6 @@ impl CachedTable {
     }
 
     /// Whether the table has been loaded since [`mark_unknown`](Self::mark_unknown).
-    #[must_use]
     pub fn is_known(&self, node: &NodeContext) -> bool {
         !*self.state(node).is_unknown.borrow()
     }

@@ -22,27 +22,23 @@ pub struct Capabilities {
 
 impl Capabilities {
     /// Computes the hashes of `info`.
-    #[must_use]
     pub fn of(info: Info) -> Self {
         Capabilities { verification: info.verification(), hash: info.capability_hash(), info }
     }
 
     /// Whether `node` is the node of this information in XEP-0115 (§6.2).
-    #[must_use]
     pub fn is_verification_node(&self, node: &str) -> bool {
         let ver = node.strip_prefix(SOFTWARE).and_then(|rest| rest.strip_prefix('#'));
         ver.is_some_and(|ver| ver == self.verification)
     }
 
     /// Whether `node` is the node of this information in XEP-0390 (§4.3).
-    #[must_use]
     pub fn is_hash_node(&self, node: &str) -> bool {
         let rest = node.strip_prefix(ns::ECAPS2).and_then(|rest| rest.strip_prefix('#'));
         rest.and_then(|rest| rest.strip_prefix("sha-256.")).is_some_and(|hash| hash == self.hash)
     }
 
     /// Returns the stream features that contain the hashes (XEP-0115 §6.3, XEP-0390 §5.2).
-    #[must_use]
     pub fn stream_features(&self) -> [Element; 2] {
         let caps = Element::builder("c", ns::CAPS)
             .set(name!("hash"), "sha-1")

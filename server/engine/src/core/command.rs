@@ -94,7 +94,6 @@ pub enum NoteKind {
 
 impl NoteKind {
     /// The value of the attribute `type`.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             NoteKind::Info => "info",
@@ -106,25 +105,21 @@ impl NoteKind {
 
 impl Step {
     /// Asks with the last form of the command.
-    #[must_use]
     pub fn ask(form: Form) -> Step {
         Step::Ask { form, last: true }
     }
 
     /// The command is complete, without a result.
-    #[must_use]
     pub fn done() -> Step {
         Step::Done { payload: Vec::new(), notes: Vec::new() }
     }
 
     /// The command is complete, with a result.
-    #[must_use]
     pub fn done_with(form: Form) -> Step {
         Step::Done { payload: vec![form.to_element()], notes: Vec::new() }
     }
 
     /// Adds a note, if the command is complete.
-    #[must_use]
     pub fn note(mut self, kind: NoteKind, text: impl Into<String>) -> Step {
         if let Step::Done { notes, .. } = &mut self {
             notes.push((kind, text.into()));

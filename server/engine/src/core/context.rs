@@ -100,7 +100,6 @@ pub struct NodeContext {
 
 impl NodeContext {
     /// The current configuration. A reload can replace it at any time, so keep the result for one operation only.
-    #[must_use]
     pub fn config(&self) -> Guard<Arc<Config>> {
         self.config.load()
     }
@@ -112,40 +111,33 @@ impl NodeContext {
     }
 
     /// The current certificate with its TLS configuration, if one is configured.
-    #[must_use]
     pub fn tls(&self) -> Option<Arc<TlsContext>> {
         self.state::<ServedCertificate>().get()
     }
 
     /// The current time, for stamps and validity checks. It can jump when the system clock is corrected.
-    #[must_use]
     pub fn now(&self) -> Timestamp {
         althing_base::runtime::clock::now()
     }
 
     /// The time by which stored data is deleted. It lags behind [`now`](Self::now) while the clock is in doubt.
-    #[must_use]
     pub fn expiry_time(&self) -> Timestamp {
         self.expiry_clock.read()
     }
 
     /// Random bytes, or `None` if the system provides none.
-    #[must_use]
     pub fn random<const N: usize>(&self) -> Option<[u8; N]> {
         let mut bytes = [0; N];
         self.random.fill(&mut bytes).ok().map(|()| bytes)
     }
 
     /// The nodes that are up according to the route table, this one first. Only these nodes have sessions.
-    #[must_use]
     pub fn nodes_up(&self) -> Vec<NodeId> {
         let is_up = |peer: &NodeId| matches!(self.routes.node_state(*peer), Some(NodeState::Up(_)));
         std::iter::once(self.node_id).chain(self.links.peers().into_iter().filter(is_up)).collect()
     }
 
     /// The division of the shared work among the nodes, according to the entries that this node has applied.
-    #[doc(hidden)]
-    #[must_use]
     pub fn placement(&self) -> Arc<Placement> {
         let is_external = self.storage.engine.postgres().is_some();
         let store = if is_external { StoreType::External } else { StoreType::Embedded };
@@ -158,7 +150,6 @@ impl NodeContext {
     }
 
     /// Marks work that writes to the store after its response, so that tests can wait for it.
-    #[doc(hidden)]
     pub fn begin_write(&self) -> Busy {
         self.background_writes.begin()
     }
@@ -179,41 +170,35 @@ impl NodeContext {
     }
 
     /// The failures of background work, which become health conditions.
-    #[doc(hidden)]
     pub fn incidents(&self) -> &Incidents {
         self.links.supervisor().incidents()
     }
 
     /// Whether this server serves `domain`.
-    #[must_use]
     pub fn serves(&self, domain: &str) -> bool {
         self.config().serves(domain)
     }
 
     /// Whether `jid` is a pubsub service of this server, which includes its accounts (XEP-0163). Only the server itself sends
     /// notifications from such an address.
-    #[must_use]
     pub fn is_pubsub_service(&self, jid: &Jid) -> bool {
         let domain = jid.domain().as_str();
         jid.resource().is_none() && (self.serves(domain) || self.config().pubsub_host(domain).is_some())
     }
 
     /// Whether an isolated domain separates the two addresses.
-    #[must_use]
     pub fn separates(&self, one: &Jid, other: &Jid) -> bool {
         let (one, other) = (one.domain().as_str(), other.domain().as_str());
         one != other && self.config().separates(one, other)
     }
 
     /// Whether stanzas to `jid` go to another server.
-    #[must_use]
     pub fn is_remote(&self, jid: &Jid) -> bool {
         let config = self.config();
         config.federation.enabled && !config.is_own_domain(jid.domain().as_str())
     }
 
     /// Whether `jid` is one of `xmpp.admins` or of a directory's `admin_group`, or a resource of one.
-    #[must_use]
     pub fn is_admin(&self, jid: &Jid) -> bool {
         let account = account_of(jid);
         let is_listed = self.config().xmpp.admins.iter().any(|admin| admin == account)
@@ -222,8 +207,6 @@ impl NodeContext {
     }
 
     /// A device password administers nothing, because it has no second factor. Only a session's own node knows its credential.
-    #[doc(hidden)]
-    #[must_use]
     pub fn may_use_device_password(&self, jid: &Jid) -> bool {
         let Ok(client) = jid.try_as_full() else { return false };
         let session = || self.sessions.get(self.routes.locate(client)?.index);
@@ -233,8 +216,6 @@ impl NodeContext {
 
     /// Whether `jid` has an owner's rights in all rooms or nodes of the service `address`. These run on any node, where they cannot
     /// rule out a device password.
-    #[doc(hidden)]
-    #[must_use]
     pub fn is_service_admin(&self, jid: &Jid, address: &str) -> bool {
         self.is_admin_of(jid, address)
             && (jid.resource().is_none() || self.config().oidc_of(&jid.to_bare()).is_none())
@@ -242,7 +223,6 @@ impl NodeContext {
 
     /// Whether `jid` administers `address`, which is a domain or one of its services: as an administrator of the server, or of that
     /// domain.
-    #[must_use]
     pub fn is_admin_of(&self, jid: &Jid, address: &str) -> bool {
         let config = self.config();
         self.is_admin(jid)
@@ -252,14 +232,12 @@ impl NodeContext {
     }
 
     /// Whether `jid` administers the server or its own domain. Nobody with fewer rights may get control of such an address.
-    #[must_use]
     pub fn is_any_admin(&self, jid: &Jid) -> bool {
         self.is_admin(jid)
             || (self.config().is_domain_admin(account_of(jid)) && !self.may_use_device_password(jid))
     }
 
     /// The limits for rosters.
-    #[must_use]
     pub fn roster_limits(&self) -> RosterLimits {
         let config = self.config();
         let limits = &config.limits;
@@ -268,7 +246,6 @@ impl NodeContext {
     }
 
     /// The limits for privacy lists.
-    #[must_use]
     pub fn privacy_limits(&self) -> PrivacyLimits {
         let config = self.config();
         let limits = &config.limits;
@@ -282,7 +259,6 @@ impl NodeContext {
     }
 
     /// The key of a session in the store. It stays unique after a restart of the node.
-    #[must_use]
     pub fn session_key(&self, bind: BindIndex) -> SessionKey {
         // In a cluster, the numbers of binds come from the replicated log and continue after a restart.
         let start = if self.config().cluster.enabled { 0 } else { self.started.as_millis() };
@@ -298,7 +274,6 @@ impl NodeContext {
     ///
     /// # Panics
     /// If no part has added a value of this type. This is a bug in the setup of the node and shows at the first use.
-    #[must_use]
     pub fn state<T: Any>(&self) -> &T {
         self.state.get()
     }

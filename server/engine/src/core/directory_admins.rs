@@ -17,7 +17,6 @@ impl DirectoryAdmins {
     }
 
     /// The administrators of all directories.
-    #[must_use]
     pub fn all(&self) -> Arc<Vec<BareJid>> {
         self.0.load_full()
     }

@@ -76,7 +76,6 @@ pub enum Effect {
 impl Effect {
     /// PURE: whether nothing has to be stored for the effect and for the effects that follow from it. This is the case for carbon
     /// copies.
-    #[must_use]
     pub fn stores_nothing(&self) -> bool {
         match self {
             Effect::Route(stanza) => message_entry::copied(stanza).is_some(),
@@ -88,7 +87,6 @@ impl Effect {
 
 impl Effect {
     /// PURE: whether the effect only answers a request of the session's own client.
-    #[must_use]
     pub fn is_answer(&self) -> bool {
         match self {
             Effect::Deliver(_) | Effect::Copies(_) => true,
@@ -128,7 +126,6 @@ pub struct Hidden {
 
 impl Hidden {
     /// Whether the sender hides from `jid`: the receiver with the index `at`, or one of its sessions.
-    #[must_use]
     pub fn is_from(&self, at: usize, jid: &Jid) -> bool {
         let subscription = self.subscriptions.get(at);
         subscription.is_some_and(|subscription| {
@@ -140,7 +137,6 @@ impl Hidden {
 /// Selects the effects that are still necessary after the session `jid` has ended. What caused them may already be stored, so
 /// other sessions and accounts have to be notified. Presence is not necessary, because the end of the session has sent it, and
 /// neither are answers to the client.
-#[must_use]
 pub fn effects_after_close(effects: impl IntoIterator<Item = Effect>, jid: &FullJid) -> Vec<Effect> {
     let matters = |effect: Effect| match effect {
         Effect::Notify { .. } | Effect::Resume(_) => Some(effect),

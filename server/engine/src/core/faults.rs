@@ -34,16 +34,13 @@ pub(crate) enum Fault {
 }
 
 /// Whether the bug `second-hello` is active. The listeners are in another crate.
-#[doc(hidden)]
 #[inline]
-#[must_use]
 pub fn demands_second_hello() -> bool {
     makes(Fault::SecondHello)
 }
 
 /// Whether this bug is active.
 #[cfg(all(feature = "faults", not(test)))]
-#[must_use]
 pub(crate) fn makes(fault: Fault) -> bool {
     use std::sync::OnceLock;
 
@@ -69,7 +66,6 @@ pub(crate) fn makes(fault: Fault) -> bool {
 
 /// No bug is active.
 #[cfg(not(any(feature = "faults", test)))]
-#[must_use]
 pub(crate) const fn makes(_: Fault) -> bool {
     false
 }
@@ -82,7 +78,6 @@ thread_local! {
 
 /// Whether this bug is active.
 #[cfg(test)]
-#[must_use]
 pub(crate) fn makes(fault: Fault) -> bool {
     ACTIVE.get() == Some(fault)
 }

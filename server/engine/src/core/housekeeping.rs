@@ -46,7 +46,6 @@ pub fn set_restore_awaited(node: &NodeContext, is_awaited: bool) {
 }
 
 /// Whether nothing may be deleted now, because the store does not have the site's data yet.
-#[must_use]
 pub fn is_paused(node: &NodeContext) -> bool {
     node.state::<AwaitedRestore>().0.load(Ordering::Relaxed) || node.storage.engine.is_restoring()
 }
@@ -57,7 +56,6 @@ pub(super) fn holds_back(node: &NodeContext, job: &str) -> bool {
 }
 
 /// PURE: while the clock is in doubt, the time after which a backup replaces no older one. A jump makes the next backup due early.
-#[must_use]
 pub fn backups_trusted_until(now: Timestamp, expiry_time: Timestamp) -> Option<Timestamp> {
     (now.since(expiry_time) > CLOCK_TOLERANCE).then_some(expiry_time)
 }
@@ -86,7 +84,6 @@ pub struct UnrecordedFile {
 }
 
 /// PURE: whether the missing record proves that the file was deleted. Otherwise the store may never have known it.
-#[must_use]
 pub fn is_garbage(file: UnrecordedFile, ownership: Ownership) -> bool {
     match ownership {
         Ownership::Claimed => !file.is_listed,

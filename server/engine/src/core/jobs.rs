@@ -41,7 +41,6 @@ pub enum Scope {
 
 impl Scope {
     /// Whether `node` runs the jobs of this scope now.
-    #[must_use]
     pub fn includes(self, node: &NodeContext) -> bool {
         match self {
             Scope::EveryNode => true,
@@ -78,13 +77,11 @@ pub struct Job {
 
 impl Job {
     /// A job that starts immediately, and is retried within a second. `interval` is the delay after a successful round.
-    #[must_use]
     pub const fn new(name: &'static str, interval: Duration, scope: Scope) -> Self {
         Job { name, interval, scope, is_cleanup: false }
     }
 
     /// A job that nobody waits for. Its first round and its retries also wait for `interval`, and membership changes add no rounds.
-    #[must_use]
     pub const fn cleanup(name: &'static str, interval: Duration, scope: Scope) -> Self {
         Job { name, interval, scope, is_cleanup: true }
     }
@@ -117,7 +114,6 @@ struct Failures {
 }
 
 /// The last error of each job that this node is responsible for, and whose retries keep failing.
-#[must_use]
 pub fn failing(node: &NodeContext) -> BTreeMap<&'static str, String> {
     let jobs = node.state::<FailingJobs>().0.lock();
     let lasting =

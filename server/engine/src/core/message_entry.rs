@@ -36,13 +36,11 @@ pub struct Entry {
 
 impl Entry {
     /// Whether that session was chosen to receive the message itself.
-    #[must_use]
     pub fn is_recipient(&self, session: BindIndex) -> bool {
         self.owed.contains(&session)
     }
 
     /// The message with the `<stanza-id/>` of the account, if it is stored there.
-    #[must_use]
     pub fn with_stanza_id(&self) -> Option<Stanza> {
         let message = self.message.as_ref()?;
         Some(match self.number {
@@ -61,7 +59,6 @@ impl Entry {
     }
 
     /// The carbon copy (XEP-0280) for another session of the account, if the message is one to be copied.
-    #[must_use]
     pub fn carbon_for(&self, session: &FullJid) -> Option<Stanza> {
         let message = self.message.as_ref()?;
         let is_sender = message.from().is_some_and(|from| from.as_str() == session.as_str());
@@ -73,7 +70,6 @@ impl Entry {
 }
 
 /// The id that the message has in the archive and the pending messages of `account` (XEP-0359 §3). Only this server may set it.
-#[must_use]
 pub fn id_of(stanza: &Stanza, account: &BareJid) -> Option<StanzaId> {
     if !matches!(stanza.kind(), Kind::Message(_)) {
         return None;
@@ -87,7 +83,6 @@ fn id_in(message: &Element, account: &BareJid) -> Option<StanzaId> {
 }
 
 /// A stored message with the `<stanza-id/>` of `account`. An imported message has the one from its previous server already.
-#[must_use]
 pub fn with_id(message: &Stanza, account: &BareJid, id: StanzaId) -> Stanza {
     add_id(message.clone(), account, id)
 }
@@ -100,7 +95,6 @@ fn add_id(message: Stanza, account: &BareJid, id: StanzaId) -> Stanza {
 }
 
 /// The element `<stanza-id/>` with the id that a message has for `account`.
-#[must_use]
 pub fn stanza_id(account: &BareJid, id: StanzaId) -> Element {
     let mut element = bare_element("stanza-id", ns::STANZA_ID);
     element.set(name!("by"), account.as_str());
@@ -109,7 +103,6 @@ pub fn stanza_id(account: &BareJid, id: StanzaId) -> Element {
 }
 
 /// Whether `child` is the `<stanza-id/>` of `account`.
-#[must_use]
 pub fn is_id_of(child: &Element, account: &BareJid) -> bool {
     child.is("stanza-id", ns::STANZA_ID) && child.attr("by") == Some(account.as_str())
 }
@@ -134,7 +127,6 @@ impl CopyDirection {
 
 /// Whether §6.1 permits copies of the message. Always `false` for errors: an error does not show which message it answers, so the
 /// session that has sent this message decides (`session/carbons.rs`).
-#[must_use]
 pub fn is_eligible(stanza: &Stanza, way: CopyDirection) -> bool {
     let Kind::Message(kind @ (MessageType::Chat | MessageType::Normal | MessageType::Headline)) =
         stanza.kind()
@@ -165,7 +157,6 @@ pub fn is_eligible(stanza: &Stanza, way: CopyDirection) -> bool {
 }
 
 /// The copies of a message for the account's resources, except for its sender and for the sessions that get the message itself.
-#[must_use]
 pub fn copies(
     routes: &dyn Routes,
     stanza: &Stanza,
@@ -188,7 +179,6 @@ pub fn copies(
 }
 
 /// The copy of a message in its wrapper (XEP-0297), still without `to`.
-#[must_use]
 pub fn copy(stanza: &Stanza, way: CopyDirection, account: &BareJid) -> Stanza {
     // RFC 6120 §10.3.1: a message without `to` is for the sender's own account.
     let original = match stanza.to() {
@@ -207,7 +197,6 @@ pub fn copy(stanza: &Stanza, way: CopyDirection, account: &BareJid) -> Stanza {
 }
 
 /// If a stanza is a copy for a resource, returns the direction and the copied message.
-#[must_use]
 pub fn copied(stanza: &Stanza) -> Option<(CopyDirection, &Element)> {
     let (Kind::Message(_), Some(from), Some(to)) = (stanza.kind(), stanza.from(), stanza.to()) else {
         return None;
@@ -224,7 +213,6 @@ pub fn copied(stanza: &Stanza) -> Option<(CopyDirection, &Element)> {
 }
 
 /// If a stanza is the copy of a stored message that `account` has received, returns the id of this message.
-#[must_use]
 pub fn id_of_copied(stanza: &Stanza, account: &BareJid) -> Option<StanzaId> {
     let (_, original) = copied(stanza).filter(|(way, _)| *way == CopyDirection::Received)?;
     id_in(original, account)

@@ -1,12 +1,10 @@
 //! The contract between modules and the node: the shared context of a node, the pipeline for modules, and effects. It performs no
 //! effects itself.
 
-#[doc(hidden)]
 pub mod activity;
 mod async_method;
 pub mod background;
 pub(crate) mod bounds;
-#[doc(hidden)]
 pub mod cached_tables;
 pub mod capabilities;
 pub mod command;
@@ -14,11 +12,9 @@ pub mod context;
 pub mod directory_admins;
 pub mod effect;
 pub mod faults;
-#[doc(hidden)]
 pub mod housekeeping;
 pub mod jobs;
 pub mod message_entry;
-#[doc(hidden)]
 pub mod mode;
 pub mod module;
 pub(crate) mod node_load;
@@ -28,12 +24,8 @@ pub mod pipeline;
 pub mod priority;
 pub mod rights;
 pub mod screening;
-#[doc(hidden)]
 pub mod shares;
 pub mod statistics;
-#[doc(hidden)]
 pub mod store_retry;
-#[doc(hidden)]
 pub mod timers;
-#[doc(hidden)]
 pub mod why;

@@ -34,7 +34,6 @@ pub struct Modes(ArcSwap<TeamDomains>);
 
 impl Modes {
     /// The modes of `node`.
-    #[must_use]
     pub fn of(node: &NodeContext) -> &Self {
         node.state::<Modes>()
     }
@@ -45,7 +44,6 @@ impl Modes {
     }
 
     /// The mode of a domain of this server.
-    #[must_use]
     pub fn get(&self, domain: &str) -> Mode {
         match &**self.0.load() {
             TeamDomains::All => Mode::Team,

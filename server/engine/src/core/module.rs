@@ -294,20 +294,17 @@ pub enum Discovered {
 
 impl Discovered {
     /// The node does not exist.
-    #[must_use]
     pub fn nothing() -> Self {
         Discovered::Refused(StanzaCondition::ItemNotFound.into())
     }
 
     /// For a node without items: returns `info` or an empty list of items, depending on the request.
-    #[must_use]
     pub fn leaf(packet: &Packet, info: Info) -> Self {
         if is_info(packet) { Discovered::Info(info) } else { Discovered::Items(Vec::new()) }
     }
 }
 
 /// Whether a request of service discovery is for information. Otherwise it is for items.
-#[must_use]
 pub fn is_info(packet: &Packet) -> bool {
     packet.stanza.payload().is_some_and(|query| query.is_ns(ns::DISCO_INFO))
 }
@@ -325,7 +322,6 @@ pub struct Statistic {
 
 impl Statistic {
     /// Creates a statistic.
-    #[must_use]
     pub fn new(name: impl Into<Cow<'static, str>>, units: &'static str, value: u64) -> Self {
         Statistic { name: name.into(), units, value }
     }

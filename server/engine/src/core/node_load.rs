@@ -11,14 +11,11 @@ pub(crate) struct LatestLoad(Mutex<NodeLoad>);
 
 impl NodeContext {
     /// The latest load of this node. A single server does not measure it, and reports zeros.
-    #[doc(hidden)]
-    #[must_use]
     pub fn latest_load(&self) -> NodeLoad {
         *self.state::<LatestLoad>().0.lock()
     }
 
     /// Replaces the [latest load](Self::latest_load).
-    #[doc(hidden)]
     pub fn publish_load(&self, load: NodeLoad) {
         *self.state::<LatestLoad>().0.lock() = load;
     }

@@ -31,7 +31,6 @@ struct Offer {
 
 impl Offered {
     /// Creates an offer without the information of the modules. [`NodeContext::offer`] adds it.
-    #[must_use]
     pub fn before_modules(stream: StreamConfig) -> Self {
         let offer = ArcSwap::from_pointee(Offer { stream: Arc::new(stream), capabilities: Arc::default() });
         Offered { offer, has_sasl2_everywhere: AtomicBool::new(false) }
@@ -40,14 +39,12 @@ impl Offered {
 
 impl NodeContext {
     /// Returns the settings for new streams.
-    #[must_use]
     pub fn stream_config(&self) -> Arc<StreamConfig> {
         Arc::clone(&self.state::<Offered>().offer.load().stream)
     }
 
     /// Returns the settings for a client that is about to log in. SASL2 is withheld while a node of the cluster lacks it:
     /// a client that has seen it takes such a node for an attacker (XEP-0474, "Business Rules").
-    #[must_use]
     pub fn login_config(&self) -> Arc<StreamConfig> {
         let (stream, is_everywhere) = (self.stream_config(), &self.state::<Offered>().has_sasl2_everywhere);
         if is_everywhere.load(Ordering::Relaxed) {
@@ -102,7 +99,6 @@ impl NodeContext {
     }
 
     /// Returns the service discovery information of the server, and its hashes (XEP-0115, XEP-0390).
-    #[must_use]
     pub fn capabilities(&self) -> Arc<Capabilities> {
         Arc::clone(&self.state::<Offered>().offer.load().capabilities)
     }
@@ -126,7 +122,6 @@ impl NodeContext {
 }
 
 /// Collects the service discovery information of all modules on the server or an account.
-#[must_use]
 pub fn info(place: At, view: &View<'_>) -> Info {
     let modules = || view.node.modules.modules();
     let here = |at: &At| at.meets(place);

@@ -112,7 +112,6 @@ pub enum NoAnswer {
 
 impl Requests {
     /// Creates an empty table for the node `node`, which was started at `started`.
-    #[must_use]
     pub fn new(node: NodeId, started: Timestamp, metrics: NodeMetrics) -> Self {
         let prefix = format!("{PREFIX}{:x}-{:x}-", node.get(), started.as_millis());
         let table = Mutex::new(Table::new(MAX_PENDING));
@@ -167,7 +166,6 @@ impl Requests {
     }
 
     /// If the id of the answer shows that another node has sent the request, returns this node.
-    #[must_use]
     pub fn asked_elsewhere(&self, stanza: &Stanza) -> Option<NodeId> {
         let id = stanza.id()?.strip_prefix(PREFIX)?;
         if id.starts_with(self.shared.prefix.strip_prefix(PREFIX)?) {
@@ -178,14 +176,12 @@ impl Requests {
     }
 
     /// The number of requests that wait for an answer.
-    #[must_use]
     pub fn pending(&self) -> usize {
         self.shared.table.lock().pending.len()
     }
 }
 
 /// Whether `stanza` is an IQ result or error for a domain, with an id of the form that the requests of all nodes have.
-#[must_use]
 pub fn is_answer_for_domain(stanza: &Stanza) -> bool {
     matches!(stanza.kind(), Kind::Iq(IqType::Result | IqType::Error))
         && stanza.id().is_some_and(|id| id.starts_with(PREFIX))

@@ -86,32 +86,27 @@ pub enum Outcome {
 
 impl Outcome {
     /// The packet is handled: `stanza` is routed.
-    #[must_use]
     pub fn reply(stanza: althing_proto::stanza::Stanza) -> Outcome {
         Outcome::Done(vec![Effect::Route(stanza)])
     }
 
     /// The packet is refused: the sender gets an error, if the stanza permits one.
-    #[must_use]
     pub fn refuse(packet: &Packet, error: impl Into<althing_proto::stanza::StanzaError>) -> Outcome {
         Outcome::Done(refusal(packet, error))
     }
 
     /// The packet is handled when `future` is complete. Later packets of the same sender wait.
-    #[must_use]
     pub fn later(future: impl Future<Output = Effects> + Send + 'static) -> Outcome {
         Outcome::Later(Box::pin(future))
     }
 
     /// The packet is handled when `future` is complete, in a background job.
-    #[must_use]
     pub fn background(future: impl Future<Output = Effects> + Send + 'static) -> Outcome {
         Outcome::Background(Box::pin(future))
     }
 }
 
 /// The effects of a refusal: an error to the sender, if the stanza permits one.
-#[must_use]
 pub fn refusal(packet: &Packet, error: impl Into<althing_proto::stanza::StanzaError>) -> Effects {
     packet.stanza.error(error).map(Effect::Route).into_iter().collect()
 }
@@ -162,7 +157,6 @@ pub enum Pass {
 
 impl Pass {
     /// The name for the log.
-    #[must_use]
     pub fn word(&self) -> &'static str {
         match self {
             Pass::Outbound => "outbound",
@@ -185,13 +179,11 @@ pub struct Packet {
 
 impl Packet {
     /// A packet for the pipeline.
-    #[must_use]
     pub fn new(stanza: Stanza, pass: Pass) -> Self {
         Packet { stanza, pass }
     }
 
     /// The place in the pipeline, which is compared with the interests of the modules.
-    #[must_use]
     pub fn at(&self) -> At {
         match &self.pass {
             Pass::Outbound => At::OUTBOUND,
@@ -205,13 +197,11 @@ impl Packet {
     }
 
     /// Whether the sender is a resource of `account`, or the account itself.
-    #[must_use]
     pub fn is_from_account(&self, account: &BareJid) -> bool {
         self.stanza.from().is_some_and(|from| is_of_account(from, account))
     }
 
     /// The account on whose behalf the packet passes, if any.
-    #[must_use]
     pub fn account(&self) -> Option<&BareJid> {
         match &self.pass {
             Pass::Account(account) => Some(account),
@@ -260,13 +250,11 @@ impl At {
     pub const ROOM_SERVICE: At = At(64);
 
     /// The union of both sets.
-    #[must_use]
     pub const fn or(self, other: At) -> At {
         At(self.0 | other.0)
     }
 
     /// Whether the sets have a place in common.
-    #[must_use]
     pub const fn meets(self, other: At) -> bool {
         self.0 & other.0 != 0
     }
@@ -296,31 +284,26 @@ pub struct Interest {
 
 impl Interest {
     /// IQs of type get with a child in `namespace`.
-    #[must_use]
     pub const fn iq_get(namespace: &'static str, at: At) -> Self {
         Interest { wanted: Wanted::IqGet(namespace), at }
     }
 
     /// IQs of type set with a child in `namespace`.
-    #[must_use]
     pub const fn iq_set(namespace: &'static str, at: At) -> Self {
         Interest { wanted: Wanted::IqSet(namespace), at }
     }
 
     /// Every presence.
-    #[must_use]
     pub const fn presence(at: At) -> Self {
         Interest { wanted: Wanted::Presence, at }
     }
 
     /// Every message.
-    #[must_use]
     pub const fn message(at: At) -> Self {
         Interest { wanted: Wanted::Message, at }
     }
 
     /// Whether the entry matches the stanza at this place.
-    #[must_use]
     pub fn matches(&self, stanza: &Stanza, at: At) -> bool {
         use althing_proto::xml::build::ElementExt;
 
@@ -363,13 +346,11 @@ pub struct Registry {
 
 impl Registry {
     /// Registers `modules`. Their order applies in each stage. Their metrics are counted but not exported.
-    #[must_use]
     pub fn new(modules: impl IntoIterator<Item = &'static dyn Module>) -> Self {
         Self::counted(modules, |_| ModuleMetrics::default())
     }
 
     /// Registers `modules`. `counts` returns the metrics for the name of a module.
-    #[must_use]
     pub fn counted(
         modules: impl IntoIterator<Item = &'static dyn Module>,
         counts: impl Fn(&str) -> ModuleMetrics,
@@ -402,7 +383,6 @@ impl Registry {
     }
 
     /// All registered modules, in order.
-    #[must_use]
     pub fn members(&self) -> &[Member] {
         &self.members
     }

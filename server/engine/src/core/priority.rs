@@ -13,7 +13,6 @@ pub struct WorkPriority {
 
 impl WorkPriority {
     /// A single server has no lease to protect.
-    #[must_use]
     pub fn of(config: &Config) -> Self {
         WorkPriority { is_lowered: config.cluster.enabled }
     }

@@ -19,10 +19,8 @@ const INBOX: &str = "urn:xmpp:inbox:1";
 /// XEP-0357.
 const PUSH: &str = "urn:xmpp:push:0";
 /// The query for the server's Web Push key.
-#[doc(hidden)]
 pub const WEB_PUSH_KEY: &str = "urn:althing:web-push:0";
 /// The request to delete an uploaded file.
-#[doc(hidden)]
 pub const FILE_DELETION: &str = "urn:althing:upload:0";
 /// XEP-0494.
 const CLIENT_ACCESS: &str = "urn:xmpp:cam:0";
@@ -68,25 +66,21 @@ pub struct Rights {
 
 impl Rights {
     /// The rights after `login` has resumed the session. The session adopts the login's key, so that it survives a key rotation.
-    #[must_use]
     pub fn resumed_by(self, login: Rights) -> Rights {
         Rights { access: self.access.min(login.access), key: login.key.or(self.key) }
     }
 
     /// Whether the session has used a login token.
-    #[must_use]
     pub fn is_of_token(self) -> bool {
         self.access < Access::Owner
     }
 
     /// Whether the session may read the PEP node `name`, and be notified of its items.
-    #[must_use]
     pub fn may_read_node(self, name: &str) -> bool {
         self.access > Access::Chat || CHAT_NODES.contains(&name)
     }
 
     /// Whether `stanza` is a PEP notification that the session may not read. A subscription of the bare JID reaches all sessions.
-    #[must_use]
     pub fn hides(self, stanza: &Stanza) -> bool {
         // A room wraps its messages for subscribers (MucSub) in notifications, but they are chat.
         let is_of_room = |name: &str| name.starts_with("urn:xmpp:mucsub:nodes:");
@@ -97,7 +91,6 @@ impl Rights {
     }
 
     /// The error for a stanza that the session's client may not send.
-    #[must_use]
     pub fn refusal(self, config: &Config, stanza: &Stanza) -> Option<StanzaError> {
         let text = match self.access {
             Access::Chat if !is_for_chat(config, stanza) => "this login token allows only chatting",
@@ -110,7 +103,6 @@ impl Rights {
     }
 
     /// Adds [`JOIN_ONLY`] to presence for a room, if the session may not create rooms.
-    #[must_use]
     pub fn restrict(self, config: &Config, stanza: Stanza) -> Stanza {
         let is_restricted = self.access == Access::Chat
             && stanza.kind() == Kind::Presence(PresenceType::Available)

@@ -18,7 +18,6 @@ const SHARE_TIMEOUT: Duration = Duration::from_secs(30);
 type Shares<T> = BTreeMap<NodeId, Vec<T>>;
 
 /// The nodes that are up and are not being drained, or all if each of them is.
-#[must_use]
 pub fn available_nodes(node: &NodeContext) -> Vec<NodeId> {
     let (mut nodes, stopping) = (node.nodes_up(), node.routes.stopping_nodes());
     if !nodes.iter().all(|up| stopping.contains(up)) {
@@ -28,8 +27,6 @@ pub fn available_nodes(node: &NodeContext) -> Vec<NodeId> {
 }
 
 /// The nodes that have a share of the work and are not being drained. It is never empty.
-#[doc(hidden)]
-#[must_use]
 pub fn workers(node: &NodeContext) -> Vec<NodeId> {
     let workers = node.placement().without_stopping_nodes().workers();
     if workers.is_empty() { vec![node.node_id] } else { workers }
@@ -46,7 +43,6 @@ pub enum Listing {
 
 impl Listing {
     /// `None` if another node lists the share of `node`.
-    #[must_use]
     pub fn of(node: &NodeContext) -> Option<Self> {
         match available_nodes(node).into_iter().min().filter(|first| *first != node.node_id) {
             None => Some(Listing::All),
@@ -55,7 +51,6 @@ impl Listing {
     }
 
     /// Sorts `rows` into the listed shares, including empty ones.
-    #[must_use]
     pub fn divide<T>(self, node: &NodeContext, rows: Vec<T>, host: impl Fn(&T) -> NodeId) -> Shares<T> {
         let mut shares: Shares<T> = node.nodes_up().into_iter().map(|up| (up, Vec::new())).collect();
         for row in rows {

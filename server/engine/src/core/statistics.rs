@@ -19,7 +19,6 @@ pub use super::context::{Source, Statistics};
 pub use super::module::Statistic;
 
 /// All current statistics of the node.
-#[must_use]
 pub fn statistics(node: &NodeContext) -> Vec<Statistic> {
     let mut all = own(node);
     for member in node.modules.members() {

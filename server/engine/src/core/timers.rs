@@ -9,7 +9,6 @@ const MAX_FACTOR: u32 = 100;
 ///
 /// Use it for a short wait that normally ends early, and after which the node continues with a weaker guarantee. Optimized
 /// builds read the variable too, because the same tests run on them.
-#[must_use]
 pub fn scaled(timeout: Duration) -> Duration {
     static FACTOR: LazyLock<u32> = LazyLock::new(|| {
         let factor = std::env::var("ALTHING_TEST_TIMER_FACTOR").ok().and_then(|text| text.parse().ok());

@@ -27,7 +27,6 @@ pub struct Blocked(pub HashSet<BlockedHash>);
 
 impl Blocked {
     /// Whether the account or the domain of `jid` is listed. No list can lock out an administrator, or a whole domain of this server.
-    #[must_use]
     pub fn contains(&self, jid: &Jid, config: &Config) -> bool {
         if self.0.is_empty() {
             return false;
@@ -43,21 +42,18 @@ impl Blocked {
 }
 
 /// The entry for a bare JID or a domain.
-#[must_use]
 pub fn hash_of(address: &str) -> BlockedHash {
     digest(&SHA256, address.as_bytes()).as_ref().first_chunk().copied().unwrap_or_default()
 }
 
 impl NodeContext {
     /// The current entries of the block lists.
-    #[must_use]
     pub fn blocked(&self) -> Arc<Blocked> {
         self.state::<BlockLists>().0.load_full()
     }
 }
 
 /// Whether a listed sender writes to a user, or asks for a subscription. [`refusal`] decides about such a stanza.
-#[must_use]
 pub fn is_from_listed_sender(node: &NodeContext, stanza: &Stanza) -> bool {
     let config = node.config();
     !config.moderation.block_lists.is_empty()

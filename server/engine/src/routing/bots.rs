@@ -36,7 +36,6 @@ impl BotSet {
     }
 
     /// Whether `jid` is the address of a bot or of its session.
-    #[must_use]
     pub fn contains(&self, jid: &Jid) -> bool {
         self.get(jid).is_some()
     }
@@ -47,7 +46,6 @@ impl BotSet {
     }
 
     /// The signal for new messages in the inbox of `bot`. Only the node that has its session gets it.
-    #[must_use]
     pub fn wake_signal(&self, bot: &Jid) -> Option<Arc<Notify>> {
         self.get(bot).map(|bot| Arc::clone(&bot.wake))
     }
@@ -65,7 +63,6 @@ pub fn expect_replacement(node: &NodeContext) {
 }
 
 /// Whether the node has read its bots.
-#[must_use]
 pub fn are_known(node: &NodeContext) -> bool {
     !node.state::<Bots>().is_outdated.load(Ordering::Acquire)
 }
@@ -82,13 +79,11 @@ pub fn replace(node: &NodeContext, clients: impl Iterator<Item = FullJid>) {
 }
 
 /// The bots of all installed plug-ins, including disabled ones.
-#[must_use]
 pub fn all(node: &NodeContext) -> Arc<BotSet> {
     node.state::<Bots>().current.load_full()
 }
 
 /// Whether `jid` is the address of a bot or of its session.
-#[must_use]
 pub fn is_bot(node: &NodeContext, jid: &Jid) -> bool {
     node.state::<Bots>().current.load().contains(jid)
 }
@@ -99,7 +94,6 @@ pub(crate) fn wake(node: &NodeContext, account: &Jid) -> bool {
 }
 
 /// How a message of this time waits for a bot.
-#[must_use]
 pub fn inbox_delivery(stamp: Timestamp) -> InboxDelivery {
     InboxDelivery { sessions: Vec::new(), expires: stamp.after(EXPIRY), quota: QUOTA, each_device: false }
 }

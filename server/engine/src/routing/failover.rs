@@ -65,7 +65,6 @@ pub struct Withdrawal<'a>(&'a Bounces);
 
 impl<'a> Withdrawal<'a> {
     /// Starts to bounce the held messages.
-    #[must_use]
     pub fn begin(node: &'a NodeContext) -> Self {
         let bounces = &node.routing().bounces;
         bounces.is_withdrawing.send_replace(true);
@@ -106,7 +105,6 @@ fn gate(node: &NodeContext) -> Option<&FailoverGate> {
 }
 
 /// Whether messages are being held.
-#[must_use]
 pub fn is_active(node: &NodeContext) -> bool {
     gate(node).is_some_and(FailoverGate::is_closed)
 }
@@ -191,7 +189,6 @@ pub(crate) fn is_ping(element: &Element) -> bool {
 }
 
 /// Whether a client of `account` is checking its connection with this element (XEP-0199 §4.2).
-#[must_use]
 pub fn is_server_ping(element: &Element, account: &BareJid) -> bool {
     is_ping(element)
         && element.attr("to").is_none_or(|to| to == account.domain().as_str() || to == account.as_str())

@@ -23,20 +23,15 @@
 
 pub(crate) mod admission;
 pub mod background;
-#[doc(hidden)]
 pub mod background_writes;
 pub mod block_lists;
-#[doc(hidden)]
 pub mod bots;
 pub mod bounce;
 pub mod components;
 pub mod deliver;
-#[doc(hidden)]
 pub mod ended_backlogs;
-#[doc(hidden)]
 pub mod failover;
 pub mod filters;
-#[doc(hidden)]
 pub mod held_senders;
 pub(crate) mod isolation;
 pub mod messages;
@@ -108,7 +103,6 @@ pub struct RoutingState {
 
 impl NodeContext {
     /// The stanzas that this node is storing or delivering.
-    #[must_use]
     pub fn routing(&self) -> &RoutingState {
         self.state()
     }

@@ -66,7 +66,6 @@ pub struct NewAccounts {
 
 impl NewAccounts {
     /// An empty cache for the results of `look_up`.
-    #[must_use]
     pub fn new(look_up: LookUp) -> Self {
         NewAccounts { look_up, recent: Mutex::default() }
     }
@@ -118,7 +117,6 @@ pub async fn provide(node: &Arc<NodeContext>, user: &BareJid) -> Lookup {
 }
 
 /// The error for the sender if the lookup is [`Lookup::Unavailable`].
-#[must_use]
 pub fn unavailable() -> StanzaError {
     StanzaError::new(
         StanzaCondition::ResourceConstraint,
@@ -128,7 +126,6 @@ pub fn unavailable() -> StanzaError {
 
 /// The users whom a request makes members of a room, if it asks that each local one has an account. Otherwise a mistyped name would
 /// be a member, and so would whoever gets that name later.
-#[must_use]
 pub fn required_accounts(stanza: &Stanza) -> Vec<BareJid> {
     if stanza.kind() != Kind::Iq(IqType::Set) {
         return Vec::new();

@@ -40,7 +40,6 @@ pub struct Receiver {
 
 impl Receiver {
     /// All sessions of an account, in the order of their binds.
-    #[must_use]
     pub fn of_account(node: &NodeContext, account: &BareJid) -> Vec<Receiver> {
         let mut receivers = Vec::new();
         node.routes.visit_account(account, &mut |jid, route| {

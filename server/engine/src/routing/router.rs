@@ -478,7 +478,6 @@ pub enum Target {
 
 /// Classifies the recipient `to` of a stanza. `domains` are the domains served here. A stanza without a recipient is for the
 /// sender's own account (RFC 6120 §10.3).
-#[must_use]
 pub fn classify(to: Option<&Jid>, from: Option<&Jid>, domains: &[String]) -> Target {
     let Some(to) = to else {
         return match from {

@@ -79,7 +79,6 @@ impl SlowReceivers {
     }
 
     /// How senders to this receiver are treated now. `None` if its client keeps up.
-    #[must_use]
     pub fn pace(&self, receiver: &Jid, now: Instant) -> Option<Pace> {
         if self.is_empty() {
             return None;
@@ -107,7 +106,6 @@ impl SlowReceivers {
     }
 
     /// Records that the receiver has taken a message slowly. Returns whether its pending messages should be counted now.
-    #[must_use]
     pub fn add(&self, receiver: &Jid, now: Instant) -> bool {
         self.change(|receivers| {
             if receivers.len() >= MAX_RECEIVERS {

@@ -43,7 +43,6 @@ pub struct AccountLimit {
 
 impl AccountLimit {
     /// The limit of a configuration.
-    #[must_use]
     pub fn of(limits: &Limits) -> Self {
         let (stanzas, bytes) = (limits.account_stanzas_per_second, limits.account_bytes_per_second);
         AccountLimit {
@@ -263,7 +262,6 @@ impl AccountRates {
     }
 
     /// The `count` accounts that cost most, in descending order. Visits all accounts.
-    #[must_use]
     pub fn top(&self, count: usize, now: Instant) -> Vec<ActiveAccount> {
         // A copy, because logins wait for the table.
         let accounts = self.0.lock().accounts.clone();

@@ -43,7 +43,6 @@ pub struct TooMany;
 
 impl NodeContext {
     /// The limit for new sessions.
-    #[must_use]
     pub fn admission(&self) -> &Admission {
         self.state()
     }
@@ -51,7 +50,6 @@ impl NodeContext {
 
 impl Admission {
     /// Allows `at_once` running binds and `most` waiting ones, which `gauge` counts.
-    #[must_use]
     pub fn new(at_once: usize, most: usize, gauge: Waiting) -> Self {
         let (permits, waiting, waited) = (Arc::new(Semaphore::new(at_once)), 0.into(), 0.into());
         Admission { permits, waiting, waited, most, gauge }

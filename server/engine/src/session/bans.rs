@@ -19,7 +19,6 @@ use crate::core::context::NodeContext;
 use crate::session::handle::EndReason;
 
 /// The stored bans.
-#[doc(hidden)]
 pub static TABLE: CachedTable = CachedTable {
     older_task: Some(|| ReloadBans {}.into()),
     ..CachedTable::new("bans", Feature::Bans, Duration::from_secs(30), |node| {
@@ -35,7 +34,6 @@ pub struct Bans {
 
 impl NodeContext {
     /// Whether clients with this address are refused.
-    #[must_use]
     pub fn is_banned(&self, address: IpAddr) -> bool {
         let (bans, address) = (self.state::<Bans>().current.load(), address.to_canonical());
         bans.iter().any(|(network, ban)| network.has(address) && ban.is_active(self.now()))
@@ -43,7 +41,6 @@ impl NodeContext {
 }
 
 /// The end of a session whose address is banned. The reason for the ban is for operators only.
-#[must_use]
 pub fn end_reason() -> EndReason {
     EndReason::Error(StreamError::new(StreamCondition::PolicyViolation, "your address is banned"))
 }

@@ -74,7 +74,6 @@ impl Device<'_> {
 }
 
 /// PURE: the condition of an error, and its text unless that can quote what the client has sent.
-#[must_use]
 pub fn describe(error: &StreamError) -> String {
     match error.condition {
         StreamCondition::NotWellFormed

@@ -17,7 +17,6 @@ use crate::session::handle::{EndReason, SessionHandle};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The stream error that the client gets.
-#[must_use]
 pub fn error(ending: Ending) -> StreamError {
     match ending {
         Ending::Administrator => {
@@ -29,13 +28,11 @@ pub fn error(ending: Ending) -> StreamError {
 }
 
 /// The stream error for a session that an administrator ends with a reason.
-#[must_use]
 pub fn with_reason(reason: String) -> StreamError {
     StreamError::new(StreamCondition::PolicyViolation, reason)
 }
 
 /// The stream error for a session whose device was revoked.
-#[must_use]
 pub fn revoked() -> StreamError {
     StreamError::new(StreamCondition::NotAuthorized, "the login of this device was revoked")
 }
@@ -115,7 +112,6 @@ async fn end(
 
 /// Why a new session has to end at once, if so: it was not in the registry yet when the node lost its lease or began to stop, or
 /// when a later bind took the address.
-#[must_use]
 pub fn overtaken(node: &NodeContext, session: &SessionHandle) -> Option<EndReason> {
     let shutdown = || EndReason::Error(StreamCondition::SystemShutdown.into());
     without_route(node, session).or_else(|| node.stopping.borrow().then(shutdown))

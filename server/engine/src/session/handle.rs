@@ -292,7 +292,6 @@ impl SessionHandle {
     }
 
     /// The client's latest connection, which may be closed or on another node.
-    #[must_use]
     pub fn client(&self) -> Option<ClientConnection> {
         self.attached.lock().as_deref().copied().or(self.connection)
     }
@@ -303,13 +302,11 @@ impl SessionHandle {
     }
 
     /// The amount of data that waits for the session.
-    #[must_use]
     pub fn pressure(&self) -> &Pressure {
         &self.pressure
     }
 
     /// The presence that the session publishes.
-    #[must_use]
     pub fn shown(&self) -> &PublishedPresence {
         &self.shown
     }
@@ -372,7 +369,6 @@ impl SessionHandle {
 
     /// Notifies the session of a message. Returns `false` if the session has ended or is ending. If the mailbox is full, only the
     /// number of the message is recorded, and the session reads the message from the store.
-    #[must_use]
     pub fn notify_message(&self, entry: &Arc<Entry>) -> bool {
         let _open = self.gate.read();
         if self.pressure.is_ending() {
@@ -634,7 +630,6 @@ const PLACEHOLDER: &str = "processed";
 
 impl Work {
     /// Stands for a stanza that was processed ahead of its turn. It is counted, and has no other effect.
-    #[must_use]
     pub fn placeholder() -> Element {
         Element::builder("iq", ns::CLIENT).append(Element::bare(PLACEHOLDER, ns::CLIENT)).build()
     }

@@ -30,7 +30,6 @@ pub struct Load {
 
 impl Load {
     /// The number by which loads are ranked.
-    #[must_use]
     pub fn weight(self) -> u128 {
         let traffic = u128::from(self.stanzas) * BYTES_PER_STANZA + u128::from(self.bytes);
         traffic + self.work.as_micros() * BYTES_PER_WORK_MICRO

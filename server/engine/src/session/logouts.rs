@@ -40,7 +40,6 @@ const RECORD_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl NodeContext {
     /// The logouts that are not stored yet.
-    #[must_use]
     pub fn logouts(&self) -> &Logouts {
         self.state()
     }
@@ -70,7 +69,6 @@ struct Waiting {
 }
 
 /// The logout of the session `jid`, with its last unavailable presence.
-#[must_use]
 pub fn logout(jid: &FullJid, at: Timestamp, last: &Stanza) -> Logout {
     let mut presence = last.to_standalone();
     if presence.len() > MAX_PRESENCE_BYTES {

@@ -29,22 +29,18 @@ pub mod announcements;
 pub mod bans;
 pub mod bind;
 pub(crate) mod bursts;
-#[doc(hidden)]
 pub mod busiest;
 mod credit;
 pub mod delivery;
-#[doc(hidden)]
 pub mod disconnects;
 pub mod ending;
 pub mod eviction;
-#[doc(hidden)]
 pub mod forgetting;
 pub mod handle;
 pub mod inbox_checks;
 mod inbox_reads;
 pub mod last_logins;
 mod lifecycle;
-#[doc(hidden)]
 pub mod load;
 pub mod logouts;
 pub mod member_lists;
@@ -52,7 +48,6 @@ pub mod node_loss;
 pub mod outbox;
 pub mod overview;
 pub mod pressure;
-#[doc(hidden)]
 pub mod reception;
 pub mod recheck;
 pub(crate) mod sign_on;

@@ -41,7 +41,6 @@ pub struct NodeLossWatch {
 
 impl NodeContext {
     /// The losses of which the sessions of this node were notified.
-    #[must_use]
     pub fn announced_losses(&self) -> &NodeLossWatch {
         self.state()
     }
@@ -66,7 +65,6 @@ impl NodeLossWatch {
     }
 
     /// Whether all losses were announced. A node that is stopping announces none, so nobody has to wait for it.
-    #[must_use]
     pub fn is_all(&self, node: &NodeContext) -> bool {
         *self.announced.borrow() >= node.routes.losses() || *node.stopping.borrow()
     }

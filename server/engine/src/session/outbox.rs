@@ -141,7 +141,6 @@ pub struct Full;
 
 impl Outbox {
     /// An empty outbox that accepts up to `limit` bytes.
-    #[must_use]
     pub fn new(
         limit: impl Into<Bound>,
         pressure: Arc<Pressure>,
@@ -177,8 +176,6 @@ impl Outbox {
     }
 
     /// When the connection that has created the outbox was opened.
-    #[doc(hidden)]
-    #[must_use]
     pub fn opened(&self) -> Instant {
         self.opened
     }
@@ -359,7 +356,6 @@ impl Outbox {
     }
 
     /// The bytes of the backlog.
-    #[must_use]
     pub fn backlog_bytes(&self) -> usize {
         self.backlog.get()
     }
@@ -406,7 +402,6 @@ impl Outbox {
     }
 
     /// The total of the bytes that have left the outbox.
-    #[must_use]
     pub fn drained_bytes(&self) -> u64 {
         self.drained.get()
     }
@@ -431,7 +426,6 @@ impl Outbox {
     }
 
     /// Whether the client is inactive (XEP-0352).
-    #[must_use]
     pub fn is_inactive(&self) -> bool {
         self.queue.borrow().is_inactive()
     }
@@ -558,7 +552,6 @@ impl Outbox {
     }
 
     /// How much waits for the session, as other sessions see it.
-    #[must_use]
     pub fn pressure(&self) -> &Arc<Pressure> {
         &self.pressure
     }
@@ -571,13 +564,11 @@ impl Outbox {
     }
 
     /// The final bytes of the stream: the error, if there is one, and the closing tag.
-    #[must_use]
     pub fn closing_bytes(&self, error: Option<&StreamError>) -> Bytes {
         self.framing.closing_bytes(error).into()
     }
 
     /// Notes why the connection is about to end. Only the first cause counts, because others follow from it.
-    #[doc(hidden)]
     pub fn note_disconnect(&self, reason: Reason) {
         if self.is_open() && self.disconnect_reason.get().is_none() {
             self.disconnect_reason.set(Some(reason));
@@ -585,7 +576,6 @@ impl Outbox {
     }
 
     /// Takes the cause from [`note_disconnect`](Self::note_disconnect), which the caller records.
-    #[doc(hidden)]
     pub fn take_disconnect_reason(&self) -> Option<Reason> {
         self.disconnect_reason.take()
     }
@@ -596,13 +586,11 @@ impl Outbox {
     }
 
     /// Whether the client fetches its stanzas, by BOSH. Then a write is complete only when the client has them.
-    #[must_use]
     pub fn is_fetched(&self) -> bool {
         self.framing == Framing::Bosh
     }
 
     /// Whether more than half of the limit is queued.
-    #[must_use]
     pub fn is_crowded(&self) -> bool {
         self.is_crowded_after(0)
     }
@@ -613,7 +601,6 @@ impl Outbox {
     }
 
     /// Whether the client is connected and its stream is not closing.
-    #[must_use]
     pub fn is_open(&self) -> bool {
         self.state.get() == State::Open
     }

@@ -145,7 +145,6 @@ fn select(table: &RouteTable, selection: &Selection, most: usize) -> Vec<(FullJi
 }
 
 /// Describes those of the sessions that are on this node.
-#[must_use]
 pub fn describe_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<SessionDetails> {
     let describe = |index: &BindIndex| {
         let session = node.sessions.get(*index)?;
@@ -226,7 +225,6 @@ pub async fn presences(
 }
 
 /// The part of [`presences`] for the sessions on this node.
-#[must_use]
 pub fn presences_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<(BindIndex, String, String)> {
     let describe = |index: &BindIndex| {
         let session = node.sessions.get(*index)?;
@@ -241,7 +239,6 @@ pub fn presences_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<(BindIn
 }
 
 /// Keeps those of the sessions that are on this node and use BOSH.
-#[must_use]
 pub fn find_bosh_here(node: &NodeContext, mut sessions: Vec<BindIndex>) -> Vec<BindIndex> {
     sessions.retain(|index| {
         let connection = node.sessions.get(*index).and_then(|session| session.client());

@@ -89,7 +89,6 @@ pub struct Pressure {
 
 impl Pressure {
     /// No data is waiting. The stanzas in the mailbox may have at most `mailbox_limit` bytes.
-    #[must_use]
     pub fn new(mailbox_limit: impl Into<Bound>) -> Self {
         Pressure {
             mailbox_bytes: AtomicUsize::new(0),
@@ -122,13 +121,11 @@ impl Pressure {
 
     /// Adds a stanza of `bytes` to the mailbox. Returns `false` and adds nothing if the limit is reached. An empty mailbox
     /// accepts a single stanza of any size.
-    #[must_use]
     pub fn enter(&self, bytes: usize) -> bool {
         enter(&self.mailbox_bytes, bytes, self.mailbox_limit.get())
     }
 
     /// The size of the stanzas in the mailbox, in bytes.
-    #[must_use]
     pub fn mailbox_bytes(&self) -> usize {
         self.mailbox_bytes.load(Ordering::Relaxed)
     }
@@ -171,7 +168,6 @@ impl Pressure {
 
     /// As [`Pressure::enter`], for presence that the session has asked for. It has a separate limit, which is [`PRESENCE_LIMIT_FACTOR`] times
     /// higher.
-    #[must_use]
     pub fn enter_presence(&self, bytes: usize) -> bool {
         enter(&self.shown_bytes, bytes, self.mailbox_limit.get().saturating_mul(PRESENCE_LIMIT_FACTOR))
     }
@@ -182,7 +178,6 @@ impl Pressure {
     }
 
     /// As [`Pressure::enter`], for the presence of an occupant, which has a separate limit too.
-    #[must_use]
     pub fn enter_occupant(&self, bytes: usize) -> bool {
         enter(&self.occupant_bytes, bytes, self.mailbox_limit.get().saturating_mul(OCCUPANT_LIMIT_FACTOR))
     }
@@ -198,7 +193,6 @@ impl Pressure {
     }
 
     /// The highest number of a message that did not fit into the mailbox.
-    #[must_use]
     pub fn unread_number(&self) -> u64 {
         self.unread_number.load(Ordering::Acquire)
     }
@@ -209,7 +203,6 @@ impl Pressure {
     }
 
     /// Whether such a message arrived.
-    #[must_use]
     pub fn has_missed_message(&self) -> bool {
         self.missed_message.load(Ordering::Acquire)
     }
@@ -221,7 +214,6 @@ impl Pressure {
     }
 
     /// The values of [`Pressure::set_held`].
-    #[must_use]
     pub fn held(&self) -> (usize, usize) {
         (self.held_bytes.load(Ordering::Relaxed), self.held_presence_bytes.load(Ordering::Relaxed))
     }
@@ -232,7 +224,6 @@ impl Pressure {
     }
 
     /// The number of bytes that wait to be written to the client.
-    #[must_use]
     pub fn waiting(&self) -> usize {
         self.outbox_bytes.load(Ordering::Relaxed)
     }
@@ -262,7 +253,6 @@ impl Pressure {
     }
 
     /// Whether a new session notifies the contacts instead of this one.
-    #[must_use]
     pub fn is_displaced(&self) -> bool {
         self.displaced.load(Ordering::Acquire)
     }
@@ -273,7 +263,6 @@ impl Pressure {
     }
 
     /// Whether the client no longer waits for the session.
-    #[must_use]
     pub fn is_abandoned(&self) -> bool {
         self.abandoned.load(Ordering::Acquire)
     }
@@ -299,7 +288,6 @@ impl Pressure {
     }
 
     /// The stanzas that a database failover has held are all processed or refused.
-    #[doc(hidden)]
     pub fn end_failover_backlog(&self) {
         self.failover_backlog.store(NO_BACKLOG, Ordering::Release);
         self.backlog_overtaken.store(false, Ordering::Release);
@@ -312,13 +300,11 @@ impl Pressure {
     }
 
     /// Whether the session has started to end.
-    #[must_use]
     pub fn is_ending(&self) -> bool {
         self.ending.load(Ordering::Acquire)
     }
 
     /// Whether the client of the session reads too slowly.
-    #[must_use]
     pub fn is_congested(&self) -> bool {
         self.congested.load(Ordering::Acquire)
     }

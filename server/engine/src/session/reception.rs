@@ -53,7 +53,6 @@ async fn ask_older_release(
 }
 
 /// Executes [`CheckReception`].
-#[must_use]
 pub fn check_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<Reception> {
     let check_one = |index: &BindIndex| {
         let Some(session) = node.sessions.get(*index) else {

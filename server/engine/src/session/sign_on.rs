@@ -11,13 +11,11 @@ use crate::core::context::NodeContext;
 use crate::session::ending;
 
 /// Whether `user` can have a binding: its domain has a provider, and all nodes are upgraded.
-#[must_use]
 pub fn applies_to(node: &NodeContext, user: &BareJid) -> bool {
     allows(node, user, Ability::ProviderCredentials) && node.storage.engine.supports(Feature::SignOn)
 }
 
 /// Whether ordinary passwords, and the device tokens obtained with them, have ended for `user`.
-#[must_use]
 pub fn refuses_passwords(node: &NodeContext, user: &BareJid) -> bool {
     node.config().oidc_of(user).is_some_and(|source| source.refuses_passwords(node.now()))
 }
@@ -31,7 +29,6 @@ pub async fn state_of(node: &NodeContext, user: &BareJid) -> Result<Option<Box<S
 }
 
 /// Tells a user where to log in at the provider.
-#[must_use]
 pub fn login_advice(config: &Config, user: &BareJid) -> String {
     match config.invitation_url(user.domain().as_str()) {
         Some(url) => format!("log in with single sign-on at {url}/account"),

@@ -57,7 +57,6 @@ pub struct Sleepers {
 
 impl NodeContext {
     /// The pace of wake-up notifications and the memory state, for the node's sessions without a connection.
-    #[must_use]
     pub fn sleepers(&self) -> &Sleepers {
         self.state()
     }
@@ -65,13 +64,11 @@ impl NodeContext {
 
 impl Sleepers {
     /// Whether the presence that waits for sleeping clients has used up `push.sleep_bytes`.
-    #[must_use]
     pub fn is_short_of_memory(&self) -> bool {
         self.is_short_of_memory.load(Ordering::Relaxed)
     }
 
     /// The bytes that wait for sleeping clients, without presence.
-    #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.held_bytes.load(Ordering::Relaxed)
     }
@@ -215,7 +212,6 @@ async fn hand_out(node: &Arc<NodeContext>, to: NodeId, part: &[StreamRecord]) ->
 }
 
 /// Executes [`WakeDevices`].
-#[doc(hidden)]
 pub fn wake_devices(node: &Arc<NodeContext>, task: WakeDevices) -> BoxFuture<'_, Result<(), StorageError>> {
     let wake_absent = move |jid: FullJid| async move {
         if node.routes.locate(&jid).is_none() && can_wake(node, &jid).await? {

@@ -7,7 +7,6 @@ pub mod directed;
 mod groups;
 pub mod invisible;
 pub mod occupants;
-#[doc(hidden)]
 pub mod online;
 pub mod privacy;
 pub mod reception;
@@ -112,7 +111,6 @@ pub struct SessionState {
 
 impl SessionState {
     /// A new session that has loaded `version` of its roster.
-    #[must_use]
     pub fn new(jid: FullJid, index: BindIndex, version: u64, roster: Vec<RosterItem>) -> Self {
         let account = jid.to_bare();
         let mut contacts = Contacts::default();
@@ -163,13 +161,11 @@ impl SessionState {
     }
 
     /// An available presence of the client in the form for other users, with the avatar (XEP-0153).
-    #[must_use]
     pub fn advertised(&self, presence: &Stanza) -> Stanza {
         published_presence::advertise(presence, &self.avatar)
     }
 
     /// The rights that the session has from its login.
-    #[must_use]
     pub fn rights(&self) -> Rights {
         self.rights
     }
@@ -179,38 +175,32 @@ impl SessionState {
     }
 
     /// The session's full JID.
-    #[must_use]
     pub fn jid(&self) -> &FullJid {
         &self.jid
     }
 
     /// The account.
-    #[must_use]
     pub fn account(&self) -> &BareJid {
         &self.account
     }
 
     /// The bind that started the session.
-    #[must_use]
     pub fn index(&self) -> BindIndex {
         self.index
     }
 
     /// The last available presence, while the session is available.
-    #[must_use]
     pub fn presence(&self) -> Option<&Stanza> {
         self.presence.as_ref()
     }
 
     /// The number of contacts with a subscription.
-    #[must_use]
     pub fn contact_count(&self) -> usize {
         self.contacts.iter().count()
     }
 
     /// The guard of the client's stanza whose effects are being performed, on a stream with XEP-0198. If something has to be
     /// committed for the stanza, the guard is cloned. The server does not acknowledge the stanza until the clone is dropped.
-    #[must_use]
     pub fn ack_guard(&self) -> Option<&AckGuard> {
         self.ack_guard.as_ref()
     }
@@ -221,7 +211,6 @@ impl SessionState {
     }
 
     /// The user's subscription with a contact.
-    #[must_use]
     pub fn subscription(&self, contact: &BareJid) -> Subscription {
         self.contacts.subscription(contact)
     }
@@ -244,7 +233,6 @@ impl SessionState {
     }
 
     /// The contacts and their subscriptions.
-    #[must_use]
     pub fn contacts(&self) -> Arc<Contacts> {
         Arc::clone(&self.contacts)
     }
@@ -255,7 +243,6 @@ impl SessionState {
     }
 
     /// The latest version of the roster that the session knows.
-    #[must_use]
     pub fn roster_version(&self) -> u64 {
         self.pushes.known()
     }
@@ -318,7 +305,6 @@ impl SessionState {
     /// The unavailable presence that the client must get for sessions that were lost with a failed node. `is_back` tells whether
     /// an address is available again on another node. Then the client gets no unavailable presence, because the new presence may
     /// already have arrived.
-    #[must_use]
     pub fn on_lost(&self, lost: &Lost, is_back: impl Fn(&FullJid) -> bool) -> Vec<Effect> {
         let gone = lost.seen_by(&self.seen).into_iter().filter(|jid| !is_back(jid));
         gone.map(|jid| Effect::Deliver(known_presences::unavailable(jid, self.account.clone()))).collect()
@@ -352,13 +338,11 @@ impl SessionState {
 
     /// The answer to a probe, if the session is available and the user may see its presence: a contact with a subscription, or
     /// another resource of the account (RFC 6121 §4.3.2).
-    #[must_use]
     pub fn answer_probe(&self, from: &Jid) -> Option<Effect> {
         self.visible()?.answer(from).map(Effect::Route)
     }
 
     /// The presence to publish, while the session is available and not invisible.
-    #[must_use]
     pub fn visible(&self) -> Option<PresenceView> {
         let presence = self.announced_presence()?.clone();
         let visible =
@@ -440,7 +424,6 @@ impl SessionState {
     }
 
     /// Sends the current presence to all who may see it now.
-    #[must_use]
     pub fn presence_broadcast(&self) -> Option<Effect> {
         let presence = self.presence.clone()?;
         Some(match self.invisible {
@@ -451,7 +434,6 @@ impl SessionState {
     }
 
     /// Asks for the presence of all accounts that the session may see now. Only this session gets the answers.
-    #[must_use]
     pub fn probes(&self) -> Option<Effect> {
         // XEP-0186 §3.1.1 rule 3.
         let asks = self.presence.is_some() && self.invisible != Some(false);
@@ -497,14 +479,12 @@ impl SessionState {
     }
 
     /// The final presence of the session: the client's own unavailable presence, or one that the server creates.
-    #[must_use]
     pub fn final_presence(&self) -> Stanza {
         let gone = |sent: &&Stanza| sent.kind() == Kind::Presence(PresenceType::Unavailable);
         self.client_presence.as_ref().filter(gone).cloned().unwrap_or_else(|| self.unavailable())
     }
 
     /// An unavailable presence that the server creates for the session.
-    #[must_use]
     pub fn unavailable(&self) -> Stanza {
         Stanza::presence(PresenceType::Unavailable, self.jid.clone(), None)
     }

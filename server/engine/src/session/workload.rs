@@ -68,8 +68,6 @@ const MIN_PAUSE: Duration = Duration::from_millis(2);
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 
 /// Whether a stanza is costly because of its size, whatever its type.
-#[doc(hidden)]
-#[must_use]
 pub fn is_large(stanza: &Element) -> bool {
     weight(stanza) > LARGE_STANZA_WEIGHT
 }
@@ -124,8 +122,6 @@ fn of_handling(node: &NodeContext, effect: &Effect) -> Duration {
 }
 
 /// The work of a stanza with this many bytes for the room that handles it.
-#[doc(hidden)]
-#[must_use]
 pub fn of_room_stanza(stanza: &Stanza, bytes: usize, occupants: usize) -> Duration {
     in_room(stanza, || of_bytes(bytes, occupants))
 }
@@ -179,8 +175,6 @@ pub struct HeavyShare {
 }
 
 /// The processor time that the process has used.
-#[doc(hidden)]
-#[must_use]
 pub fn process_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }

@@ -112,7 +112,6 @@ pub(crate) fn message_to(to: &Jid, children: impl IntoIterator<Item = Element>) 
 }
 
 /// The JSON container of a message (XEP-0335).
-#[must_use]
 pub fn json_payload(message: &Element) -> Option<&Element> {
     message.get_child("json", "urn:xmpp:json:0")
 }

@@ -52,7 +52,6 @@ impl Words {
     }
 
     /// Whether there is nothing to search for (§2.2).
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -36,7 +36,6 @@ pub(super) const MODULE: BlockListModule = BlockListModule;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The entries of all configured lists.
-#[doc(hidden)]
 pub static TABLE: CachedTable =
     CachedTable::new("block_lists", ProtocolFeature::BlockLists, CHECK_INTERVAL, |node| {
         Box::pin(load_if_changed(node))

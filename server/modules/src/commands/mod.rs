@@ -230,7 +230,6 @@ async fn run(asked: &Stanza, stage: PendingStage) -> Effects {
 }
 
 /// Whether an address is a bare JID of a user, on a domain of this server. The account need not exist.
-#[must_use]
 pub fn is_account(node: &NodeContext, jid: &Jid) -> bool {
     jid.node().is_some() && jid.resource().is_none() && node.serves(jid.domain().as_str())
 }
@@ -248,13 +247,11 @@ pub fn failed(error: &StorageError) -> StanzaError {
 
 /// Returns the maximum size of an answer, in bytes. It is half of `limits.outbox_bytes`, because other stanzas wait for
 /// the client too, and its stream is closed if the limit is exceeded.
-#[must_use]
 pub fn max_answer_bytes(node: &NodeContext) -> usize {
     node.config().limits.outbox_bytes / 2
 }
 
 /// Returns the size of a serialized element, in bytes.
-#[must_use]
 pub fn size_of(element: &Element) -> usize {
     let mut bytes = Vec::new();
     write_element(element, ns::CLIENT, &mut bytes);

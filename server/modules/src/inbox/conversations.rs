@@ -80,7 +80,6 @@ pub struct Conversation {
 
 impl Conversation {
     /// Its place in the list.
-    #[must_use]
     pub fn position(&self) -> Position {
         Position { time: self.time, with: self.with.to_string() }
     }
@@ -114,7 +113,6 @@ pub struct Conversations {
 
 impl Conversations {
     /// The value of [`Selection::after`] for the next page, if there is one.
-    #[must_use]
     pub fn next(&self) -> Option<Position> {
         self.first_left_out.as_ref().and(self.page.last()).map(Conversation::position)
     }

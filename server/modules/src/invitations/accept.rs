@@ -52,7 +52,6 @@ impl From<AcceptError> for StanzaError {
 }
 
 /// Whether all nodes let existing users accept invitations.
-#[must_use]
 pub fn is_supported(node: &NodeContext) -> bool {
     team::supports_acceptance(node)
 }

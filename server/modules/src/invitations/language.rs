@@ -27,13 +27,11 @@ impl Language {
     }
 
     /// The language tag (RFC 5646).
-    #[must_use]
     pub fn tag(self) -> &'static str {
         self.0
     }
 
     /// The translation of a text, or else the text itself.
-    #[must_use]
     pub fn translate(self, english: &str) -> &str {
         TRANSLATIONS.get(self.0).and_then(|texts| texts.get(english)?.as_str()).unwrap_or(english)
     }
@@ -56,7 +54,6 @@ impl Language {
     }
 
     /// As `fill`, for the English text of another page.
-    #[must_use]
     pub fn fill_english(self, english: &str, values: &[(&str, Html)]) -> Html {
         let mut filled = String::new();
         let mut rest = self.translate(english);

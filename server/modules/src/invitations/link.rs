@@ -31,14 +31,12 @@ impl Token {
     }
 
     /// Reads a token. `None` if the text has another form, such as a token that a client has created.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let is_token = text.len() == TOKEN_CHARS && text.bytes().all(|byte| ALPHABET.contains(&byte));
         is_token.then(|| Token(text.to_owned()))
     }
 
     /// Finds the token in one of the [`Links`]. Punctuation of a sentence around the link is ignored.
-    #[must_use]
     pub fn in_link(link: &str) -> Option<Self> {
         link.rsplit(|c: char| !c.is_ascii_alphanumeric()).find_map(Token::parse)
     }
@@ -49,7 +47,6 @@ impl Token {
     }
 
     /// The hash, by which the store finds the invitation.
-    #[must_use]
     pub fn hash(&self) -> InvitationHash {
         let mut hash = InvitationHash::default();
         hash.copy_from_slice(digest::digest(&digest::SHA256, self.0.as_bytes()).as_ref());
@@ -64,7 +61,6 @@ impl fmt::Debug for Token {
 }
 
 /// The name of an invitation in logs and lists. It does not reveal the token.
-#[must_use]
 pub fn id_of(hash: &InvitationHash) -> String {
     hash.iter().take(ID_BYTES).map(|byte| format!("{byte:02x}")).collect()
 }

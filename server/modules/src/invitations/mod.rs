@@ -17,12 +17,10 @@
 //! | `page.rs`         | the HTML of this page; `page.css` is its style                   |
 //! | `language.rs`     | chooses the language of the page; `texts.rs` has its texts       |
 
-#[doc(hidden)]
 pub mod accept;
 mod chat_login;
 mod form;
 mod http;
-#[doc(hidden)]
 pub mod language;
 mod link;
 mod offer;
@@ -31,7 +29,6 @@ pub(super) mod registration;
 mod reset;
 pub mod standing;
 pub(super) mod subscription;
-#[doc(hidden)]
 pub mod team;
 mod texts;
 
@@ -51,7 +48,6 @@ use super::{Module, Spec};
 use crate::reserved::is_reserved_address;
 pub use http::answer;
 pub use link::{ID_BYTES, Links, Token, id_of};
-#[doc(hidden)]
 pub use offer::Offer;
 pub use page::qr_code;
 pub use registration::{Preauth, stanza_error};
@@ -171,7 +167,6 @@ pub async fn create(node: &NodeContext, draft: Draft) -> Result<Created, Invitat
 ///
 /// # Errors
 /// As [`create`].
-#[doc(hidden)]
 pub async fn create_with_team(
     node: &NodeContext,
     draft: Draft,

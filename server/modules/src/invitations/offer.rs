@@ -9,7 +9,6 @@ use super::team::{self, InvitedRoom, JoinError};
 use crate::rooms::operator::RoomError;
 
 /// The parts of an invitation, without the groups and rooms that have ended or have removed somebody since.
-#[doc(hidden)]
 pub struct Offer {
     /// The user whose contact the invitee becomes.
     pub contact: Option<BareJid>,
@@ -59,19 +58,16 @@ impl Offer {
     }
 
     /// The names of the shared roster groups.
-    #[must_use]
     pub fn group_names(&self) -> Vec<&str> {
         self.groups.iter().map(|key| GroupName::from_key(key).name).collect()
     }
 
     /// The addresses of the rooms.
-    #[must_use]
     pub fn room_addresses(&self) -> Vec<&str> {
         self.rooms.iter().map(|offered| offered.room.address.as_str()).collect()
     }
 
     /// The names of the rooms.
-    #[must_use]
     pub fn room_titles(&self) -> Vec<&str> {
         self.rooms.iter().map(|room| room.title.as_str()).collect()
     }

@@ -562,7 +562,6 @@ fn login_link(user: &BareJid, device_id: Option<&str>) -> String {
 }
 
 /// The QR code of `text` as SVG. `None` if the text is too long for one.
-#[must_use]
 pub fn qr_code(text: &str) -> Option<Html> {
     let image = QrCode::new(text).ok()?.render::<svg::Color<'_>>().module_dimensions(1, 1).build();
     // HTML has no XML declaration.

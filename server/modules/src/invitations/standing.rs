@@ -23,7 +23,6 @@ pub(super) enum JoinGroupError {
 }
 
 /// Whether all nodes record removals, and know what an invitation is bound to.
-#[must_use]
 pub fn is_supported(node: &NodeContext) -> bool {
     node.storage.engine.supports(ProtocolFeature::BoundInvitations)
 }

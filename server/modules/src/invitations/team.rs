@@ -37,7 +37,6 @@ pub(super) enum JoinError {
 }
 
 /// Whether all nodes can count the uses of an invitation.
-#[must_use]
 pub fn is_supported(node: &NodeContext) -> bool {
     node.storage.engine.supports(ProtocolFeature::TeamInvitations)
 }

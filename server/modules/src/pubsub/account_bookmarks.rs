@@ -21,7 +21,6 @@ use super::publish::{new_item, private_node, publish_item};
 
 /// A bookmark as an application sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct BookmarkFields {
     /// The user's name for the room.
     pub name: Option<String>,
@@ -60,12 +59,10 @@ impl BookmarkFields {
 }
 
 /// The bookmarks of an account. Each method that changes them returns whether they are different afterwards.
-#[doc(hidden)]
 pub struct AccountBookmarks(Request);
 
 impl AccountBookmarks {
     /// The bookmarks of `owner`.
-    #[must_use]
     pub fn of(node: &Arc<NodeContext>, owner: &BareJid) -> Self {
         AccountBookmarks(Request::of_owner(node, owner))
     }

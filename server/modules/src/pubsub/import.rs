@@ -227,7 +227,6 @@ impl ImportedNodes {
     }
 
     /// The nodes whose added options have an effect, by name. [`finish`](Self::finish) does not return these options.
-    #[doc(hidden)]
     pub fn added_options(&self) -> Vec<(String, AddedNodeOptions)> {
         let effective = |(name, node): (&String, &ImportedNode)| {
             let mut added = node.added.clone();

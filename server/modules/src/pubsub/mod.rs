@@ -33,7 +33,6 @@
 //! | `subscriptions`  | subscribe and unsubscribe, and the approval by owners                |
 
 mod access;
-#[doc(hidden)]
 pub mod account_bookmarks;
 pub(super) mod avatars;
 mod bookmark_forms;
@@ -49,9 +48,7 @@ pub(super) mod name_forms;
 pub(super) mod names;
 mod nodes;
 mod notify;
-#[doc(hidden)]
 pub mod omemo_keys;
-#[doc(hidden)]
 pub mod options;
 mod order;
 mod peers;

@@ -45,7 +45,6 @@ pub struct OmemoKeys(Request);
 
 impl OmemoKeys {
     /// The keys of `owner`.
-    #[must_use]
     pub fn of(node: &Arc<NodeContext>, owner: &BareJid) -> Self {
         OmemoKeys(Request::of_owner(node, owner))
     }

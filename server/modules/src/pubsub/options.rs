@@ -151,7 +151,6 @@ pub(super) fn form_fields(added: &AddedNodeOptions) -> Vec<Field> {
 }
 
 /// The fields whose values differ from the default ones.
-#[must_use]
 pub fn changed_fields(added: &AddedNodeOptions) -> Vec<Field> {
     let defaults = stored_fields(&AddedNodeOptions::default());
     stored_fields(added).into_iter().filter(|field| !defaults.contains(field)).collect()

@@ -46,7 +46,6 @@ pub struct PublishedProfile(Request);
 
 impl PublishedProfile {
     /// The profile of `owner`.
-    #[must_use]
     pub fn of(node: &Arc<NodeContext>, owner: &BareJid) -> Self {
         PublishedProfile(Request::of_owner(node, owner))
     }

@@ -25,7 +25,6 @@ const NAME_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The content of a notification. Plug-ins get it as JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[doc(hidden)]
 pub struct Content {
     /// Whether the user is to be alerted. Otherwise the notification only wakes the app.
     pub alert: bool,

@@ -36,7 +36,6 @@ const TYPE_FIELD: &str = "FORM_TYPE";
 
 /// A device at a direct service.
 #[derive(Clone, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Device {
     /// The name of the service.
     pub service: String,
@@ -120,7 +119,6 @@ pub(super) fn are_available(node: &NodeContext) -> bool {
 
 /// The result of one notification, with the service's response for an operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Delivery {
     /// The service has accepted it.
     Accepted(String),
@@ -137,7 +135,6 @@ pub enum Delivery {
 
 impl Delivery {
     /// A failure that may be the operator's mistake, and is retried with the usual backoff.
-    #[must_use]
     pub fn failed(reason: impl std::fmt::Display) -> Self {
         Delivery::Failed { detail: reason.to_string(), failure: Failure::Suspect { backoff: Duration::ZERO } }
     }
@@ -148,7 +145,6 @@ impl Delivery {
 }
 
 /// The push services of the installed plug-ins.
-#[doc(hidden)]
 pub trait PluginServices: Send + Sync {
     /// Whether a plug-in has this service for `account`, even if it is disabled.
     fn has(&self, node: &NodeContext, account: &BareJid, service: &str) -> bool;
@@ -164,7 +160,6 @@ pub trait PluginServices: Send + Sync {
 }
 
 /// Replaces the services of plug-ins.
-#[doc(hidden)]
 pub fn provide_services(node: &NodeContext, services: Arc<dyn PluginServices>) {
     *node.state::<Pushes>().plugins.lock() = Some(services);
 }

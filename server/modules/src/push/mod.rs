@@ -78,7 +78,6 @@ pub(crate) use revocation::on_life_cycle;
 pub(crate) use room_texts::{
     AbsentDevices, ConnectedDevice, Setting, Text, has_word, is_mention, is_reference,
 };
-#[doc(hidden)]
 pub use {
     content::Content,
     direct::{Delivery, Device, PluginServices, provide_services},

@@ -23,7 +23,6 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Why a device is not registered.
 #[derive(Debug)]
-#[doc(hidden)]
 pub enum RegisterError {
     /// The error that a client would get.
     Refused(StanzaError),
@@ -35,7 +34,6 @@ pub enum RegisterError {
 ///
 /// # Errors
 /// See [`RegisterError`].
-#[doc(hidden)]
 pub async fn register_device(
     node: &Arc<NodeContext>,
     account: &BareJid,
@@ -61,7 +59,6 @@ pub async fn register_device(
 ///
 /// # Errors
 /// The store has failed.
-#[doc(hidden)]
 pub async fn send_test(
     node: &Arc<NodeContext>,
     account: &BareJid,

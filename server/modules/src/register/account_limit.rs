@@ -24,14 +24,12 @@ const ACCOUNTS_PER_QUERY: usize = 5_000;
 pub(super) struct CreationLocks(Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>);
 
 /// Permission to create one account. Hold it until the account is stored.
-#[doc(hidden)]
 pub struct AccountPermit {
     _lock: Option<OwnedMutexGuard<()>>,
 }
 
 /// Why no account may be created.
 #[derive(Debug, thiserror::Error)]
-#[doc(hidden)]
 pub enum AccountLimitError {
     /// The domain has this many accounts, which is its limit.
     #[error("the domain has reached its limit of {0} accounts")]
@@ -52,7 +50,6 @@ pub(crate) fn domain_is_full() -> StanzaError {
 ///
 /// # Errors
 /// It has reached its limit, or the store does not respond.
-#[doc(hidden)]
 pub async fn permit_account(
     node: &Arc<NodeContext>,
     user: &BareJid,

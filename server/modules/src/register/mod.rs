@@ -12,7 +12,6 @@ pub(super) mod account_limit;
 pub mod anonymous;
 mod owner;
 mod removal;
-#[doc(hidden)]
 pub mod reserved;
 
 use std::net::IpAddr;

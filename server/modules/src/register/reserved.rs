@@ -23,7 +23,6 @@ pub fn reserve_for_plugins(node: &NodeContext, addresses: HashSet<BareJid>) {
 }
 
 /// Whether only an operator or administrator may create the account or room at `address`.
-#[must_use]
 pub fn is_reserved_address(node: &NodeContext, address: &BareJid) -> bool {
     privilege_of(node, address, &[]).is_some()
         || node.config().reserves_name(address)

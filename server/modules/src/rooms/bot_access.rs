@@ -30,7 +30,6 @@ const PAGE_MESSAGES: u32 = 100;
 const MAX_PAGES: usize = 3;
 
 /// The explanation for a user who has invited a bot that is [excluded](excluded_bots).
-#[must_use]
 pub fn exclusion_text(bot: &BareJid) -> String {
     format!(
         "{bot} cannot join, because this group has recent encrypted messages. A bot has no encryption keys, so apps would stop \

@@ -47,7 +47,6 @@ impl Default for CommandSource {
 }
 
 /// Whether a command can have this name. `/me` belongs to clients (XEP-0245).
-#[must_use]
 pub fn is_command_name(name: &str) -> bool {
     let is_valid = |c: char| c.is_alphanumeric() || c == '-' || c == '_';
     (1..=32).contains(&name.chars().count())

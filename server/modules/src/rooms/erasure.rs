@@ -93,7 +93,6 @@ pub async fn occupant_id(
 /// PURE: whether a stanza of a room has the words of `user`: as an occupant, in a notification of a mention (XEP-0452), in an
 /// invitation or its refusal (§7.8.2), or as a moderator (XEP-0425). An event for a subscriber has the words of its stanza,
 /// and also counts if it reports the subscription or affiliation of `user` by address.
-#[must_use]
 pub fn has_words_of(stanza: &Element, user: &BareJid, ids: Option<&OccupantIds>) -> bool {
     let payload = if stanza.has_child("occupant-id", ns::OCCUPANT_ID) {
         None

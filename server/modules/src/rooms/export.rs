@@ -61,13 +61,11 @@ impl ExportedSettings {
     }
 
     /// Whether the room has a password.
-    #[must_use]
     pub fn has_password(&self) -> bool {
         self.is_on("muc#roomconfig_passwordprotectedroom")
     }
 
     /// Whether only members can enter.
-    #[must_use]
     pub fn is_members_only(&self) -> bool {
         self.is_on("muc#roomconfig_membersonly")
     }

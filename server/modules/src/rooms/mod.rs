@@ -30,10 +30,8 @@
 //! | `export.rs` | PURE: the settings of a room for an export |
 
 mod actor;
-#[doc(hidden)]
 pub mod bot_access;
 mod bot_copies;
-#[doc(hidden)]
 pub mod commands;
 mod consent;
 pub mod erasure;
@@ -53,7 +51,6 @@ mod room;
 mod search;
 mod stored;
 mod subscriber_copies;
-#[doc(hidden)]
 pub mod subscriptions;
 mod text_searches;
 mod withheld;

@@ -31,7 +31,6 @@ use althing_storage::{
 use super::bot_access::{excluded_bots, exclusion_text};
 use super::options::{MAX_OCCUPANTS_OPTION, NO_LIMIT, OccupantRules, SUBSCRIPTIONS_OPTION};
 pub use super::options::{Options, PREFIX};
-#[doc(hidden)]
 pub use super::room::Membership;
 use super::room::Settings;
 pub use super::room::{Erasure, Hat};
@@ -79,7 +78,6 @@ pub enum RoomError {
 
 impl RoomError {
     /// Whether the change was refused because the room has ended.
-    #[must_use]
     pub fn is_room_gone(&self) -> bool {
         matches!(
             self,
@@ -176,7 +174,6 @@ pub enum Change {
 /// A change of a room's subscribers (MucSub). It travels in place of a [`Change`], with a number that no `Change`
 /// has. Since version 9: fields never change, and new cases are added at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub enum SubscriptionChange {
     /// Subscribes local users, all or none. Those without a membership get one that ends with the subscription.
     Subscribe(Vec<Subscriber>),
@@ -212,7 +209,6 @@ pub struct Update {
 
 impl Change {
     /// The effect of the change, in a few words.
-    #[must_use]
     pub const fn result(&self) -> &'static str {
         match self {
             Change::Create { .. } | Change::Update(Update { creates: true, .. }) => "created",
@@ -325,7 +321,6 @@ fn check_text(what: &str, text: &str) -> Result<(), RoomError> {
 }
 
 /// The options that forbid something to occupants or visitors when they are off. Releases before 0.9.0 lack them.
-#[doc(hidden)]
 pub const OCCUPANT_RULE_OPTIONS: [&str; 4] = OccupantRules::OPTIONS;
 
 /// An option of a room.
@@ -608,7 +603,6 @@ pub async fn members(
 }
 
 /// As [`members`], with their subscriptions.
-#[doc(hidden)]
 pub async fn memberships(
     node: &NodeContext,
     room: &BareJid,
@@ -620,7 +614,6 @@ pub async fn memberships(
 }
 
 /// As [`memberships`], with all pages.
-#[doc(hidden)]
 pub async fn all_memberships(node: &NodeContext, room: &BareJid) -> Result<Vec<Membership>, RoomError> {
     Ok(stored::members(node, room).await?)
 }
@@ -658,8 +651,6 @@ async fn read_part<T>(
 }
 
 /// The options that an operator can set, without the password.
-#[doc(hidden)]
-#[must_use]
 pub fn shown_options(options: &Options) -> Vec<RoomOption> {
     let fields = options.form().fields.into_iter().chain(options.occupant_rules.fields_in_effect());
     let fields = fields.filter(|field| field.kind != Some(FieldKind::TextPrivate));
@@ -678,7 +669,6 @@ pub fn shown_options(options: &Options) -> Vec<RoomOption> {
 }
 
 /// The options with which an [`Update`] creates a persistent room with the site's defaults, instead of a private one.
-#[must_use]
 pub fn site_options(config: &Config) -> Vec<RoomOption> {
     let private = shown_options(&Options::default().into_private_group());
     let mut options = shown_options(&Options { is_persistent: true, ..Options::initial(config) });
@@ -774,7 +764,6 @@ pub async fn change(
 ///
 /// # Errors
 /// As for [`change`].
-#[doc(hidden)]
 pub async fn change_subscriptions(
     node: &Arc<NodeContext>,
     room: &BareJid,

@@ -121,25 +121,21 @@ impl Default for Options {
 
 impl Options {
     /// Whether occupants can change their nickname.
-    #[must_use]
     pub fn allows_nick_change(&self) -> bool {
         !self.nick_rules.forbids_change
     }
 
     /// Whether a user who has reserved a nickname can use no other.
-    #[must_use]
     pub fn enforces_reserved_nick(&self) -> bool {
         self.nick_rules.enforces_reserved
     }
 
     /// Whether users can register with the room.
-    #[must_use]
     pub fn allows_registration(&self) -> bool {
         !self.nick_rules.forbids_registration
     }
 
     /// The roles whose presence the other occupants receive.
-    #[must_use]
     pub fn broadcast_roles(&self) -> &[Role] {
         &self.broadcast_roles
     }

@@ -92,7 +92,6 @@ pub async fn purge(
 ///
 /// # Errors
 /// The store does not answer.
-#[doc(hidden)]
 pub async fn find(
     node: &NodeContext,
     room: &BareJid,
@@ -122,7 +121,6 @@ fn is_from_domain(message: &RoomMessage, address: &BareJid) -> bool {
 }
 
 /// Whether a message is neither a tombstone nor a mere marker or receipt.
-#[doc(hidden)]
 pub fn has_content(message: &RoomMessage) -> bool {
     let stanza = own_xml::read_stanza(&message.archived.xml).filter(|_| !message.archived.retracted);
     stanza.is_some_and(|stanza| {

@@ -48,7 +48,6 @@ impl Node {
     ];
 
     /// Its name in stanzas.
-    #[must_use]
     pub const fn uri(self) -> &'static str {
         match self {
             Node::Messages => "urn:xmpp:mucsub:nodes:messages",
@@ -62,7 +61,6 @@ impl Node {
     }
 
     /// The node with this name.
-    #[must_use]
     pub fn from_uri(uri: &str) -> Option<Node> {
         Node::ALL.into_iter().find(|node| node.uri() == uri)
     }
@@ -94,7 +92,6 @@ pub struct Subscription {
 
 impl Subscription {
     /// The subscription of a member whose membership and nickname do not depend on it.
-    #[must_use]
     pub fn new(nodes: Vec<Node>) -> Self {
         Subscription { nodes, owns_membership: false, owns_nick: false, is_muted: false }
     }

@@ -102,7 +102,6 @@ pub async fn cancel(node: &Arc<NodeContext>, owner: &BareJid, item: &RosterItem)
 }
 
 /// The items that [`withdraw_requests`] would change.
-#[doc(hidden)]
 pub async fn pending_requests(
     node: &NodeContext,
     owner: &BareJid,
@@ -121,7 +120,6 @@ pub async fn pending_requests(
 
 /// Removes the subscription requests of `sender` that wait for an answer of `owner`, as if they were withdrawn. A domain stands for
 /// all its addresses. The senders are not told, because that would confirm the owner's address. Returns the number of requests.
-#[doc(hidden)]
 pub async fn withdraw_requests(
     node: &Arc<NodeContext>,
     owner: &BareJid,

@@ -222,7 +222,6 @@ pub async fn set_members(
 }
 
 /// As [`set_members`], but makes only these users members or not, in a group that exists. Concurrent changes of others stay.
-#[doc(hidden)]
 pub async fn change_members(
     node: &Arc<NodeContext>,
     group: &str,
@@ -250,7 +249,6 @@ pub async fn change_members(
 }
 
 /// Whether non-members see the group.
-#[doc(hidden)]
 pub async fn is_visible(node: &NodeContext, group: &str) -> Result<bool, StorageError> {
     Ok(node.storage.engine.supports(ProtocolFeature::VisibleGroups)
         && node.storage.ask(IsGroupVisible { name: group.to_owned() }).await?)
@@ -258,7 +256,6 @@ pub async fn is_visible(node: &NodeContext, group: &str) -> Result<bool, Storage
 
 /// Shows a group to non-members or hides it, and returns whether this is a change. Like [`change_member`], it outlasts its caller,
 /// and a repetition completes it.
-#[doc(hidden)]
 pub async fn set_visible(node: &Arc<NodeContext>, group: &str, is_visible: bool) -> Result<bool, GroupError> {
     let nonce = u64::from_be_bytes(node.random().ok_or(StorageError::Busy)?);
     let (node, name) = (Arc::clone(node), group.to_owned());

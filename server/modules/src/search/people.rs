@@ -21,7 +21,6 @@ pub struct PersonName(DirectoryEntry);
 
 impl PersonName {
     /// The given and the family name, or else the nickname.
-    #[must_use]
     pub fn to_text(&self) -> Option<String> {
         let full = format!("{} {}", self.0.first, self.0.last);
         [full.trim(), self.0.nick.trim()].into_iter().find(|name| !name.is_empty()).map(str::to_owned)
@@ -60,13 +59,11 @@ pub struct NameSearch(Condition);
 
 impl NameSearch {
     /// The search for the words of `text`.
-    #[must_use]
     pub fn new(text: &str) -> Self {
         NameSearch(Condition { field: ANY_NAME.number, text: comparable(text), is_prefix: true })
     }
 
     /// Whether the search finds this person.
-    #[must_use]
     pub fn matches(&self, user: &BareJid, name: &PersonName) -> bool {
         matches(user, &name.0, std::slice::from_ref(&self.0))
     }

@@ -38,7 +38,6 @@ const MAX_ARRIVALS: usize = 10_000;
 const STORE_LINE: &str = "# store ";
 
 /// The files in a node's directory that housekeeping leaves alone.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct UnknownFiles {
     /// Their number.

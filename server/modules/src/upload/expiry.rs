@@ -31,8 +31,6 @@ fn days(settings: &Settings) -> u32 {
 }
 
 /// This node's setting. `u32::MAX` if files never expire.
-#[must_use]
-#[doc(hidden)]
 pub fn expiry_days_here(node: &NodeContext) -> u32 {
     days(&node.config().upload)
 }

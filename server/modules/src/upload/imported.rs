@@ -12,13 +12,11 @@ use super::{media_type, slot};
 const NO_NODE: u64 = u64::MAX;
 
 /// The id of the file whose URL has ended with `/SECRET/NAME`. Nobody can find it without the secret.
-#[must_use]
 pub fn imported_id(secret: &str, name: &str) -> UploadId {
     *StanzaId::derived(b"imported file", &[secret.as_bytes(), name.as_bytes()]).as_bytes()
 }
 
 /// The record of such a file, whose name and type are cleaned as those in the request for a slot.
-#[must_use]
 pub fn imported_file(
     name: &str,
     media_type: Option<&str>,

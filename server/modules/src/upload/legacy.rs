@@ -10,7 +10,6 @@ use althing_proto::xml::{Element, name};
 use super::Granted;
 
 /// A request in the current namespace. Any other element than a legacy request is returned unchanged.
-#[must_use]
 pub fn current_request(request: &Element) -> Cow<'_, Element> {
     if !request.is("request", ns::LEGACY_UPLOAD) {
         return Cow::Borrowed(request);

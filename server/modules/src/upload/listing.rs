@@ -8,7 +8,6 @@ use super::{expiry, http, slot};
 
 /// A file with its owner.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct OwnedFile {
     /// The id, as in the URL.
     pub id: String,
@@ -38,7 +37,6 @@ impl OwnedFile {
 
 /// Files in the order of their ids.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct FilePage {
     /// The files. There may be none, although more follow.
     pub files: Vec<OwnedFile>,
@@ -50,7 +48,6 @@ pub struct FilePage {
 ///
 /// # Errors
 /// The store is unavailable.
-#[doc(hidden)]
 pub async fn list_files(
     node: &NodeContext,
     owner: Option<BareJid>,
@@ -81,7 +78,6 @@ async fn read_page(
 ///
 /// # Errors
 /// The store is unavailable.
-#[doc(hidden)]
 pub async fn find_file(node: &NodeContext, url: &str) -> Result<Option<OwnedFile>, StorageError> {
     let id = match slot::read_id(url) {
         Some(id) => Some(id),

@@ -91,7 +91,6 @@ pub(crate) use attachments::RemovedMessage;
 pub use backup::{Absence, FileRestore, copy_restored, read_for_backup};
 use bucket::Bucket;
 pub use check::{CHECK_USER_PREFIX, test_slot};
-#[doc(hidden)]
 pub use claim::UnknownFiles;
 use claim::{Directory, Surveys};
 use copies::Copies;
@@ -100,7 +99,6 @@ pub use expiry::expiry_days_here;
 use files::Files;
 pub use http::answer;
 pub use imported::{imported_file, imported_id};
-#[doc(hidden)]
 pub use legacy::current_request;
 pub use listing::{FilePage, OwnedFile, find_file, list_files};
 use quota::AgedFiles;
@@ -183,14 +181,11 @@ impl Uploads {
 }
 
 /// The files in this node's directory that are kept because the store has never known them, if there are any.
-#[doc(hidden)]
-#[must_use]
 pub fn unknown_files(node: &NodeContext) -> Option<UnknownFiles> {
     node.state::<Uploads>().surveys.unknown_files()
 }
 
 /// The size of the files on this node as of the last hour, if it is known yet.
-#[must_use]
 pub fn stored_bytes(node: &NodeContext) -> Option<u64> {
     *node.state::<Uploads>().stored_bytes.lock()
 }

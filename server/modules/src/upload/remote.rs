@@ -97,7 +97,6 @@ pub(super) async fn find_there(
 }
 
 /// Deletes this node's copy of a file whose record is deleted.
-#[doc(hidden)]
 pub async fn delete_here(node: &NodeContext, id: UploadId) {
     node.state::<Uploads>().files.delete(&id).await;
 }

@@ -159,7 +159,6 @@ pub struct Granted {
 
 impl Granted {
     /// The id of the file, as in its URL.
-    #[must_use]
     pub fn id(&self) -> &str {
         self.get.rsplit('/').nth(1).unwrap_or_default()
     }

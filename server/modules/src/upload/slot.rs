@@ -160,8 +160,6 @@ pub(super) fn quota_reached(limit: u64, at: Option<Timestamp>) -> StanzaError {
 }
 
 /// The name under which a file is stored. It keeps its ending, but has no characters with a meaning in paths.
-#[doc(hidden)]
-#[must_use]
 pub fn file_name(text: &str) -> String {
     let replaced = |c: char| if c.is_control() || "/\\".contains(c) { '_' } else { c };
     let name: String = text.trim().chars().map(replaced).collect();

@@ -28,7 +28,6 @@ mod yaml;
 use std::io;
 use std::path::{Path, PathBuf};
 
-#[doc(hidden)]
 pub use policy::{Change, Policy, Rule, Topic};
 pub use translation::{Note, Translation};
 pub use tree::Unreadable;

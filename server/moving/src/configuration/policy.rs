@@ -51,7 +51,6 @@ pub enum Topic {
 
 impl Topic {
     /// Its name for operators.
-    #[must_use]
     pub fn label(self) -> &'static str {
         match self {
             Topic::Registration => "registration",
@@ -154,25 +153,21 @@ impl Rule {
     }
 
     /// A limit for which 0 means none.
-    #[must_use]
     pub fn limit(amount: u64) -> Rule {
         if amount == 0 { Rule::Open } else { Rule::Limit(amount) }
     }
 
     /// A retention for which 0 means forever.
-    #[must_use]
     pub fn days(days: u64) -> Rule {
         Rule::limit(days.saturating_mul(DAY_S))
     }
 
     /// The visitors who can register.
-    #[must_use]
     pub fn registration(is_open: bool, has_invitations: bool) -> Rule {
         if is_open { Rule::Open } else { Rule::only(has_invitations.then_some("by invitation")) }
     }
 
     /// The conversations that a mode of XEP-0441 archives.
-    #[must_use]
     pub fn archiving(mode: &str) -> Rule {
         match mode {
             "always" => Rule::Open,
@@ -183,7 +178,6 @@ impl Rule {
     }
 
     /// The remote domains that two lists permit. An empty `allowed` permits all.
-    #[must_use]
     pub fn federation(allowed: &[String], denied: &[String]) -> Rule {
         let denied = BTreeSet::from_iter(denied.iter().cloned());
         match allowed {
@@ -193,7 +187,6 @@ impl Rule {
     }
 
     /// Compares `new` with this rule. In doubt, it is never the same or stricter.
-    #[must_use]
     pub fn change_to(&self, new: &Rule) -> Change {
         let is_stricter = match (self, new) {
             (Rule::Unknown, _) | (_, Rule::Unknown) | (Rule::Other(_), Rule::Only(_)) => {
@@ -211,7 +204,6 @@ impl Rule {
     }
 
     /// A short phrase for operators.
-    #[must_use]
     pub fn describe(&self, topic: Topic) -> String {
         match self {
             Rule::Unknown => "unknown".to_owned(),

@@ -97,10 +97,8 @@ pub struct Translation {
     /// The accounts that a rule against logins names. `auth.blocked_accounts` has them.
     pub blocked: BTreeSet<String>,
     /// The old server's rules by domain.
-    #[doc(hidden)]
     pub policies: BTreeMap<String, Policy>,
     /// Signs of apps that cannot switch.
-    #[doc(hidden)]
     pub obstacles: Vec<Note>,
     /// Whether some of the data is in an SQL database outside the old server's folder.
     pub has_database: bool,

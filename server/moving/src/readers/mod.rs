@@ -38,7 +38,6 @@ pub struct Options {
 }
 
 /// Whether `path` is a URL or a connection string, which may contain a password.
-#[must_use]
 pub fn is_url(path: &Path) -> bool {
     let text = path.to_string_lossy();
     text.contains("://") || (text.contains('=') && !path.exists())
@@ -50,7 +49,6 @@ pub fn open(path: &Path, options: &Options) -> Result<Box<dyn Source>, OpenError
 }
 
 /// Like [`open`]. An SQL dump is read once when it is opened: `progress` gets the bytes that are read, and their total.
-#[doc(hidden)]
 pub fn open_with_progress(
     path: &Path,
     options: &Options,

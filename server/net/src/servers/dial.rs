@@ -100,7 +100,6 @@ impl Targets {
     }
 
     /// The addresses of these hosts.
-    #[must_use]
     pub fn of(node: &NodeContext, hosts: Vec<Host>) -> Targets {
         let hosts = hosts.into_iter().rev().filter(|host| !host.addresses.is_empty()).collect();
         Targets {

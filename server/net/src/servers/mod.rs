@@ -5,7 +5,6 @@ pub mod incoming;
 pub mod outgoing;
 pub mod resolve;
 pub mod targets;
-#[doc(hidden)]
 pub mod traffic;
 pub mod trust;
 mod writer;

@@ -79,7 +79,6 @@ pub(super) async fn verify_key(
 }
 
 /// The secret for dialback keys, which is the same on all nodes. `None` until the node has read it from the store.
-#[must_use]
 pub fn dialback_secret(node: &NodeContext) -> Option<[u8; 32]> {
     let key = hmac::Key::new(hmac::HMAC_SHA256, node.stream_secret.get()?);
     hmac::sign(&key, b"althing dialback").as_ref().try_into().ok()

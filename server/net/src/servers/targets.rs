@@ -10,7 +10,6 @@ const MAX_RECORDS: usize = 8;
 const MAX_ADDRESSES: usize = 8;
 
 /// The IPv4 networks that are not reachable on the internet (RFC 6890), with the lengths of their prefixes.
-#[doc(hidden)]
 pub const SPECIAL_V4: &[(Ipv4Addr, u32)] = &[
     (Ipv4Addr::UNSPECIFIED, 8),
     (Ipv4Addr::new(10, 0, 0, 0), 8),

@@ -55,7 +55,6 @@ impl History {
 
 /// The counts of one node.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Traffic {
     started: Instant,
     domains: Mutex<HashMap<String, History>>,
@@ -91,7 +90,6 @@ impl Traffic {
     }
 
     /// Each domain that has sent something, with its messages to users, its messages to rooms, and its subscription requests.
-    #[must_use]
     pub fn list(&self) -> Vec<(String, [u64; 3])> {
         self.list_at(self.hour())
     }

@@ -207,7 +207,6 @@ pub fn start(node: &NodeContext, task: &StartWatching) -> Result<(), String> {
 }
 
 /// Executes [`ReadWatchLines`]. Returns `None` if this node does not have the watch.
-#[must_use]
 pub fn read(node: &NodeContext, task: &ReadWatchLines) -> Option<WatchBatch> {
     let watch = Watches::of(node).running.read().iter().find(|watch| watch.id == task.id).cloned()?;
     let now = Instant::now();

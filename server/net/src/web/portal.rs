@@ -62,7 +62,6 @@ pub fn domain_of<'a, B>(config: &'a Config, request: &Request<B>) -> Option<&'a 
 }
 
 /// The origins at which the users of `domain` log in. Empty if none is configured: the request's own origin then applies.
-#[must_use]
 pub fn public_origins(config: &Config, domain: &str) -> Vec<String> {
     let pages = config.invitations.url.as_deref().map(|url| url.trim_end_matches('/').to_owned());
     let socket =
@@ -80,7 +79,6 @@ pub fn public_origins(config: &Config, domain: &str) -> Vec<String> {
 }
 
 /// Whether `origin` has the host of `authority`. Ports are ignored, as they are by cookies and some proxies.
-#[must_use]
 pub fn has_host(origin: &str, authority: &str) -> bool {
     origin.split_once("://").is_some_and(|(_, own)| host_of(own).eq_ignore_ascii_case(host_of(authority)))
 }

@@ -13,7 +13,6 @@ use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::NodeState;
 
 /// Returns a function that reads the status at each call.
-#[must_use]
 pub(crate) fn source(cluster: &Arc<Cluster>, name: &str) -> StatusSource {
     let (cluster, name) = (Arc::clone(cluster), name.to_owned());
     Arc::new(move || show(&cluster.view(), &name))

@@ -63,7 +63,6 @@ pub(super) async fn account_state(
 
 /// Why the bots of a plug-in cannot be set up.
 #[derive(Debug, thiserror::Error)]
-#[doc(hidden)]
 pub enum BotError {
     /// The plug-in or the request is wrong.
     #[error("{0}")]
@@ -77,7 +76,6 @@ pub enum BotError {
 }
 
 /// The effect of an operator's change of a plug-in on the accounts of its bots.
-#[doc(hidden)]
 pub struct BotChange<'a> {
     node: &'a Arc<NodeContext>,
     head: &'a PluginHead,
@@ -90,7 +88,6 @@ pub struct BotChange<'a> {
 
 impl<'a> BotChange<'a> {
     /// The removal of a plug-in.
-    #[must_use]
     pub fn removal(node: &'a Arc<NodeContext>, head: &'a PluginHead) -> Self {
         let installed = registry::installed(node);
         let current = installed.0.iter().filter(|plugin| plugin.head.id == head.id);

@@ -40,7 +40,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 type Problems = RefCell<BTreeMap<BareJid, Condition>>;
 
 /// Runs the bots of all plug-ins whenever this node is their host. Never returns.
-#[doc(hidden)]
 pub async fn run_bots(node: Arc<NodeContext>) {
     let (running, problems) = (RefCell::new(HashSet::new()), Problems::default());
     let (mut changes, mut hosts) = (node.state::<Plugins>().installed.subscribe(), FuturesUnordered::new());

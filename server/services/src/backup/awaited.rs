@@ -24,7 +24,6 @@ pub enum Stage {
 pub(crate) struct SharedStage(watch::Sender<Stage>);
 
 /// The current stage.
-#[must_use]
 pub fn stage(node: &NodeContext) -> Stage {
     *node.state::<SharedStage>().0.borrow()
 }

@@ -51,7 +51,6 @@ const CHANGES_TIMEOUT: Duration = Duration::from_secs(280);
 const STORE_OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether the backups are continuous. Until all members are upgraded, the schedule makes single files instead.
-#[must_use]
 pub fn is_active(node: &NodeContext) -> bool {
     node.config().has_continuous_backups() && node.storage.engine.supports(Feature::ContinuousBackups)
 }

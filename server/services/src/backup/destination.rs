@@ -41,8 +41,6 @@ pub(super) fn is_dated(name: &str) -> bool {
 
 /// PURE: the sentence to append to an error about something that is missing at `location`; empty for a folder. It cannot be more
 /// definite, because the credentials for backups need no permission to list versions.
-#[doc(hidden)]
-#[must_use]
 pub fn versions_hint(location: &Path) -> &'static str {
     if bucket_address(location).is_none() {
         return "";
@@ -52,8 +50,6 @@ pub fn versions_hint(location: &Path) -> &'static str {
 }
 
 /// Whether the environment has a key or a role for buckets.
-#[doc(hidden)]
-#[must_use]
 pub fn has_credentials_in_environment() -> bool {
     Variables::ENVIRONMENT.has_credentials()
 }
@@ -202,7 +198,6 @@ pub fn open_backup(path: &Path) -> anyhow::Result<Box<dyn Input>> {
 }
 
 /// As [`open_backup`], with the variables in `credentials_file` for a bucket.
-#[doc(hidden)]
 pub fn open_backup_with(path: &Path, credentials_file: Option<&Path>) -> anyhow::Result<Box<dyn Input>> {
     let destination = Destination::new(path, credentials_file)?;
     let (problem, parent) = match &destination {
@@ -239,7 +234,6 @@ pub fn newest_backup(path: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// As [`newest_backup`], with the variables in `credentials_file` for a bucket.
-#[doc(hidden)]
 pub fn newest_backup_with(path: &Path, credentials_file: Option<&Path>) -> anyhow::Result<PathBuf> {
     let destination = Destination::new(path, credentials_file)?;
     let backups = match (destination.backups(), &destination) {

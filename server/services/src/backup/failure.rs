@@ -15,7 +15,6 @@ pub enum Failure {
 
 impl Failure {
     /// `None` unless a folder or a bucket has failed. Missing or damaged content is not such a failure.
-    #[must_use]
     pub fn of(error: &anyhow::Error) -> Option<Self> {
         error.chain().find_map(|cause| match cause.downcast_ref::<RequestError>() {
             Some(request) if request.is_temporary() => Some(Failure::Temporary),

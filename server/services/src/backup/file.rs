@@ -57,7 +57,6 @@ pub struct Head {
 }
 
 /// The whole header of a backup: the [`Head`], and the fields that were added later, which earlier releases ignore.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Header {
     /// The fields that all releases know.
@@ -70,7 +69,6 @@ pub struct Header {
 
 impl Header {
     /// The header of a backup that `node` begins now, without a trigger and an index.
-    #[must_use]
     pub fn of(node: &NodeContext) -> Header {
         let config = node.config();
         let head = Head {
@@ -141,7 +139,6 @@ impl FilePiece {
     }
 
     /// Whether it completes its file.
-    #[must_use]
     pub fn is_last(&self) -> bool {
         self.end() == self.file.size
     }
@@ -224,7 +221,6 @@ impl<W: Write> Writer<W> {
     ///
     /// # Errors
     /// Errors of `out`, and [`ErrorKind::InvalidInput`] if the header is too long for a reader.
-    #[doc(hidden)]
     pub fn begin_header(out: W, header: &Header, has_files: bool) -> io::Result<Self> {
         let header = serde_json::to_vec(header)?;
         if header.len() > FRAME_BYTES {
@@ -241,7 +237,6 @@ impl<W: Write> Writer<W> {
     }
 
     /// The destination, from which the caller may take the bytes that were written so far.
-    #[doc(hidden)]
     pub fn get_mut(&mut self) -> &mut W {
         &mut self.out
     }
@@ -359,7 +354,6 @@ impl<R: Read> Reader<R> {
     }
 
     /// The header with the settings.
-    #[doc(hidden)]
     pub fn header(&self) -> &Header {
         &self.header
     }
@@ -384,7 +378,6 @@ impl<R: Read> Reader<R> {
     }
 
     /// As [`Reader::next_rows`], in parts of at most `part_bytes`.
-    #[doc(hidden)]
     pub fn next_parts(&mut self, part_bytes: usize) -> Result<Option<Vec<Bytes>>, BackupError> {
         if self.section != Section::Rows {
             return Ok(None);

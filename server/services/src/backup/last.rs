@@ -41,7 +41,6 @@ pub struct Results {
 }
 
 /// Whether all members support the history, which the schedule needs.
-#[must_use]
 pub fn has_history(node: &NodeContext) -> bool {
     node.storage.engine.supports(Feature::BackupHistory)
 }
@@ -61,7 +60,6 @@ pub async fn record_run(node: &NodeContext, run: BackupRun) -> Result<(), Storag
 }
 
 /// The backups that the server has deleted, each with the time and its location. The last deletion comes first.
-#[doc(hidden)]
 pub async fn deleted(node: &NodeContext) -> Result<Vec<(Timestamp, String)>, StorageError> {
     if !node.storage.engine.supports(Feature::DeletedBackups) {
         return Ok(Vec::new());

@@ -24,31 +24,24 @@
 //! uploaded files belong to the backup. `althing backup FILE` fetches both over the admin socket and writes the file itself.
 //! A backup is restored by commands of the store.
 
-#[doc(hidden)]
 pub mod awaited;
 pub mod bucket;
-#[doc(hidden)]
 pub mod continuous;
 pub mod destination;
 pub mod encryption;
-#[doc(hidden)]
 pub mod failure;
 pub mod file;
 pub mod last;
 pub mod making;
 pub mod partial;
-#[doc(hidden)]
 pub mod repository;
 pub mod rotation;
 mod s3_client;
 mod s3_role;
 pub mod schedule;
-#[doc(hidden)]
 pub mod settings;
 pub mod source;
 pub mod space;
-#[doc(hidden)]
 pub mod stopping;
-#[doc(hidden)]
 pub mod unused;
 pub mod writing;

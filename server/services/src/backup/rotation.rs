@@ -142,7 +142,6 @@ fn surplus<'a>(mut older: Vec<Older<'a>>, name: &str, new: &Manifest, limit: Lim
 
 impl Rotation {
     /// The reason why a backup was kept beyond the limit.
-    #[must_use]
     pub fn warning(&self) -> Option<&str> {
         self.loss.as_deref().or(self.unreadable.as_deref())
     }

@@ -40,7 +40,6 @@ pub(super) fn slot_after(config: &Backup, time: Timestamp) -> Timestamp {
 }
 
 /// PURE: when the next backup is due. It is in the past if one was missed.
-#[must_use]
 pub fn next_due(config: &Backup, history: &BackupHistory, now: Timestamp) -> Timestamp {
     let last = history.scheduled().next();
     // Counted from the end, so that backups which outlast the interval do not run back to back.

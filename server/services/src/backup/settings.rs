@@ -83,7 +83,6 @@ pub struct Difference<'a> {
 
 impl Settings {
     /// The settings of `config`, without those from the store, which are among the rows. `None` if a path is not UTF-8.
-    #[must_use]
     pub fn of(config: &Config) -> Option<Self> {
         let config = config.without_added();
         let mut settings = Settings { defaults_edition: DEFAULTS_EDITION, ..Settings::default() };
@@ -111,7 +110,6 @@ impl Settings {
     }
 
     /// The recorded value of a kept key, or else the default that it had then. Null if it had neither.
-    #[must_use]
     pub fn value(&self, key: &str) -> Option<&Value> {
         static NOT_SET: Value = Value::Null;
 
@@ -120,7 +118,6 @@ impl Settings {
     }
 
     /// The keys that were left to defaults which have changed since, with their values at the time.
-    #[must_use]
     pub fn former_defaults(&self) -> BTreeMap<&'static str, &'static Value> {
         let mut values = BTreeMap::new();
         for FormerDefault { key, value, changed_in } in FORMER_DEFAULTS.iter() {
@@ -132,7 +129,6 @@ impl Settings {
     }
 
     /// The keys that have another value in `current`, sorted.
-    #[must_use]
     pub fn differences<'a>(&'a self, current: &'a Settings) -> Vec<Difference<'a>> {
         let mut keys = BTreeSet::new();
         for settings in [self, current] {
@@ -147,7 +143,6 @@ impl Settings {
 }
 
 /// Whether a recovery keeps the key `section.key`.
-#[must_use]
 pub fn is_kept(key: &str) -> bool {
     key.split_once('.').is_some_and(|(section, name)| key_class(section, name) == Some(KeyClass::Kept))
 }
@@ -198,7 +193,6 @@ fn withhold_urls(tables: &mut Value) {
 
 /// The entries of `xmpp.hosts` that `config` needs, as TOML. Without them, a restore would end an isolation, make rooms or pubsub nodes
 /// unreachable, or delete archived messages early.
-#[must_use]
 pub fn missing_hosts(recorded: &[Host], config: &Config) -> Vec<String> {
     let (config, mut entries) = (config.without_added(), Vec::new());
     for host in recorded {

@@ -33,8 +33,6 @@ pub(super) fn mount_point_of(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// PURE: whether continuous backups on the data disk would copy uploaded files that are on that disk too.
-#[doc(hidden)]
-#[must_use]
 pub fn would_store_uploads_twice(config: &Config) -> bool {
     config.has_continuous_backups()
         && config.backup.files
@@ -52,7 +50,6 @@ pub struct DataDisk {
 
 impl DataDisk {
     /// For a command, which stops shortly before the store would reject messages.
-    #[must_use]
     pub fn for_command(node: &NodeContext) -> Self {
         Self::leaving(node, node.config().storage.reserve_bytes() / 4 * 5)
     }

@@ -22,7 +22,6 @@ const LAST_POINT_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether this node is to write a point when it stops, because no other replica will continue the chain.
-#[must_use]
 pub fn needs_last_point(node: &NodeContext) -> bool {
     let is_only_replica = node.storage.engine.replicas().is_none_or(|replicas| replicas == [node.node_id]);
     is_only_replica && continuous::is_active(node) && continuous::is_writer(node)

@@ -57,7 +57,6 @@ pub trait Source {
     /// Opens a snapshot of the store. It may be called again after the last rows, to start over.
     fn begin(&mut self) -> anyhow::Result<Head>;
     /// The settings that a recovery keeps. `None` if the node's release does not report them.
-    #[doc(hidden)]
     fn settings(&mut self) -> anyhow::Result<Option<Settings>> {
         Ok(None)
     }
@@ -101,20 +100,17 @@ pub struct Written {
 }
 
 /// A number of uploaded files as text.
-#[must_use]
 pub fn uploaded_files(files: u64) -> String {
     format!("{files} uploaded {}", if files == 1 { "file" } else { "files" })
 }
 
 impl Written {
     /// `false` if a later backup may have more files. Then this one replaces no other.
-    #[must_use]
     pub fn is_complete(&self) -> bool {
         self.unreadable.is_empty()
     }
 
     /// The step that has failed although the backup can be restored.
-    #[must_use]
     pub fn failure(&self) -> Option<String> {
         if self.is_complete() {
             return self.rotation_error.clone();

@@ -13,7 +13,6 @@ use crate::conditions::{Condition, Severity, Topic};
 const WARNING_PERIOD: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// Whether a certificate should have been renewed by `now`. Issuers renew short-lived ones with at least a third of the lifetime left.
-#[must_use]
 pub fn expires_soon(from: Timestamp, until: Timestamp, now: Timestamp) -> bool {
     until.since(now) < WARNING_PERIOD.min(until.since(from) / 4)
 }

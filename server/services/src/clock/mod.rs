@@ -67,7 +67,6 @@ impl Clock {
     }
 
     /// Reads the last known time, and sets the time of the process. A starting node calls this before it uses the time.
-    #[must_use]
     pub fn load(config: &Config) -> Self {
         let saved = saved::path(config).and_then(|path| saved::read(&path));
         let keeper = Timekeeper::new(system_offset(), saved, config.cluster.enabled);
@@ -151,7 +150,6 @@ fn in_words(span: Offset) -> String {
 }
 
 /// Whether the node has tried to compare its clock with the voters' clocks. Always true on a single server.
-#[must_use]
 pub fn is_checked(node: &NodeContext) -> bool {
     *node.state::<Clock>().is_checked.borrow()
 }
@@ -172,7 +170,6 @@ pub async fn confirm(node: &NodeContext) -> bool {
 }
 
 /// This node's response to [`ReadClock`].
-#[must_use]
 pub fn reading(node: &NodeContext) -> ClockReading {
     let keeper = keeper_of(node);
     let expiry = keeper.settled().map(|times| time_at(times.expiry));

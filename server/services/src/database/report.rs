@@ -29,7 +29,6 @@ pub enum Ownership {
 
 impl Ownership {
     /// Why the node does not use such a database, and the cure.
-    #[must_use]
     pub fn obstacle(self) -> Option<(&'static str, &'static str)> {
         match self {
             Ownership::Own | Ownership::Free | Ownership::Unknown => None,

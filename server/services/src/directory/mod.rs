@@ -42,7 +42,6 @@ use althing_storage::{
 };
 
 use crate::conditions::{self, Condition, Severity, Topic};
-#[doc(hidden)]
 pub use profiles::copy_name;
 use round::Round;
 
@@ -56,7 +55,6 @@ const STORE_RETRY_DELAY: Duration = Duration::from_secs(10);
 const BOTS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The administrators that the directories name, and the results of their last rounds.
-#[doc(hidden)]
 pub static ADMINS_TABLE: CachedTable =
     CachedTable::new("directory_admins", Feature::Directories, READ_INTERVAL, |node| {
         Box::pin(load_states(node))

@@ -1,7 +1,6 @@
 //! The event log for applications: reads it on any node, and maintains it on one. `docs/developers/events.md` describes what holds.
 
 mod cutoffs;
-#[doc(hidden)]
 pub mod presence;
 mod render;
 mod undelivered;
@@ -77,7 +76,6 @@ pub struct Bounds {
 
 impl Bounds {
     /// The number of events of all kinds that a reader at `cursor` has still to pass.
-    #[must_use]
     pub fn lag(&self, cursor: EventCursor) -> u64 {
         let passed = if cursor.epoch == self.last.epoch { cursor.number } else { 0 };
         self.last.number.saturating_sub(passed.max(self.first.number))

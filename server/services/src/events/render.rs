@@ -159,7 +159,6 @@ fn audited(AuditedAction { operation, role, caller, node, targets }: &AuditedAct
 
 impl Filter {
     /// The kinds that the reader asks for and may see.
-    #[must_use]
     pub fn visible_kinds(&self) -> EventKinds {
         if self.domains.is_empty() { self.kinds } else { self.kinds.without(EventKind::Audit.into()) }
     }

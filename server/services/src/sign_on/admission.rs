@@ -87,7 +87,6 @@ fn changed_meanwhile() -> Step {
 }
 
 /// Whether the name alone may get a person this account.
-#[must_use]
 pub fn is_claimable(node: &NodeContext, user: &BareJid) -> bool {
     allows(node, user, Ability::SingleSignOn) && !is_reserved_address(node, user)
 }

@@ -34,7 +34,6 @@ const HOSTS_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_HEALTHY_LAG: Duration = Duration::from_secs(60);
 
 /// The stored webhooks. A load only wakes [`supervise`], which owns the senders and retries its own reads.
-#[doc(hidden)]
 pub static TABLE: CachedTable = CachedTable {
     older_task: Some(|| ReloadWebhooks {}.into()),
     ..CachedTable::new("webhook_list", Feature::Events, Duration::from_secs(30), |node| {

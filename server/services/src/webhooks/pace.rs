@@ -17,7 +17,6 @@ const ATTEMPTS: [Form; 10] = [Whole, Whole, Whole, Probe, Whole, Whole, Whole, N
 const SUSPECT_REQUESTS: u32 = 100;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(60));
 /// A mistaken `Retry-After`, such as a Unix time, must not stop a webhook permanently.
-#[doc(hidden)]
 pub const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 /// How a request presents its events.

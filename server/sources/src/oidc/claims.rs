@@ -176,7 +176,6 @@ pub(super) fn full_name(claims: &Claims) -> Option<String> {
 ///
 /// An apostrophe is escaped (XEP-0106). Names with a backslash are refused, so no other name in the same mail domain leads to
 /// the same account. Namesakes in different `mail_domains` do: [`is_same_name`] tells them apart.
-#[must_use]
 pub fn account_named(config: &OidcSource, name: &str) -> Option<BareJid> {
     if name.contains('\\') {
         return None;
@@ -189,7 +188,6 @@ pub fn account_named(config: &OidcSource, name: &str) -> Option<BareJid> {
 
 /// Whether two names from the provider lead to the same account, and have the same mail domain. A name without a domain belongs to
 /// the accounts' own.
-#[must_use]
 pub fn is_same_name(config: &OidcSource, one: &str, other: &str) -> bool {
     let domain_of =
         |name: &str| name.split_once('@').map_or(config.domain.as_str(), |(_, domain)| domain).to_lowercase();

@@ -168,13 +168,11 @@ impl Provider {
         })
     }
 
-    #[must_use]
     pub fn config(&self) -> &OidcSource {
         &self.config
     }
 
     /// The error of a recent login, if the provider rejected this server's credentials and has issued no tokens since.
-    #[must_use]
     pub fn login_rejection(&self) -> Option<Step> {
         let rejection = self.rejection.lock();
         rejection.as_ref().filter(|it| it.at.elapsed() < REJECTION_REPORT_TIME).map(|it| it.step.clone())

@@ -64,7 +64,6 @@ pub enum RefusalCause {
 
 impl ErrorCodes {
     /// Classifies a refusal. `revocation_codes` is the setting in `sources`.
-    #[must_use]
     pub fn cause(&self, revocation_codes: &[String]) -> RefusalCause {
         let is_listed =
             |code: &String| revocation_codes.iter().any(|listed| listed.eq_ignore_ascii_case(code));

@@ -184,7 +184,6 @@ pub struct ListAccounts {
 
 impl ListAccounts {
     /// Up to `limit` users after `after`, which is the last user of the previous page.
-    #[must_use]
     pub fn of(domain: &str, after: Option<&BareJid>, limit: usize) -> Self {
         let limit = u64::try_from(limit).unwrap_or(u64::MAX);
         ListAccounts { domain: domain.to_owned(), after: after.cloned(), limit }

@@ -53,7 +53,6 @@ pub struct ApiKey {
 
 impl ApiKey {
     /// Whether the key was revoked by [`RetireApiKey`].
-    #[must_use]
     pub fn is_retired(&self) -> bool {
         self.hash == NO_HASH
     }

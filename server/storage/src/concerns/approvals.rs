@@ -9,7 +9,6 @@ pub(crate) const ROWS: &[Keyspace] = &[];
 
 /// As [`CreateAccount`], but the new account is disabled. An existing one stays as it is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct CreateDisabledAccount(pub CreateAccount);
 
 impl Apply for CreateDisabledAccount {
@@ -23,7 +22,6 @@ impl Apply for CreateDisabledAccount {
 
 /// As [`RegisterInvitee`], but the new account is disabled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct RegisterDisabledInvitee(pub RegisterInvitee);
 
 impl Apply for RegisterDisabledInvitee {

@@ -119,7 +119,6 @@ pub(crate) fn check_query(query: &ArchiveQuery) -> Result<(), StorageError> {
 
 impl ArchivePreferences {
     /// The preference for messages with `peer`. [`ArchiveDefault::Roster`]: the roster decides.
-    #[must_use]
     pub fn of(&self, peer: &Jid) -> ArchiveDefault {
         let bare: Jid = peer.to_bare().into();
         for jid in [peer, &bare] {

@@ -34,7 +34,6 @@ pub struct Ban {
 
 impl Ban {
     /// Whether the ban has not ended yet.
-    #[must_use]
     pub fn is_active(&self, now: Timestamp) -> bool {
         self.until.is_none_or(|until| now < until)
     }

@@ -188,7 +188,6 @@ pub struct RecentChats {
 
 impl ListRecentChats {
     /// The first query of a scan that skips messages after `until`.
-    #[must_use]
     pub fn new(user: BareJid, until: Option<Timestamp>) -> Self {
         ListRecentChats { user, until, ends: [FIRST_IMPORTED, u64::MAX] }
     }

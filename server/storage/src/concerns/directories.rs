@@ -47,13 +47,11 @@ pub struct EntryLink {
 impl EntryLink {
     /// Whether the entry with this id is not that of the account. An account whose user has left before any entry was known
     /// belongs to none.
-    #[must_use]
     pub fn excludes(&self, entry: &[u8]) -> bool {
         !entry.is_empty() && self.entry != entry && (!self.entry.is_empty() || self.left.is_some())
     }
 
     /// Whether [`LinkAccount`] with this id would change nothing.
-    #[must_use]
     pub fn is_current(&self, entry: &[u8]) -> bool {
         self.left.is_none() && (entry.is_empty() || self.entry == entry)
     }

@@ -17,7 +17,6 @@ pub(super) fn settings_key(domain: &str) -> Vec<u8> {
 
 /// Sets some values of a domain, and removes those that are `None`. Returns whether anything has changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ChangeDomainSettings {
     pub domain: String,
     pub values: BTreeMap<String, Option<String>>,
@@ -44,7 +43,6 @@ impl Apply for ChangeDomainSettings {
 
 /// The domains that have values of their own, with those values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ListDomainSettings;
 
 impl Lookup for ListDomainSettings {

@@ -16,7 +16,6 @@ use crate::outcomes::OwnerOutcome;
 pub(crate) const ROWS: &[Keyspace] = &[];
 
 /// The facts by which the store tells a duplicate from a retry or a repetition.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deduplication {
     /// When the server first received this stanza. Rows from then on are its own, so a retry is no duplicate.
@@ -27,7 +26,6 @@ pub struct Deduplication {
 
 impl Deduplication {
     /// The id that replaces `id` if the message is a [repetition](Recurrence::Repetition).
-    #[must_use]
     pub fn repetition_id(self, id: StanzaId) -> StanzaId {
         let bits = u128::from_be_bytes(*id.as_bytes()) ^ u128::from(self.first_attempt.as_millis());
         StanzaId::from_bytes(bits.to_be_bytes())
@@ -36,7 +34,6 @@ impl Deduplication {
 
 /// How a message relates to an earlier one with the same id. It is encoded as the number of
 /// [`OwnerOutcome::Repeated`] after the outcomes of the owners.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recurrence {
     /// There is no earlier message.
@@ -59,7 +56,6 @@ impl Recurrence {
 }
 
 /// As [`StoreMessage`], but the outcome also reports the message's [`Recurrence`].
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreDeduplicated {
     pub(crate) message: StoreMessage,

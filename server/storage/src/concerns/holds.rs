@@ -16,7 +16,6 @@ pub(super) const DEACTIVATIONS: Keyspace = Keyspace::of_users(0xca, keyspace::Ro
 pub(crate) const ROWS: &[Keyspace] = &[DEACTIVATIONS];
 
 /// A source that refuses an account.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hold {
     /// An operator, an administrator or an application has disabled it.
@@ -34,7 +33,6 @@ impl Hold {
     pub const DISABLING: [Hold; 3] = [Hold::Operator, Hold::Directory, Hold::Scim];
 
     /// The name in the API and the audit log.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Hold::Operator => "operator",
@@ -46,13 +44,11 @@ impl Hold {
 }
 
 /// The holds of an account, each with the time at which it was set.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holds([Option<Timestamp>; 4]);
 
 impl Holds {
     /// PURE. The holds of an account with these rows. `deactivated` is the answer to [`GetDeactivation`].
-    #[must_use]
     pub fn of(
         disabled: Option<Timestamp>,
         link: Option<&EntryLink>,
@@ -68,13 +64,11 @@ impl Holds {
     }
 
     /// When `hold` was set, if it is.
-    #[must_use]
     pub fn since(self, hold: Hold) -> Option<Timestamp> {
         self.0[hold as usize]
     }
 
     /// Whether `hold` is set.
-    #[must_use]
     pub fn has(self, hold: Hold) -> bool {
         self.since(hold).is_some()
     }
@@ -86,7 +80,6 @@ impl Holds {
     }
 
     /// Whether the account is disabled.
-    #[must_use]
     pub fn is_disabling(self) -> bool {
         Hold::DISABLING.into_iter().any(|hold| self.has(hold))
     }
@@ -143,7 +136,6 @@ fn write_holds(rows: &mut Tx<'_, '_>, user: &BareJid, holds: Holds) -> Result<()
 
 /// Sets or clears holds, and disables or enables the account accordingly. Only a bound account can have the provider's hold, which
 /// then asks for a login.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetHolds {
     pub user: BareJid,
@@ -153,7 +145,6 @@ pub struct SetHolds {
 }
 
 /// The holds after [`SetHolds`]. `None` if there is no such account, or if the change would enable one that is being deleted.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemainingHolds(pub Option<Holds>);
 
@@ -185,7 +176,6 @@ impl Apply for SetHolds {
 }
 
 /// As [`LinkAccount`], but it enables the account only if the directory's hold was the last one.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkEntry(pub LinkAccount);
 
@@ -211,7 +201,6 @@ impl Apply for LinkEntry {
 
 /// When provisioning deactivated an account that had no binding. For an enabled account, a time means that provisioning has
 /// reactivated it, and that no other source has changed its holds since.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetDeactivation {
     pub user: BareJid,

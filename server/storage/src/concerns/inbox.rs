@@ -104,7 +104,6 @@ pub struct InboxEntry {
 impl InboxEntry {
     /// Whether the message is being delivered to one of the `live` sessions, as seen by `device`: sessions of other
     /// devices do not count if it waits for each device.
-    #[must_use]
     pub fn is_pending(&self, device: Option<DeviceId>, live: &[BindIndex]) -> bool {
         is_pending(self.sessions.iter(), &self.devices, device, live)
     }
@@ -135,7 +134,6 @@ pub struct InboxSummary {
 
 impl InboxSummary {
     /// Whether the inbox exceeds the quota.
-    #[must_use]
     pub fn is_beyond(self, quota: InboxQuota) -> bool {
         self.messages > quota.messages || self.bytes > quota.bytes
     }
@@ -432,7 +430,6 @@ impl ClaimInbox {
 
 /// As [`ClaimInbox`], but takes messages only from sessions that are known to have ended. Any other session may have bound since the
 /// live ones were listed, so the page ends before its message, and the caller lists them again.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimFromEnded {
     pub(crate) claim: ClaimInbox,
@@ -440,7 +437,6 @@ pub struct ClaimFromEnded {
 }
 
 /// The ended sessions that a listing of an inbox has shown.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedSessions {
     /// At most [`MAX_PAGE`] sessions.
@@ -656,7 +652,6 @@ impl PurgeInbox {
 
 /// As [`PurgeInbox`], for a client that reads the archive after the last message that it has received. Unarchived messages stay.
 /// All stay if the archive has no incoming message that is older than the inbox, because the client then has nowhere to start.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PurgeArchived(pub(crate) PurgeInbox);
 

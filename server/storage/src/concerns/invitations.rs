@@ -91,7 +91,6 @@ pub struct Invitation {
 
 impl Invitation {
     /// The user with whose account the invitation is deleted.
-    #[must_use]
     pub fn inviter(&self) -> Option<&BareJid> {
         self.creator.as_ref().or(self.contact.as_ref())
     }
@@ -127,7 +126,6 @@ impl Invitation {
     ///
     /// # Errors
     /// The reason why not.
-    #[doc(hidden)]
     pub fn check_existing_user(&self, user: &BareJid, now: Timestamp) -> Result<(), InvitationRefusal> {
         self.check_open(now)?;
         if user.domain().as_str() != self.domain.as_str() {
@@ -155,7 +153,6 @@ impl Invitation {
 /// The properties of an invitation that serves several people, or adds them to rooms. They have their own row,
 /// because older nodes also read the [`Invitation`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct InvitationTeam {
     /// The number of people that the invitation serves.
     pub max_uses: u32,
@@ -354,7 +351,6 @@ impl Apply for CreateInvitation {
 
 /// As [`CreateInvitation`], with an [`InvitationTeam`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct CreateTeamInvitation {
     /// The invitation.
     pub creation: CreateInvitation,
@@ -388,7 +384,6 @@ impl Apply for CreateTeamInvitation {
 /// Records which rooms an invitation is for, because a later room can have the same address. Returns `false` if there is no
 /// such invitation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct PinInvitationRooms {
     /// The hash of the token.
     pub hash: InvitationHash,
@@ -410,7 +405,6 @@ impl Apply for PinInvitationRooms {
 
 /// Counts one use of an invitation for a user who has an account. The caller then adds the contact, groups and rooms.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct AcceptInvitation {
     /// The hash of the token.
     pub hash: InvitationHash,
@@ -551,7 +545,6 @@ impl Lookup for GetInvitation {
 
 /// The [`InvitationTeam`] of each invitation, in the same order. `None` for an invitation without one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct GetInvitationTeams {
     /// The hashes of the tokens; at most those of one page of [`ListInvitations`].
     pub hashes: Vec<InvitationHash>,
@@ -567,7 +560,6 @@ impl Lookup for GetInvitationTeams {
 
 /// The ids that [`PinInvitationRooms`] has stored. Empty for an invitation of an earlier release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct GetPinnedRooms {
     /// The hash of the token.
     pub hash: InvitationHash,

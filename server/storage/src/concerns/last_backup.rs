@@ -2,7 +2,6 @@
 
 use crate::concern::prelude::*;
 use crate::embedded::record::BACKUP_HEAD_KEY;
-#[doc(hidden)]
 pub use crate::embedded::record::BackupHead;
 use crate::keyspace::{Keyspace, RowContent};
 
@@ -90,7 +89,6 @@ pub struct BackupRun {
 
 impl BackupRun {
     /// A running backup, without a request or a node.
-    #[must_use]
     pub fn begin(id: u64, began: Timestamp, location: String, is_encrypted: bool) -> Self {
         BackupRun {
             id,
@@ -188,7 +186,6 @@ impl Lookup for GetBackupHistory {
 
 /// Replaces the list of deleted backups, each with its deletion time and location.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct PutDeletedBackups(pub Vec<(Timestamp, String)>);
 
 impl Apply for PutDeletedBackups {
@@ -202,7 +199,6 @@ impl Apply for PutDeletedBackups {
 
 /// Reads the list of [`PutDeletedBackups`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct GetDeletedBackups;
 
 impl Lookup for GetDeletedBackups {
@@ -215,7 +211,6 @@ impl Lookup for GetDeletedBackups {
 
 /// Replaces the [`BackupHead`] if it has the previous revision. Returns whether it now has this value, so a retry succeeds too.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct SwapBackupHead(pub BackupHead);
 
 impl Apply for SwapBackupHead {
@@ -234,7 +229,6 @@ impl Apply for SwapBackupHead {
 
 /// Reads the [`BackupHead`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct GetBackupHead;
 
 impl Lookup for GetBackupHead {

@@ -145,7 +145,6 @@ impl Command {
     /// The command inside [`WithLifeCycle`] and [`CausedChange`](crate::CausedChange). A backend that treats some types of
     /// commands specially must match on this. A change that is newer than release 0.6.0 has no variant of its own, and is returned as
     /// [`Command::WithLifeCycle`]; [`name`](Self::name) identifies it.
-    #[must_use]
     pub fn innermost(&self) -> &Command {
         match self {
             Command::WithLifeCycle(WithLifeCycle { change: Wrapped::Command(command) }) => {

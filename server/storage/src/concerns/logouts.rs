@@ -26,7 +26,6 @@ pub struct Logout {
 
 impl Logout {
     /// The approximate size in bytes.
-    #[must_use]
     pub fn size(&self) -> usize {
         self.user.as_str().len() + self.presence.len() + 16
     }

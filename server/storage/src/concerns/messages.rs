@@ -97,7 +97,6 @@ pub(crate) fn read_position_key(user: &BareJid, with: &BareJid) -> Vec<u8> {
 pub const MAX_MESSAGE_BYTES: usize = 64 << 10;
 /// Largest message that is stored, in bytes of XML. It holds a stanza of the default limit, 256 KiB, with the server's additions, even
 /// if escaping turns each character into six (`&apos;`).
-#[doc(hidden)]
 pub const MAX_LARGE_MESSAGE_BYTES: usize = 6 * (256 << 10) + (64 << 10);
 /// Maximum number of owners of a message.
 pub const MAX_OWNERS: usize = 16;
@@ -115,8 +114,6 @@ pub const MAX_PREFERENCE_BYTES: usize = 32 << 10;
 pub const MAX_DEVICES: usize = 16;
 
 /// The size up to which a filter or a plug-in may enlarge a message of `bytes`: by 64 KiB, as far as it is still stored.
-#[doc(hidden)]
-#[must_use]
 pub fn max_rewritten_bytes(bytes: usize) -> usize {
     (bytes + (64 << 10)).min(MAX_LARGE_MESSAGE_BYTES).max(bytes)
 }
@@ -178,7 +175,6 @@ pub struct MessageName(pub u64);
 
 impl MessageName {
     /// The hash for a message to `peer`, without the resource, with the attribute `id`.
-    #[must_use]
     pub fn of(peer: &BareJid, id: &str) -> MessageName {
         // FNV-1a, which gives the same value on every node and in every release. It is no cryptographic hash, but a
         // client that creates a collision only slows down its own search.

@@ -13,11 +13,9 @@ pub(super) const REPORTS: Keyspace = Keyspace::of_users(0xcb, RowContent::Data);
 pub(crate) const ROWS: &[Keyspace] = &[REPORTS];
 
 /// Maximum size of the names in one report: about 1,800 UUIDs.
-#[doc(hidden)]
 pub const MAX_REPORTED_GROUP_BYTES: usize = 64 << 10;
 
 /// One source's report of a person's groups.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupReport {
     /// Nothing is stored, as after an upgrade or an import.
@@ -37,7 +35,6 @@ impl GroupReport {
     }
 
     /// Whether the report can be stored.
-    #[must_use]
     pub fn fits(&self) -> bool {
         size_of_names(self.groups()) <= MAX_REPORTED_GROUP_BYTES
     }
@@ -49,7 +46,6 @@ pub(super) fn size_of_names<'a>(names: impl Iterator<Item = &'a String>) -> usiz
 }
 
 /// The reports about one person.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupReports {
     pub claimed: GroupReport,
@@ -57,7 +53,6 @@ pub struct GroupReports {
 }
 
 /// News about a person's groups.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupNews {
     /// The claims of a login or a refresh.
@@ -89,7 +84,6 @@ impl GroupReports {
 }
 
 /// Stores news about a person's groups. Returns `false`, and changes nothing, if the person would have too many.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportGroups {
     pub user: BareJid,
@@ -123,7 +117,6 @@ impl Apply for ReportGroups {
 }
 
 /// The reports about an account's person.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetGroupReports {
     pub user: BareJid,

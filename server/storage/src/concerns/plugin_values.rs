@@ -23,7 +23,6 @@ const ROWS_PER_PAGE: usize = 64;
 
 /// The owner of values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ValueOwner {
     /// The id of the plug-in.
     pub plugin: u64,
@@ -48,7 +47,6 @@ pub(super) fn mark_removed(rows: &mut Tx<'_, '_>, plugin: u64) {
 
 /// Writes or deletes a value. Returns `false`, and changes nothing, if it is not the expected one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct SwapPluginValue {
     /// Its owner.
     pub owner: ValueOwner,
@@ -110,7 +108,6 @@ impl Apply for SwapPluginValue {
 
 /// One value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct GetPluginValue {
     /// Its owner.
     pub owner: ValueOwner,
@@ -128,7 +125,6 @@ impl Lookup for GetPluginValue {
 
 /// A page of values with their keys, sorted bytewise by key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ListPluginValues {
     /// Their owner.
     pub owner: ValueOwner,
@@ -158,7 +154,6 @@ impl Lookup for ListPluginValues {
 
 /// The ids of removed plug-ins that may still have values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ListRemovedPlugins;
 
 impl Lookup for ListRemovedPlugins {
@@ -171,7 +166,6 @@ impl Lookup for ListRemovedPlugins {
 
 /// One step of the search for a removed plug-in's values. Returns the keys of their rows, and `after` for the next step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct FindOrphanedValues {
     /// The id of the plug-in.
     pub plugin: u64,
@@ -199,7 +193,6 @@ impl Lookup for FindOrphanedValues {
 
 /// Deletes the rows that [`FindOrphanedValues`] has found.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct DeleteOrphanedValues {
     /// Their keys.
     pub keys: Vec<Bytes>,

@@ -18,7 +18,6 @@ const SECRETS: Keyspace = Keyspace::of_nobody(0xb2, RowContent::Data).with_priva
 pub(crate) const ROWS: &[Keyspace] = &[HEADS, VERSIONS, SECRETS];
 
 /// Maximum number of plug-ins.
-#[doc(hidden)]
 pub const MAX_PLUGINS: usize = 64;
 /// Maximum size of a version with its settings and secrets, in bytes.
 const MAX_VERSION_BYTES: usize = 1280 << 10;
@@ -33,7 +32,6 @@ fn version_key(kind: &Keyspace, id: u64, number: u64) -> Vec<u8> {
 
 /// The part of a plug-in that nodes poll.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct PluginHead {
     /// A random number, which also identifies its API key and its values. Unlike the name, it is never reused.
     pub id: u64,
@@ -62,7 +60,6 @@ impl PluginHead {
 
 /// The source of a plug-in with its configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct PluginVersion {
     /// The JavaScript module.
     pub source: String,
@@ -80,7 +77,6 @@ pub struct PluginVersion {
 
 /// The secret settings of a version.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct PluginSecrets(pub BTreeMap<String, String>);
 
 impl fmt::Debug for PluginSecrets {
@@ -91,7 +87,6 @@ impl fmt::Debug for PluginSecrets {
 
 /// Adds or changes a plug-in. Returns `false` if it has another revision than expected. A repetition returns `true` again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct SwapPlugin {
     /// The revision that the caller has read. `None` for a new plug-in.
     pub expected: Option<u64>,
@@ -144,7 +139,6 @@ impl Apply for SwapPlugin {
 
 /// Removes a plug-in and its API key, and schedules the deletion of its values. Returns `false` if none has this name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct RemovePlugin {
     /// Its name.
     pub name: String,
@@ -168,7 +162,6 @@ impl Apply for RemovePlugin {
 
 /// All plug-ins, sorted by name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ListPlugins;
 
 impl Lookup for ListPlugins {
@@ -181,7 +174,6 @@ impl Lookup for ListPlugins {
 
 /// A version with its secrets. One that comes from a backup has none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct GetPluginVersion {
     /// The id of the plug-in.
     pub id: u64,

@@ -12,7 +12,6 @@ pub(crate) const ROWS: &[Keyspace] = &[REPORTED];
 
 /// Writes an event for each account whose status differs from the last reported one. Does nothing while the kind is off.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ReportPresence(pub Vec<(BareJid, PresenceStatus)>);
 
 impl Apply for ReportPresence {
@@ -47,7 +46,6 @@ impl Apply for ReportPresence {
 
 /// The last reported status of each of these accounts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct GetReportedPresence(pub Vec<BareJid>);
 
 impl Lookup for GetReportedPresence {
@@ -67,7 +65,6 @@ impl Lookup for GetReportedPresence {
 
 /// A page of the accounts that were last reported as connected or sleeping.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ListReportedOnline {
     /// The last account of the previous page.
     pub after: Option<BareJid>,

@@ -181,7 +181,6 @@ pub struct ListPrivate {
 
 impl ListPrivate {
     /// The first rows of the namespace, up to `limit`.
-    #[must_use]
     pub fn of(user: &BareJid, namespace: &str, limit: usize) -> Self {
         let limit = u64::try_from(limit).unwrap_or(u64::MAX);
         ListPrivate { user: user.clone(), namespace: namespace.to_owned(), after: None, limit }

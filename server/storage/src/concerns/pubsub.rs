@@ -23,7 +23,6 @@ use crate::concern::prelude::*;
 use crate::concerns::documents::delete_document;
 use crate::concerns::subscriptions;
 use crate::keyspace::{Keyspace, RowContent, push_user};
-#[doc(hidden)]
 pub use added_options::{AddedNodeOptions, ConfigureWholeNode, GetAddedNodeOptions, ImportNodeOptions};
 pub use large_items::{DropItemParts, ItemUpload, PutItemPart};
 pub use memberships::ListServiceAffiliations;
@@ -124,7 +123,6 @@ pub struct PubsubItem {
 
 impl PubsubItem {
     /// The name of the document with the payload of this item.
-    #[must_use]
     pub fn document(node: &str, id: &str) -> String {
         // XML has no NUL, so no other node and id have the same name.
         format!("pubsub\0{node}\0{id}")
@@ -525,7 +523,6 @@ pub struct ListPubsubNodes {
 
 impl ListPubsubNodes {
     /// All nodes of an owner.
-    #[must_use]
     pub fn of(owner: &BareJid) -> Self {
         ListPubsubNodes { owner: owner.clone(), after: None, limit: u64::MAX }
     }
@@ -592,7 +589,6 @@ pub struct ReadItems {
 
 impl ReadItems {
     /// Whether items may have been left out of this answer because of its size.
-    #[must_use]
     pub fn may_be_incomplete(found: &[PubsubItem]) -> bool {
         found.iter().map(PubsubItem::answer_bytes).sum::<usize>() > COMPLETE_ANSWER_BYTES
     }
@@ -692,7 +688,6 @@ impl LastItem {
 
 impl ReadLastItems {
     /// The queries for what may have been left out of the answer `found`, in order.
-    #[must_use]
     pub fn rest(self, found: &[LastItem]) -> Vec<ReadLastItems> {
         let is_large = found.iter().map(LastItem::answer_bytes).sum::<usize>() > COMPLETE_ANSWER_BYTES;
         let Some(last) = found.last().filter(|_| is_large) else { return Vec::new() };

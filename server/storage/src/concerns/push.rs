@@ -41,7 +41,6 @@ pub struct PushServiceId(pub u64);
 
 impl PushServiceId {
     /// The id of the registration whose private row has this key.
-    #[must_use]
     pub fn of(user: &BareJid, key: &str) -> Self {
         PushServiceId(MessageName::of(user, key).0)
     }
@@ -111,7 +110,6 @@ pub struct PushMark {
 
 impl PushRecord {
     /// The times of this record. The default value if nothing is owed.
-    #[must_use]
     pub fn mark(&self) -> PushMark {
         PushMark { owed_since: self.owed_since, retry_at: self.failure.map(|failure| failure.retry_at) }
     }

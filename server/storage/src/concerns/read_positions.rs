@@ -131,8 +131,6 @@ impl Apply for ReleaseReadMessages {
 }
 
 /// Whether a read position in a room is at or after the message `id` of that room.
-#[must_use]
-#[doc(hidden)]
 pub fn has_read_in_room(position: StanzaId, id: StanzaId) -> bool {
     room_message_number(position) >= room_message_number(id)
 }

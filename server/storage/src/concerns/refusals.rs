@@ -132,7 +132,6 @@ impl Amendments {
     }
 
     /// The rows that are loaded in their place, in parts of about `part_bytes`.
-    #[must_use]
     pub fn replacements(&self, part_bytes: usize) -> Vec<Bytes> {
         let mut parts = Vec::new();
         let mut part = Vec::new();
@@ -200,7 +199,6 @@ fn find_kind(table: &[&'static [Keyspace]], key: &[u8]) -> Option<&'static Keysp
 }
 
 /// Whether a later change of this row can be a refusal.
-#[must_use]
 pub fn is_compared(key: &[u8]) -> bool {
     if ROSTERS.has(key) {
         // Each restore changes the heads of all rosters.
@@ -258,7 +256,6 @@ struct Points {
 
 impl AccessComparison {
     /// A comparison with the point of this time, in which these rows differ. They are those that [`is_compared`] accepts.
-    #[must_use]
     pub fn new(changes: LaterRows, time: Timestamp) -> Self {
         let mut addresses = HashSet::new();
         let mut whole_kinds = HashSet::new();

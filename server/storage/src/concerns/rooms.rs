@@ -144,7 +144,6 @@ pub struct RoomHead {
 
 impl RoomHead {
     /// Roughly when the room was created: its revisions begin at that time in microseconds.
-    #[must_use]
     pub fn created(&self) -> Timestamp {
         Timestamp::from_millis(self.revision / 1_000)
     }
@@ -405,7 +404,6 @@ pub struct ReadRoomRows {
 
 impl ReadRoomRows {
     /// All rows of `part`, for [`Storage::list`](crate::Storage::list).
-    #[must_use]
     pub fn new(room: &BareJid, part: RoomPart) -> Self {
         ReadRoomRows { room: room.clone(), part, after: None }
     }
@@ -492,7 +490,6 @@ impl Lookup for ListRooms {
 
 /// The first domain after `after` that has accounts, or the first service that has rooms.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct FindNextDomain {
     pub of_rooms: bool,
     pub after: Option<String>,

@@ -9,7 +9,6 @@ pub(crate) const ROWS: &[Keyspace] = &[BLOCKS];
 
 /// Blocks or unblocks a domain. The caller limits their number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct SetServerBlock {
     pub domain: String,
     pub is_blocked: bool,
@@ -28,7 +27,6 @@ impl Apply for SetServerBlock {
 
 /// All blocked domains, sorted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ListServerBlocks;
 
 impl Lookup for ListServerBlocks {

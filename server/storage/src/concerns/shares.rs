@@ -41,8 +41,6 @@ impl InboxShares {
     pub const UNLIMITED: InboxShares = InboxShares { sender: 100, strangers: 100 };
 
     /// The part of `quota` that one stranger can use.
-    #[doc(hidden)]
-    #[must_use]
     pub fn of_one_stranger(self, quota: InboxQuota) -> InboxQuota {
         let Fill { messages, bytes } = Limits::of(quota, self).stranger;
         InboxQuota { messages, bytes }

@@ -36,7 +36,6 @@ const MAX_SIGN_ON_BYTES: usize = 32 << 10;
 const SIGN_ONS_PER_PAGE: usize = 200;
 
 /// The only stable identifier of a person (OpenID Connect Core §5.7).
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Person {
     pub issuer: String,
@@ -54,7 +53,6 @@ impl Person {
 }
 
 /// The relation of an account to its person.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Binding {
     /// Changes with each write. It starts at the time, so that a new holder of the address does not repeat it.
@@ -73,7 +71,6 @@ pub struct Binding {
 }
 
 /// An account has no sessions and no alerts until its next login at the provider. It keeps its messages and devices.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suspension {
     pub since: Timestamp,
@@ -81,7 +78,6 @@ pub struct Suspension {
 }
 
 /// Why an account is suspended.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SuspensionReason {
     /// The provider has refused the refresh token.
@@ -93,7 +89,6 @@ pub enum SuspensionReason {
 }
 
 /// The provider's grant. `Debug` does not show the token.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProviderGrant {
     pub refresh_token: Option<String>,
@@ -109,7 +104,6 @@ pub struct ProviderGrant {
 
 impl ProviderGrant {
     /// Whether it was made up after a restore or an import, and the person has not logged in since.
-    #[must_use]
     pub fn is_placeholder(&self) -> bool {
         self.attempted.as_millis() == 0
     }
@@ -122,7 +116,6 @@ impl std::fmt::Debug for ProviderGrant {
 }
 
 /// The state of a bound account.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignOn {
     pub binding: Binding,
@@ -152,7 +145,6 @@ pub(crate) fn end_binding(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> 
 }
 
 /// Binds an account to a person. A missing account is created, without a password.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BindAccount {
     pub user: BareJid,
@@ -165,7 +157,6 @@ pub struct BindAccount {
 }
 
 /// The result of [`BindAccount`].
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BindOutcome {
     /// The person's account. It has another name if the person already had one.
@@ -212,7 +203,6 @@ impl Apply for BindAccount {
 }
 
 /// Replaces the state of a bound account, apart from its person. Returns `false` if its revision has changed since it was read.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SwapSignOn {
     pub user: BareJid,
@@ -247,7 +237,6 @@ impl Apply for SwapSignOn {
 
 /// Records whether provisioning has a bound account's person as active. It disables the account, and enables only what it has
 /// disabled. Returns whether it has done either.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetPersonActive {
     pub user: BareJid,
@@ -275,7 +264,6 @@ impl Apply for SetPersonActive {
 
 /// Binds an account to the person in a token of `sources.jwt`; `None` removes that binding. Returns `false` if the account
 /// belongs to another person, or if there was nothing to remove.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetTokenHolder {
     pub user: BareJid,
@@ -303,7 +291,6 @@ impl Apply for SetTokenHolder {
 }
 
 /// The person whose tokens an account accepts, if it is bound to one.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetTokenHolder {
     pub user: BareJid,
@@ -318,7 +305,6 @@ impl Lookup for GetTokenHolder {
 }
 
 /// The state of an account, if it is bound.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetSignOn {
     pub user: BareJid,
@@ -336,7 +322,6 @@ impl Lookup for GetSignOn {
 }
 
 /// The account that a person has in a domain.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindPerson {
     pub domain: String,
@@ -357,7 +342,6 @@ impl Lookup for FindPerson {
 
 /// The bound accounts of a domain. To keep pages small, refresh tokens are emptied and groups are left out, so a change must start
 /// from [`GetSignOn`].
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListSignOns {
     pub list: ListAccounts,

@@ -97,7 +97,6 @@ pub enum StreamChange {
 
 impl StreamChange {
     /// The stream that the change is about.
-    #[must_use]
     pub fn key(&self) -> &StreamKey {
         match self {
             StreamChange::Began(record) => &record.key,

@@ -138,7 +138,6 @@ pub struct ListSubscriptions {
 
 impl ListSubscriptions {
     /// All subscriptions of a node.
-    #[must_use]
     pub fn of(owner: &BareJid, node: &str) -> Self {
         ListSubscriptions { owner: owner.clone(), node: node.to_owned(), after: None, limit: u64::MAX }
     }

@@ -131,7 +131,6 @@ impl Apply for DiscardUnusedAccounts {
 }
 
 /// Whether a restore into this store has ever finished.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WasRestored;
 

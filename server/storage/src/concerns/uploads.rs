@@ -255,7 +255,6 @@ impl Lookup for FindDueUploads {
 
 /// Records that files are kept for this many days, unless a higher number is recorded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct RecordUploadExpiry {
     pub days: u32,
 }
@@ -272,7 +271,6 @@ impl Apply for RecordUploadExpiry {
 
 /// The highest number of days of a [`RecordUploadExpiry`]; 0 before the first one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct GetLongestUploadExpiry;
 
 impl Lookup for GetLongestUploadExpiry {
@@ -285,7 +283,6 @@ impl Lookup for GetLongestUploadExpiry {
 
 /// A page of the ids of all files, with their owners. It includes files whose account was deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ListUploadOwners {
     pub after: Option<UploadId>,
     pub limit: u64,

@@ -16,7 +16,6 @@ const MAX_KEY_BYTES: usize = 1 << 10;
 
 /// A private P-256 key in PKCS #8. `Debug` does not show it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct WebPushKey(pub Vec<u8>);
 
 impl fmt::Debug for WebPushKey {
@@ -27,7 +26,6 @@ impl fmt::Debug for WebPushKey {
 
 /// Stores the key, unless there is one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct CreateWebPushKey(pub WebPushKey);
 
 impl Apply for CreateWebPushKey {
@@ -48,7 +46,6 @@ impl Apply for CreateWebPushKey {
 
 /// The key, if a browser has ever asked for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct GetWebPushKey;
 
 impl Lookup for GetWebPushKey {

@@ -7,9 +7,7 @@
 //! [`RestoreRows`] commands give the same rows in any order, and however often they are repeated. So a retry may overtake the
 //! attempt that it replaces.
 
-#[doc(hidden)]
 pub mod changes;
-#[doc(hidden)]
 pub mod selection;
 
 use althing_cluster::disk::SpaceLevel;
@@ -34,11 +32,9 @@ pub const FORMAT: u32 = crate::format::CURRENT;
 
 /// Maximum size of the rows in one command, unless a single row is larger. It suits releases up to 0.7.0, which limit their Raft
 /// log by the number of its entries.
-#[doc(hidden)]
 pub const PART_BYTES: usize = 64 << 10;
 
 /// The same for later releases. A node commits one Raft entry or transaction at a time, so larger ones are faster.
-#[doc(hidden)]
 pub const LARGE_PART_BYTES: usize = MAX_CHUNK;
 
 /// Maximum number of rows that one [`BeginRestore`] deletes.
@@ -87,7 +83,6 @@ pub fn split_rows(bytes: &[u8]) -> Result<SplitRows, String> {
 }
 
 /// As [`split_rows`], without copying, for parts of at most `part_bytes`.
-#[doc(hidden)]
 pub fn slice_rows(bytes: &Bytes, part_bytes: usize) -> Result<SplitRows, String> {
     let rows = chunk::rows(bytes).ok_or("its rows are truncated")?;
     let mut split = SplitRows { parts: Vec::new(), accounts: 0, rows: rows.len() as u64 };

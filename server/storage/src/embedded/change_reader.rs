@@ -30,7 +30,6 @@ impl Embedded {
     ///
     /// # Errors
     /// The store has failed, or is installing a snapshot.
-    #[doc(hidden)]
     pub async fn read_changes(self: Arc<Self>, since: u64) -> Result<Option<ChangeReader>, StorageError> {
         if self.is_restoring() {
             return Err(StorageError::Restoring);

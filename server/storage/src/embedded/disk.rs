@@ -249,7 +249,6 @@ pub fn discard(dir: &Path) -> Result<(), StorageError> {
 ///
 /// # Errors
 /// An error of the file system.
-#[doc(hidden)]
 pub fn move_store(from: &Path, to: &Path) -> Result<(), StorageError> {
     // The lock file is copied, because the caller may hold it, and because it makes a server refuse a directory whose store is missing.
     let lock = to.join(keys::LOCK_FILE);
@@ -269,7 +268,6 @@ pub fn move_store(from: &Path, to: &Path) -> Result<(), StorageError> {
 }
 
 /// Whether a data directory has an embedded store.
-#[must_use]
 pub fn exists(dir: &Path) -> bool {
     [StorageEngine::Sled, StorageEngine::Fjall].into_iter().any(|engine| folder(dir, engine).exists())
 }

@@ -40,7 +40,6 @@ impl StorageBackend for Memory {
 
 impl Memory {
     /// All rows, sorted by key, for tests that compare stores.
-    #[must_use]
     pub fn rows(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let rows = self.rows.read();
         // Reading from memory does not fail.

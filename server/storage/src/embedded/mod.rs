@@ -78,9 +78,7 @@ mod snapshot_tests;
 #[cfg(test)]
 pub(crate) mod tests;
 
-#[doc(hidden)]
 pub use change_reader::ChangeReader;
-#[doc(hidden)]
 pub use disk::move_store;
 pub use disk::{discard, exists, lock_directory};
 pub use memory::Memory;

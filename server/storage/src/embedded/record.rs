@@ -38,7 +38,6 @@ pub(crate) const BACKUP_HEAD_KEY: &[u8] = b"_c";
 
 /// The progress of continuous backups. A server that has never made any has the default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct BackupHead {
     /// Increases with each swap. Replicas label the keys that they record with it, so it is a position that they all understand.
     pub revision: u64,

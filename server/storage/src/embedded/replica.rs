@@ -37,7 +37,6 @@ pub struct EmbeddedReplica {
 
 impl EmbeddedReplica {
     /// The replica that keeps its rows in `store`.
-    #[must_use]
     pub fn new(store: Arc<Embedded>) -> Self {
         let gate = Gate::new(Some(store.disk()), SpaceLevel::Low);
         EmbeddedReplica { store, gate }

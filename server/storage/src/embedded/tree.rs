@@ -425,7 +425,6 @@ fn count_scanned<T>(row: Option<T>) -> Option<T> {
 }
 
 /// The number of rows that this process has read in range scans of an embedded database since the last call.
-#[doc(hidden)]
 pub fn take_scanned_rows() -> u64 {
     SCANNED_ROWS.swap(0, Ordering::Relaxed)
 }

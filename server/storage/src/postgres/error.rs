@@ -84,7 +84,6 @@ pub enum DatabaseError {
 
 impl DatabaseError {
     /// Whether the database works, but does not belong to this server, or not yet.
-    #[must_use]
     pub fn is_of_owner(&self) -> bool {
         matches!(self, DatabaseError::Unclaimed | DatabaseError::Foreign { .. } | DatabaseError::TakingOver)
     }

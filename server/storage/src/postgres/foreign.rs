@@ -122,7 +122,6 @@ impl ForeignDatabase {
     }
 
     /// The URL, without its password and options.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }

@@ -15,7 +15,6 @@ const MAX_HOLD: Duration = Duration::from_secs(180);
 const MAX_GRACE: Duration = Duration::from_secs(60);
 
 /// See the module documentation. Only the writer thread closes and opens it.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct FailoverGate {
     is_closed: AtomicBool,
@@ -31,7 +30,6 @@ struct Outage {
 
 impl FailoverGate {
     /// Whether messages are being held.
-    #[must_use]
     pub fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
     }
@@ -48,7 +46,6 @@ impl FailoverGate {
     }
 
     /// Whether a deadline that passed `overdue` ago is suspended. A series of outages cannot suspend it forever.
-    #[must_use]
     pub fn is_suspending(&self, overdue: Duration) -> bool {
         overdue < MAX_HOLD + MAX_GRACE
             && (self.is_closed() || self.outage.lock().grace_until.is_some_and(|end| Instant::now() < end))

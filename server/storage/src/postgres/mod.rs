@@ -65,7 +65,6 @@ mod writers;
 
 pub use error::DatabaseError;
 pub use foreign::{ForeignCursor, ForeignDatabase, ForeignError, ForeignRows};
-#[doc(hidden)]
 pub use gate::FailoverGate;
 pub use inspect::{HostReport, Report, inspect};
 pub use options::{CommitObserver, PostgresOptions};
@@ -73,6 +72,5 @@ pub use schema::FORMAT;
 pub use status::{Counters, Durability, Status};
 pub(crate) use store::InCluster;
 pub use store::Postgres;
-#[doc(hidden)]
 pub use table_sizes::{MAX_TABLE_BYTES, table_sizes};
 pub use writers::Identity;

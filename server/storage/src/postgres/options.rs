@@ -64,7 +64,6 @@ impl PostgresOptions {
     }
 
     /// User, hosts and database, without the password.
-    #[must_use]
     pub fn describe(&self) -> String {
         Target::of(self).map_or_else(|_| "an invalid URL".to_owned(), |target| target.to_string())
     }

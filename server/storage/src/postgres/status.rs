@@ -75,25 +75,21 @@ pub struct Durability {
 impl Durability {
     /// The durability if a failover restarts the server from a replica of its disk. That equals a crash of a single server, so
     /// neither standbys nor additional hosts count.
-    #[must_use]
     pub fn on_replicated_disk(self) -> Self {
         Durability { standbys: 0, hosts: 1, ..self }
     }
 
     /// Whether a commit survives a power cut of the server.
-    #[must_use]
     pub fn survives_crash(&self) -> bool {
         self.fsync && self.synchronous_commit != "off"
     }
 
     /// Whether a commit waits for a standby.
-    #[must_use]
     pub fn survives_failover(&self) -> bool {
         self.has_synchronous_standby && !matches!(self.synchronous_commit.as_str(), "off" | "local")
     }
 
     /// The ways in which acknowledged data can be lost, each with what to do. Without a standby there is no failover.
-    #[must_use]
     pub fn warnings(&self) -> Vec<&'static str> {
         let can_fail_over = self.standbys > 0 || self.hosts > 1;
         let warnings = [

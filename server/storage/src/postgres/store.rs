@@ -254,26 +254,21 @@ impl Postgres {
     }
 
     /// The state of the database, as this node sees it.
-    #[must_use]
     pub fn status(&self) -> Status {
         self.shared.status.borrow().clone()
     }
 
     /// The changes of the [status](Self::status).
-    #[must_use]
     pub fn watch(&self) -> watch::Receiver<Status> {
         self.shared.status.subscribe()
     }
 
     /// The gate at which messages wait during a failover.
-    #[doc(hidden)]
-    #[must_use]
     pub fn gate(&self) -> &FailoverGate {
         &self.shared.gate
     }
 
     /// The totals so far.
-    #[must_use]
     pub fn counters(&self) -> Counters {
         *self.shared.counters.lock()
     }

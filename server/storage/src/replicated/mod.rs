@@ -165,7 +165,6 @@ pub struct Replicated {
 impl Replicated {
     /// The store whose changes go through `log`. `local` has the rows of this node, if it may have a replica. `remote`
     /// reaches the replicas of other nodes.
-    #[must_use]
     pub fn new(log: Arc<dyn StoreLog>, local: Option<Arc<Embedded>>, remote: Arc<dyn RemoteStore>) -> Self {
         let disk = local.as_ref().map(|local| local.disk() as Arc<dyn Disk>);
         let gate = Gate::new(disk, SpaceLevel::Low);

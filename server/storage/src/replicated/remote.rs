@@ -36,7 +36,6 @@ pub trait RemoteStore: Send + Sync {
     async fn read(&self, node: NodeId, query: Bytes) -> Result<Bytes, String>;
 
     /// Counts a request. `kind` is the name of its first query.
-    #[doc(hidden)]
     fn record_read(&self, _kind: &'static str) {}
 }
 

@@ -20,7 +20,6 @@ pub fn programs() -> Result<PathBuf, String> {
 }
 
 /// The statements for a new database: none, or the manual's partitions with `ALTHING_TEST_PARTITIONS=1`.
-#[must_use]
 pub(crate) fn layout() -> String {
     output(launcher().arg("layout"), "").unwrap()
 }
@@ -37,13 +36,11 @@ pub struct Server {
 
 impl Server {
     /// Creates and starts a server on 127.0.0.1. `settings` are lines of `postgresql.conf`.
-    #[must_use]
     pub fn start(settings: &[&str]) -> Server {
         Server::start_on(Ipv4Addr::LOCALHOST.into(), settings)
     }
 
     /// Like [`start`](Self::start), on another address. All hosts of its network may log in.
-    #[must_use]
     pub fn start_on(address: IpAddr, settings: &[&str]) -> Server {
         let mut server = Server::empty(address);
         // So a killed server leaves nothing in /dev/shm.
@@ -53,7 +50,6 @@ impl Server {
     }
 
     /// Copies this server, and starts the copy as its standby with this `application_name`.
-    #[must_use]
     pub fn standby(&self, name: &str) -> Server {
         let mut standby = Server::empty(self.address.ip());
         let primary = format!("{}?application_name={name}", self.url("postgres"));
@@ -63,31 +59,26 @@ impl Server {
     }
 
     /// The address on which it listens.
-    #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
     /// The port of that address.
-    #[must_use]
     pub fn port(&self) -> u16 {
         self.address.port()
     }
 
     /// The log of all starts so far.
-    #[must_use]
     pub fn log(&self) -> String {
         fs::read_to_string(self.folder.join("log")).unwrap_or_default()
     }
 
     /// The data directory.
-    #[must_use]
     pub fn dir(&self) -> PathBuf {
         self.folder.join("data")
     }
 
     /// The URL of a database.
-    #[must_use]
     pub fn url(&self, database: &str) -> String {
         format!("postgresql://althing@{}/{database}", self.address)
     }

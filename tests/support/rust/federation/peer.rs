@@ -56,7 +56,6 @@ impl Peer {
     }
 
     /// The domain of the peer.
-    #[must_use]
     pub fn domain(&self) -> &str {
         &self.domain
     }

@@ -19,14 +19,12 @@ impl Buffers {
     pub const DEFAULT: Buffers = Buffers { window_stanzas: 250, outbox_bytes: 1 << 20 };
 
     /// Derives smaller sizes from a seed.
-    #[must_use]
     pub fn small(seed: u64) -> Buffers {
         let mut rng = Rng::new(seed, RNG_USAGE);
         Buffers { window_stanzas: 16 << rng.below(3), outbox_bytes: 65_536 << rng.below(3) }
     }
 
     /// The configuration of the nodes. The largest stanza and the longest block list must fit into the outbox.
-    #[must_use]
     pub fn overlay(self) -> String {
         format!(
             "[limits]\nunacked_stanzas = {}\noutbox_bytes = {}\n\

@@ -85,7 +85,6 @@ pub enum Violation {
 
 impl Violation {
     /// A short name for the kind of violation.
-    #[must_use]
     pub fn label(&self) -> &'static str {
         match self {
             Violation::Lost(_) => "lost",
@@ -164,7 +163,6 @@ struct Findings {
 }
 
 /// Checks the logs. The index of a log is the number of its client.
-#[must_use]
 pub fn check(logs: &[Log], rules: Rules<'_>) -> (Figures, Vec<Violation>) {
     let mut findings = Findings::default();
     for (client, log) in logs.iter().enumerate() {

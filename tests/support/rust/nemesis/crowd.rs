@@ -37,7 +37,6 @@ pub struct Behaviour {
 
 impl Behaviour {
     /// The number of rooms.
-    #[must_use]
     pub fn room_count(&self) -> usize {
         self.rooms.iter().flatten().max().map_or(0, |last| last + 1)
     }
@@ -106,7 +105,6 @@ impl fmt::Display for Progress {
 
 impl Crowd {
     /// Creates the state for these clients.
-    #[must_use]
     pub fn new(endpoints: Vec<Endpoint>, accounts: Vec<Account>, seed: u64, behaviour: Behaviour) -> Crowd {
         let logs_of = |(client, rooms): (usize, &Vec<usize>)| {
             rooms.iter().map(|&room| RoomLog { client, room, entries: Vec::new() }).collect()
@@ -117,20 +115,17 @@ impl Crowd {
     }
 
     /// The nodes of a client's server.
-    #[must_use]
     pub fn endpoints_of(&self, client: usize) -> &[Endpoint] {
         let servers: Vec<_> = self.endpoints.chunk_by(|one, other| one.domain == other.domain).collect();
         servers[client % servers.len()]
     }
 
     /// The bare JID of a client.
-    #[must_use]
     pub fn jid_of(&self, client: usize) -> String {
         self.accounts[client].bare(&self.endpoints_of(client)[0].domain)
     }
 
     /// Milliseconds since the run began.
-    #[must_use]
     pub fn now(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
@@ -159,7 +154,6 @@ impl Crowd {
     }
 
     /// The node to which a client is talking, unless it has been asked to reconnect.
-    #[must_use]
     pub fn node_of(&self, client: usize) -> Option<usize> {
         let tally = self.tally();
         if tally.redirections.contains_key(&client) { None } else { *tally.nodes.get(&client)? }
@@ -186,7 +180,6 @@ impl Crowd {
     }
 
     /// The clients that have received no acknowledgement after `time`.
-    #[must_use]
     pub fn unserved_since(&self, time: u64) -> Vec<usize> {
         let tally = self.tally();
         (0..tally.last_acknowledgement.len())
@@ -195,7 +188,6 @@ impl Crowd {
     }
 
     /// The clients that have not completed this stage.
-    #[must_use]
     pub fn behind(&self, stage: Stage) -> Vec<usize> {
         let tally = self.tally();
         let there = match stage {
@@ -213,7 +205,6 @@ impl Crowd {
     }
 
     /// The observations in rooms so far.
-    #[must_use]
     pub fn room_logs(&self) -> Vec<RoomLog> {
         let mut logs = self.tally().room_logs.concat();
         let is_remote = |log: &&mut RoomLog| self.endpoints_of(log.client)[0].domain != DOMAIN;
@@ -227,7 +218,6 @@ impl Crowd {
     }
 
     /// The current progress.
-    #[must_use]
     pub fn progress(&self) -> Progress {
         let tally = self.tally();
         let outstanding = tally.acknowledged.difference(&tally.arrived);

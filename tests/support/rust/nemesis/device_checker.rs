@@ -28,7 +28,6 @@ const ROUTE_REPLICATION_MS: u64 = 500;
 const CONTEXT_MS: u64 = 3_000;
 
 /// The account of a device.
-#[must_use]
 pub fn account_of(device: usize) -> usize {
     device / DEVICES_PER_ACCOUNT
 }
@@ -382,7 +381,6 @@ impl Account<'_> {
 
 impl History {
     /// Checks all streams.
-    #[must_use]
     pub fn check(&self, rules: Rules<'_>) -> Report {
         let (mut report, mut sent) = (Report::default(), BTreeMap::new());
         let mut announced = BTreeMap::new();
@@ -426,7 +424,6 @@ impl History {
 
     /// Describes a violation in several lines: what happened to the chat and its neighbours in the archive, and what the account's
     /// devices and the cluster went through at that time.
-    #[must_use]
     pub fn explain(&self, violation: &Violation, rules: Rules<'_>) -> String {
         let Violation { kind, device, chat, sent_ms, seen_ms } = *violation;
         let (account, archive) = (account_of(device), &self.archives[account_of(device)]);

@@ -72,7 +72,6 @@ impl Shared {
 
 impl Devices {
     /// Starts the devices of these [`ACCOUNTS`] existing accounts.
-    #[must_use]
     pub fn start(crowd: Arc<Crowd>, accounts: Vec<Account>, buffers: Buffers) -> Devices {
         let (seed, logs) = (crowd.seed, Mutex::new(vec![Vec::new(); DEVICES]));
         let is_active = AtomicBool::new(true);
@@ -102,19 +101,16 @@ impl Devices {
     }
 
     /// The devices that are not connected and available, or still have unacknowledged stanzas.
-    #[must_use]
     pub fn unsettled(&self) -> Vec<usize> {
         (0..DEVICES).filter(|device| !self.shared.is_settled[*device].load(Ordering::Relaxed)).collect()
     }
 
     /// The number of chats and copies that have arrived so far.
-    #[must_use]
     pub fn arrivals(&self) -> usize {
         self.shared.logs().iter().flatten().filter(|(_, event)| matches!(event, Event::Received(..))).count()
     }
 
     /// The events of each device so far.
-    #[must_use]
     pub fn logs(&self) -> Vec<Vec<(u64, Event)>> {
         self.shared.logs().clone()
     }

@@ -16,7 +16,6 @@ const LOOP_RESPONSES: usize = 12;
 const LOOP_MS: u64 = 2_000;
 
 /// Whether a chat may be archived.
-#[must_use]
 pub fn is_archived(chat: Number) -> bool {
     !chat.count.is_multiple_of(UNARCHIVED_INTERVAL)
 }
@@ -82,7 +81,6 @@ impl fmt::Display for Report {
 }
 
 /// Checks the events of all phones, which have their times in milliseconds.
-#[must_use]
 pub fn check(logs: &[Vec<(u64, Event)>]) -> Report {
     let mut report = Report::default();
     let mut acknowledged = BTreeSet::<Number>::new();

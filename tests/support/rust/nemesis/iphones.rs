@@ -132,7 +132,6 @@ impl IPhones {
     }
 
     /// The events of each phone so far.
-    #[must_use]
     pub fn logs(&self) -> Vec<Vec<(u64, Event)>> {
         self.shared.logs().clone()
     }

@@ -76,7 +76,6 @@ pub struct Log(pub Vec<(u64, Entry)>);
 
 impl Log {
     /// The entries about one message, with the nearest beginnings and ends of streams and connections before and after them.
-    #[must_use]
     pub fn about(&self, number: Number) -> Vec<&(u64, Entry)> {
         let mentions = |entry: &Entry| matches!(entry, Entry::Sent(Some(n)) | Entry::Received(n, _) | Entry::Refused(n) | Entry::Archived(n, _) if *n == number);
         let frames = |entry: &Entry| {

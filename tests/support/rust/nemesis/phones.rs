@@ -139,14 +139,12 @@ impl Phones {
     }
 
     /// The numbers of the phones that still wait for an alert, or have never got one.
-    #[must_use]
     pub fn unalerted(&self) -> Vec<usize> {
         let waits = |phone: &Phone| phone.is_owed.load(SeqCst) || phone.texts.load(SeqCst) == 0;
         (0..self.shared.phones.len()).filter(|number| waits(&self.shared.phones[*number])).collect()
     }
 
     /// For each phone, the number of texts that an alert has followed.
-    #[must_use]
     pub fn texts(&self) -> Vec<usize> {
         self.shared.phones.iter().map(|phone| phone.texts.load(SeqCst)).collect()
     }

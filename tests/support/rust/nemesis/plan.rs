@@ -66,19 +66,16 @@ const DATABASE_INTERVAL: usize = 3;
 
 impl Kind {
     /// Whether the database has the fault.
-    #[must_use]
     pub fn is_of_database(self) -> bool {
         self == Kind::Failover || DATABASE.contains(&self)
     }
 
     /// Whether a node has the fault.
-    #[must_use]
     pub fn is_of_node(self) -> bool {
         !self.is_of_database() || self == Kind::KillDatabaseAndNode
     }
 
     /// Whether the fault is a change of the members, or a drain.
-    #[must_use]
     pub fn changes_members(self) -> bool {
         MEMBERS.contains(&self)
     }
@@ -128,7 +125,6 @@ impl Rounds {
 
 impl Plan {
     /// Creates the plan for this number of nodes. `network` says whether connections between them can be cut.
-    #[must_use]
     pub fn new(seed: u64, nodes: usize, network: bool) -> Plan {
         let mut kinds = ANYWHERE.to_vec();
         if network {
@@ -139,21 +135,18 @@ impl Plan {
     }
 
     /// Adds the faults that change the members. They need five nodes.
-    #[must_use]
     pub fn with_members(mut self) -> Plan {
         self.of_nodes.kinds.extend(MEMBERS);
         self
     }
 
     /// Adds [`Kind::Sever`], which needs network namespaces.
-    #[must_use]
     pub fn with_broken_links(mut self) -> Plan {
         self.of_nodes.kinds.push(Kind::Sever);
         self
     }
 
     /// Adds the faults that make a node slow. `disk` says whether its flushes can be delayed.
-    #[must_use]
     pub fn with_slowness(mut self, disk: bool) -> Plan {
         self.of_nodes.kinds.push(Kind::Starve);
         self.of_nodes.kinds.extend(disk.then_some(Kind::SlowDisk));
@@ -161,14 +154,12 @@ impl Plan {
     }
 
     /// Replaces all faults of nodes by those of [`Plan::with_slowness`].
-    #[must_use]
     pub fn with_slowness_only(mut self, disk: bool) -> Plan {
         self.of_nodes.kinds.clear();
         self.with_slowness(disk)
     }
 
     /// Adds the faults of the database. They have rounds of their own, so that a short run has some.
-    #[must_use]
     pub fn with_database(mut self) -> Plan {
         self.of_database = Some(Rounds { kinds: DATABASE.to_vec(), left: Vec::new() });
         self

@@ -15,7 +15,6 @@ pub struct Refusals<'a> {
 }
 
 /// The number of refusals that `explanation`, the output of `althing why SENDER --json`, neither shows nor excuses.
-#[must_use]
 pub fn unexplained(refusals: Refusals<'_>, explanation: &Value) -> u64 {
     let rows = |name: &str| explanation[name].as_array().into_iter().flatten();
 

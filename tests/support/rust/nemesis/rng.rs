@@ -9,7 +9,6 @@ pub struct Rng(u64);
 
 impl Rng {
     /// Creates the generator for one purpose. Different purposes get independent numbers from the same seed.
-    #[must_use]
     pub fn new(seed: u64, usage: u64) -> Rng {
         let mut rng = Rng(seed);
         let base = rng.next_u64();

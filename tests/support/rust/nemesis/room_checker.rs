@@ -77,7 +77,6 @@ impl fmt::Display for Report {
 }
 
 /// Checks the logs. The index of a state is the number of its room.
-#[must_use]
 pub fn check(logs: &[RoomLog], states: &[RoomState]) -> Report {
     let mut report = Report::default();
     for (room, state) in states.iter().enumerate() {

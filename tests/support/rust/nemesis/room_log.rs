@@ -57,7 +57,6 @@ pub enum Observation {
 
 impl Observation {
     /// Reads a stanza from a room. `None` if it is not about the clients of the run.
-    #[must_use]
     pub fn read(stanza: &Element) -> Option<Observation> {
         let room = rooms::address(room_of(stanza)?);
         let occupant = || nick_of(stanza)?.parse().ok();

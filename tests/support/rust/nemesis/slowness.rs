@@ -30,7 +30,6 @@ pub async fn starve(node: &TestNode, pause: Duration, duration: Duration) -> Res
 }
 
 /// Whether [`delay_flushes`] works here. It needs `strace`, and root to trace a process that is not its child.
-#[must_use]
 pub fn can_delay_flushes() -> bool {
     let output = |program, argument| std::process::Command::new(program).arg(argument).output();
     output("strace", "-V").is_ok() && output("id", "-u").is_ok_and(|id| id.stdout == b"0\n")

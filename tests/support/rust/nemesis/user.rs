@@ -38,7 +38,6 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(12);
 const STALLING_MODULUS: usize = 3;
 
 /// The number of chats that each client sends per second.
-#[must_use]
 pub fn chat_rate() -> usize {
     deadline::number("ALTHING_NEMESIS_RATE", 25).max(1)
 }
@@ -99,7 +98,6 @@ struct Talk {
 
 impl User {
     /// Creates client number `own` of the crowd.
-    #[must_use]
     pub fn new(own: usize, crowd: Arc<Crowd>, stage: watch::Receiver<Stage>) -> User {
         let rng = Rng::new(crowd.seed, own as u64);
         User {

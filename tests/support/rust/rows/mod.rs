@@ -22,7 +22,6 @@ pub struct Row<'a> {
 pub type Named = BTreeMap<String, BTreeSet<String>>;
 
 /// The rows of all tables on the page whose first column is `id`. A malformed id is included, and so becomes a gap.
-#[must_use]
 pub fn parse(page: &str) -> Vec<Row<'_>> {
     let tables = page.split("\n| id |").skip(1);
     let lines = tables.flat_map(|table| table.lines().skip(2).map_while(|line| line.strip_prefix('|')));
@@ -31,7 +30,6 @@ pub fn parse(page: &str) -> Vec<Row<'_>> {
 }
 
 /// Finds the ids of behaviours in the tests of a source tree.
-#[must_use]
 pub fn named(tree: &Tree) -> Named {
     let mut named = Named::new();
     for (path, text) in tree.files() {
@@ -50,13 +48,11 @@ pub fn named(tree: &Tree) -> Named {
 }
 
 /// The ids of the behaviours that have no test.
-#[must_use]
 pub fn gaps<'a>(rows: &[Row<'a>], named: &Named) -> Vec<&'a str> {
     rows.iter().map(|row| row.id).filter(|id| !named.contains_key(*id)).collect()
 }
 
 /// Lists all behaviours with their tests, for output.
-#[must_use]
 pub fn report(rows: &[Row<'_>], named: &Named) -> String {
     let mut out = String::new();
     for row in rows {

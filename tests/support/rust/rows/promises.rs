@@ -30,7 +30,6 @@ fn parse(page: &str) -> Vec<Promise<'_>> {
 }
 
 /// The mistakes on the page.
-#[must_use]
 pub fn problems(tree: &Tree) -> Vec<String> {
     let promises = parse(tree.text(PAGE).unwrap_or_default());
     if promises.is_empty() {

@@ -10,7 +10,6 @@ pub struct Captures(BTreeMap<String, String>);
 
 impl Captures {
     /// The value of `name`, if it is known.
-    #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
     }
@@ -49,7 +48,6 @@ impl Captures {
 }
 
 /// Escapes `value` for use as element text or in an attribute with either kind of quotes.
-#[must_use]
 pub fn escape_xml(value: &str) -> String {
     let mut out = String::with_capacity(value.len());
     for letter in value.chars() {

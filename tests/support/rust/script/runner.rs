@@ -70,7 +70,6 @@ pub async fn run(script: &Script, endpoints: &[Endpoint], data: &[PathBuf]) -> R
 
 /// Whether no other script may run on the server meanwhile. All scripts share the administrator's account and the domains of
 /// components, and an administrator's commands reach all sessions.
-#[must_use]
 pub fn is_exclusive(script: &Script) -> bool {
     script.clients.iter().any(|declared| match &declared.role {
         Role::Client { account, .. } => account == ADMIN,
@@ -109,7 +108,6 @@ fn at_host(endpoint: &Endpoint, label: Option<&str>) -> Endpoint {
 }
 
 /// The administrator's account. It must be created together with the server, because in-band registration refuses it.
-#[must_use]
 pub fn administrator() -> Account {
     Account { user: ADMIN.to_owned(), password: "administrator".to_owned() }
 }

@@ -38,7 +38,6 @@ impl Finding {
 }
 
 /// Checks all rules and returns the violations.
-#[must_use]
 pub fn inspect(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     checks::first_lines(tree, &mut findings);

@@ -41,7 +41,6 @@ impl Tree {
     }
 
     /// Creates a tree with these files.
-    #[must_use]
     pub fn of(files: &[(&str, &str)]) -> Tree {
         Tree(files.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect())
     }
@@ -57,13 +56,11 @@ impl Tree {
     }
 
     /// The text of a file.
-    #[must_use]
     pub fn text(&self, path: &str) -> Option<&str> {
         self.0.get(path).map(String::as_str)
     }
 
     /// Whether this file or folder exists.
-    #[must_use]
     pub fn has(&self, path: &str) -> bool {
         let path = path.trim_end_matches('/');
         let folder = format!("{path}/");

@@ -13,7 +13,6 @@ use crate::operations::users::need_bindings;
 ///
 /// The person whose id SCIM has sent as `externalId` gets the account and all its data, without entering its old password. The
 /// account keeps its sessions, and its password until `passwords_until`. Administrators and reserved names are conflicts.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LinkByExternalId {

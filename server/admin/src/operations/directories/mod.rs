@@ -9,7 +9,6 @@ mod sync;
 use super::{Call, Entry, Error};
 
 pub use adopt::AdoptAccount;
-#[doc(hidden)]
 pub use link::LinkByExternalId;
 pub use list::{Directories, Directory, DirectoryRound, ListDirectories};
 pub use reset_binding::{BindingReset, ResetBinding};

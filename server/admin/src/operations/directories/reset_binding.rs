@@ -18,7 +18,6 @@ use crate::operations::users::{need_bindings, permit};
 /// The next login by single sign-on or JWT gets the account and all its data. Its current credentials are revoked, and its
 /// sessions end. With single sign-on, a missing account is created, even for an administrator's name. A disabled account stays
 /// disabled.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ResetBinding {
@@ -31,7 +30,6 @@ pub struct ResetBinding {
 }
 
 /// The result of a reassignment.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct BindingReset {
     /// False if nothing needed to change.

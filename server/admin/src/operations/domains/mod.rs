@@ -18,7 +18,6 @@ use crate::operations::prelude::*;
 
 pub use list::ListDomains;
 pub use put::{DomainAction, DomainChange, PutDomain};
-#[doc(hidden)]
 pub use remove::{DomainItem, PreviewDomainPurge};
 pub use remove::{DomainRemoval, RemoveDomain};
 pub use settings::{

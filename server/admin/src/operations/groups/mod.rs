@@ -19,7 +19,6 @@ pub use delete::DeleteGroup;
 pub use get::{GetGroup, Group, ListedGroupMember};
 pub use list::{ListGroups, ListedGroup};
 pub use remove_member::RemoveGroupMember;
-#[doc(hidden)]
 pub use visibility::{GetGroupVisibility, GroupVisibility, SetGroupVisibility};
 
 pub(super) const TABLE: &[Entry] = &[

@@ -32,7 +32,6 @@ const MAX_ROOMS: usize = 20;
 /// The link lets one person, or up to `max_uses` people, create an account and choose a password. It is returned only in this
 /// response. Requires `invitations.enabled`. Revoking the API key voids the link. Removing or banning somebody from one of its
 /// groups or rooms voids that part of it.
-#[doc(hidden)]
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateInvitation {
@@ -59,7 +58,6 @@ pub struct CreateInvitation {
 }
 
 /// A new invitation with its links. They are secret.
-#[doc(hidden)]
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NewInvitation {
     /// The URL of its web page. Null if browsers cannot reach the server.

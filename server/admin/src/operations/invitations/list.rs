@@ -14,7 +14,6 @@ use crate::operations::prelude::*;
 ///
 /// Results are sorted by id, and include invitations created by users. An invitation stays for 30 days after it expires. An open
 /// one is listed with the groups and rooms to which it still admits.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListInvitations {

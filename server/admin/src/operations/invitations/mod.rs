@@ -1,10 +1,7 @@
 //! Invitations: links with which people create accounts (XEP-0401).
 
-#[doc(hidden)]
 pub mod create;
-#[doc(hidden)]
 pub mod list;
-#[doc(hidden)]
 pub mod revoke;
 
 use althing_modules::invitations::id_of;
@@ -28,7 +25,6 @@ pub(super) const TABLE: &[Entry] = &[
 ];
 
 /// An invitation without its links.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Invitation {
     /// Its id in lists and logs. It does not reveal the links.

@@ -10,7 +10,6 @@ use crate::operations::prelude::*;
 ///
 /// Its links stop working, and its name is free again. The accounts that it has created stay. One that is used up cannot be
 /// revoked.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeInvitation {

@@ -11,7 +11,6 @@ use crate::operations::values::check_name;
 /// Create a key
 ///
 /// The secret is returned only in this response.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateKey {

@@ -9,7 +9,6 @@ use crate::operations::{AnyScope, added_scopes};
 /// List the keys
 ///
 /// Results are sorted by name. Expired keys stay until they are revoked.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListKeys {
@@ -21,7 +20,6 @@ pub struct ListKeys {
 }
 
 /// A key, without its secret.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Key {
     /// Its name, which the log shows for its changes.
@@ -57,7 +55,6 @@ impl From<ApiKey> for Key {
 
 impl Key {
     /// The names of all its scopes, for display.
-    #[must_use]
     pub fn scope_labels(&self) -> Vec<String> {
         label_scopes(&self.scopes, &self.implied_scopes)
     }

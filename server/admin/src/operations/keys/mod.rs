@@ -1,8 +1,6 @@
 //! The keys of the HTTP API.
 
-#[doc(hidden)]
 pub mod create;
-#[doc(hidden)]
 pub mod list;
 mod revoke;
 pub(crate) mod secret;

@@ -7,7 +7,6 @@ use super::RoomOptions;
 use crate::operations::prelude::*;
 
 /// Get a room
-#[doc(hidden)]
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetRoom {
@@ -16,7 +15,6 @@ pub struct GetRoom {
 }
 
 /// A room.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Room {
     /// Its address.
@@ -38,7 +36,6 @@ pub struct Room {
 }
 
 /// A room's rules for nicknames and presence.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RoomRules {
     /// Whether occupants can change their nickname.

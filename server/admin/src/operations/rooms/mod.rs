@@ -2,7 +2,6 @@
 
 mod destroy;
 mod form;
-#[doc(hidden)]
 pub mod get;
 mod kick;
 mod list;
@@ -15,7 +14,6 @@ mod put;
 mod put_member;
 mod remove_member;
 mod remove_message;
-#[doc(hidden)]
 pub mod subscribers;
 
 use std::sync::Arc;
@@ -97,7 +95,6 @@ impl ListedRoom {
     ///
     /// # Errors
     /// The store does not respond.
-    #[doc(hidden)]
     pub async fn options(&self, node: &NodeContext) -> Result<Option<RoomOptions>, Error> {
         match operator::overview(node, &parse_address(&self.room)?.into_bare()).await {
             Ok(overview) => Ok(Some(overview.options.into())),

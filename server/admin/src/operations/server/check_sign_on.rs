@@ -155,7 +155,6 @@ async fn start(node: &NodeContext, domain: Option<&str>) -> Result<SignOnReport,
 
 /// The path of the redirect URI. Issuers never share one, or a provider could obtain another's codes (RFC 9700 §4.4.2.2). The first
 /// keeps its path when others are added.
-#[must_use]
 pub fn callback_path(config: &Config, domain: &str) -> String {
     match config.extensions().sources.oidc.first().zip(config.oidc(domain)) {
         Some((first, own)) if first.issuer == own.issuer => "/sso/callback".to_owned(),

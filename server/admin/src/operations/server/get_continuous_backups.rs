@@ -101,7 +101,6 @@ impl From<Period> for BackupPeriod {
 }
 
 /// PURE: the age of a point, such as "40 s ago".
-#[must_use]
 pub fn describe_point_age(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s ago"),

@@ -85,7 +85,6 @@ pub enum BalancingState {
 
 impl BalancingState {
     /// The name, as in JSON.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Off => "off",
@@ -122,21 +121,18 @@ impl Shares {
     }
 
     /// The part that `load` has of the sum of all reported loads, from 0 to 1. `None` if that sum is 0.
-    #[must_use]
     pub fn share_of(&self, load: &Load, measure: Measure) -> Option<f64> {
         let total = self.values(measure).fold(0, u64::saturating_add);
         (total > 0).then(|| measure(load) as f64 / total as f64)
     }
 
     /// The highest share that any node has.
-    #[must_use]
     pub fn highest_share(&self, measure: Measure) -> f64 {
         let shares = self.items.iter().filter_map(|node| self.share_of(node.load.as_ref()?, measure));
         shares.fold(0.0, f64::max)
     }
 
     /// The state of the whole cluster: that of the node which needs the most attention.
-    #[must_use]
     pub fn balancing(&self) -> BalancingState {
         use BalancingState::{Blocked, Off, Resting, Running, Unknown};
 
@@ -145,13 +141,11 @@ impl Shares {
     }
 
     /// The nodes in this state.
-    #[must_use]
     pub fn names_in(&self, state: BalancingState) -> Vec<&str> {
         self.items.iter().filter(|node| node.balancing == state).map(|node| node.name.as_str()).collect()
     }
 
     /// Each obstacle once, with the nodes that it blocks.
-    #[must_use]
     pub fn obstacles(&self) -> Vec<(&Obstacle, Vec<&str>)> {
         let mut found: Vec<(&Obstacle, Vec<&str>)> = Vec::new();
         for node in &self.items {

@@ -2,9 +2,7 @@
 
 mod add_ban;
 mod bans;
-#[doc(hidden)]
 pub mod check;
-#[doc(hidden)]
 pub mod check_sign_on;
 mod cluster;
 mod confirm_clock;
@@ -18,9 +16,7 @@ mod list_copies;
 mod list_deleted_backups;
 mod list_releases;
 mod list_servers;
-#[doc(hidden)]
 pub mod list_shares;
-#[doc(hidden)]
 pub mod mode;
 mod remove_ban;
 mod remove_node;
@@ -29,7 +25,6 @@ mod start_backup;
 mod statistics;
 mod test_health;
 mod top_accounts;
-#[doc(hidden)]
 pub mod top_history;
 
 use althing_cluster::node_id::NodeId;
@@ -45,16 +40,13 @@ pub use drain::{DrainNode, drain_member};
 pub use get_backups::{BackupSchedule, BackupStatus, Backups, GetBackups, ListedBackup};
 pub use get_cluster::GetCluster;
 pub(crate) use get_continuous_backups::PeriodLister;
-#[doc(hidden)]
 pub use get_continuous_backups::{
     BackupPeriod, BackupRepository, ContinuousBackups, GetContinuousBackups, describe_point_age,
 };
 pub use get_health::GetHealth;
 pub use list_bans::ListBans;
-#[doc(hidden)]
 pub use list_copies::ListCopies;
 pub use list_deleted_backups::{DeletedBackup, DeletedBackups, ListDeletedBackups};
-#[doc(hidden)]
 pub use list_releases::{ListReleases, NodeRelease};
 pub use list_servers::NodeLinks;
 pub use list_servers::{Link, LinkStream, ListServers, ServersReport};

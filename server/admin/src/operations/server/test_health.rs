@@ -9,12 +9,10 @@ use crate::operations::prelude::*;
 /// changes. A URL has 10 s to respond.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[doc(hidden)]
 pub struct TestHealth {}
 
 /// The results of a test health notification.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[doc(hidden)]
 pub struct HealthTest {
     /// One for each destination.
     pub results: Vec<HealthTestResult>,

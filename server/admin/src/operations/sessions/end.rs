@@ -24,7 +24,6 @@ pub struct EndSessions {
 
 impl EndSessions {
     /// Ends the session of a full address, or all sessions of a bare one.
-    #[must_use]
     pub fn at(address: &str, reason: Option<String>) -> Self {
         let (user, resource) = address.split_once('/').map_or((address, None), |(user, it)| (user, Some(it)));
         EndSessions { user: user.to_owned(), resource: resource.map(str::to_owned), reason }

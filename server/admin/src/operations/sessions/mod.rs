@@ -4,7 +4,6 @@ mod announce;
 mod end;
 mod get_presence;
 mod list;
-#[doc(hidden)]
 pub mod watch;
 
 use crate::operations::prelude::*;

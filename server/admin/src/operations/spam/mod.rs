@@ -7,7 +7,6 @@ mod sources;
 use super::Entry;
 
 pub use blocks::{BlockServer, BlockedServer, ListBlockedServers, ServerBlockChange, UnblockServer};
-#[doc(hidden)]
 pub use purge::PreviewSpamPurge;
 pub use purge::{PurgeSpam, SpamPurge};
 pub use sources::{ListSpamSources, SpamSource, SpamSources};

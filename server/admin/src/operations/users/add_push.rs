@@ -16,7 +16,6 @@ use crate::operations::prelude::*;
 /// user's password is changed.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[doc(hidden)]
 pub struct AddPush {
     /// The address: `name@domain`.
     pub user: String,
@@ -33,7 +32,6 @@ pub struct AddPush {
 
 /// A new registration for push notifications.
 #[derive(Debug, Serialize, JsonSchema)]
-#[doc(hidden)]
 pub struct AddedPush {
     /// The id by which it is removed.
     pub id: String,

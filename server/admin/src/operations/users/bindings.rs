@@ -7,7 +7,6 @@ use super::LinkState;
 use crate::operations::prelude::*;
 
 /// A person at an identity provider.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct BoundPerson {
     /// The provider.
@@ -17,7 +16,6 @@ pub struct BoundPerson {
 }
 
 /// The single sign-on state of an account.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct UserBinding {
     /// Null if the next person to log in with the account's name gets it.

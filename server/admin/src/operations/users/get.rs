@@ -11,7 +11,6 @@ use crate::operations::groups::names_of;
 use crate::operations::prelude::*;
 
 /// Get a user
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetUser {
@@ -20,7 +19,6 @@ pub struct GetUser {
 }
 
 /// A user.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct User {
     /// The address.
@@ -62,13 +60,11 @@ pub struct User {
 
 impl User {
     /// The link, SCIM's id and the bindings, as labels and texts.
-    #[must_use]
     pub fn facts(&self) -> Vec<(&'static str, String)> {
         self.identity().facts()
     }
 
     /// Whether SCIM has the id with which the account's person has logged in.
-    #[must_use]
     pub fn is_identified(&self) -> bool {
         self.identity().is_identified()
     }

@@ -13,7 +13,6 @@ use super::no_account;
 use crate::operations::prelude::*;
 
 /// One reason why an account cannot be used.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UserHold {
     /// The hold's source: `operator`, `directory` or `scim`, which disable the account, or `provider`, which suspends it.
@@ -26,19 +25,16 @@ pub struct UserHold {
 
 impl UserHold {
     /// Whether this hold is the provider's.
-    #[must_use]
     pub fn is_suspension(&self) -> bool {
         self.hold == Hold::Provider.name()
     }
 
     /// Whether this hold is the directory's or SCIM's, which only an administrator may clear.
-    #[must_use]
     pub fn is_from_source(&self) -> bool {
         !self.is_from_operator() && !self.is_suspension()
     }
 
     /// Whether this hold is the operator's.
-    #[must_use]
     pub fn is_from_operator(&self) -> bool {
         self.hold == Hold::Operator.name()
     }
@@ -46,7 +42,6 @@ impl UserHold {
 
 /// Whether an account belongs to a person at the provider of its domain. It is `waiting` for its first login there after it was
 /// provisioned or adopted.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LinkState {
@@ -57,7 +52,6 @@ pub enum LinkState {
 
 impl LinkState {
     /// The word in the API and in tables.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             LinkState::Linked => "linked",
@@ -67,7 +61,6 @@ impl LinkState {
     }
 
     /// A phrase for display.
-    #[must_use]
     pub fn describe(self) -> &'static str {
         match self {
             LinkState::Waiting => "waiting for the first login",
@@ -118,7 +111,6 @@ fn fix_for(hold: Hold) -> &'static str {
 }
 
 /// The holds that enabling an account has cleared, and those that remain.
-#[doc(hidden)]
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ClearedHolds {
     /// The holds that `disabled: false` has cleared: `operator`, `directory` or `scim`. Omitted if there are none.
@@ -134,7 +126,6 @@ pub struct ClearedHolds {
 
 impl ClearedHolds {
     /// Names the cleared holds. `None` unless one is a source's, because "enabled" says all about the operator's.
-    #[must_use]
     pub fn summary(&self) -> Option<String> {
         let has_source = self.cleared_holds.iter().any(|hold| hold != Hold::Operator.name());
         has_source.then(|| format!("cleared holds: {}", self.cleared_holds.join(", ")))

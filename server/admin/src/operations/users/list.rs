@@ -20,7 +20,6 @@ const MAX_EXAMINED_ACCOUNTS: usize = 2_000;
 ///
 /// Results are grouped by domain and sorted by name. A request examines a limited number of accounts, so a filtered page can be
 /// empty although `next` is set.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListUsers {
@@ -46,7 +45,6 @@ pub struct ListUsers {
 }
 
 /// A user in a list.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ListedUser {
     /// The address.
@@ -67,7 +65,6 @@ pub struct ListedUser {
 ///
 /// # Errors
 /// The error of the store.
-#[doc(hidden)]
 pub async fn display_names(
     storage: &Storage,
     users: &[BareJid],

@@ -10,7 +10,6 @@ use crate::operations::prelude::*;
 /// List a user's devices
 ///
 /// A device is a client with a device token (XEP-0484) or a device password. Other clients only have sessions.
-#[doc(hidden)]
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListDevices {
@@ -19,7 +18,6 @@ pub struct ListDevices {
 }
 
 /// All devices of a user.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UserDevices {
     /// The devices, most recent login first.
@@ -29,7 +27,6 @@ pub struct UserDevices {
 }
 
 /// A device.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Device {
     /// The id by which it is revoked.
@@ -101,8 +98,6 @@ impl Operation for ListDevices {
 }
 
 /// Whether the device with this id logs in with a device password.
-#[doc(hidden)]
-#[must_use]
 pub fn is_device_password(id: &str) -> bool {
     DeviceId::parse(id).is_some_and(DeviceId::is_password)
 }

@@ -9,18 +9,14 @@ mod create_token;
 mod delete;
 mod erase;
 mod export;
-#[doc(hidden)]
 pub mod get;
 mod get_delivery;
 mod get_usage;
 mod holds;
-#[doc(hidden)]
 pub mod list;
-#[doc(hidden)]
 pub mod list_devices;
 mod ownership;
 mod purge_messages;
-#[doc(hidden)]
 pub mod put;
 mod release_name;
 mod remove_message;
@@ -41,7 +37,6 @@ pub use check_password::{CheckPassword, CheckedPassword};
 pub use create_reset_link::{CreateResetLink, ResetLink};
 pub use create_token::{CreateLoginToken, LoginToken, TokenAccess};
 pub use delete::{DeleteUser, UserDeletion};
-#[doc(hidden)]
 pub use erase::PreviewErasure;
 pub use erase::{EraseUser, UserErasure};
 pub use export::{ExportUser, UserExport};

@@ -22,7 +22,6 @@ use crate::operations::values::Password;
 ///
 /// Omitted fields keep their values. Repeating a request changes nothing. A user from an external account source has no
 /// password here, and must be known to the directory or web service.
-#[doc(hidden)]
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutUser {
@@ -61,7 +60,6 @@ pub enum UserAction {
 }
 
 /// The result of creating or changing a user.
-#[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct UserChange {
     /// Whether this request created the user.

@@ -10,7 +10,6 @@ use crate::operations::prelude::*;
 /// Connected devices get it too. It is not retried, and its result changes no registration. A service has 25 s to respond.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[doc(hidden)]
 pub struct TestPush {
     /// The address: `name@domain`.
     pub user: String,
@@ -18,7 +17,6 @@ pub struct TestPush {
 
 /// The results of a test notification.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[doc(hidden)]
 pub struct PushTest {
     /// One for each registration.
     pub results: Vec<PushTestResult>,
@@ -26,7 +24,6 @@ pub struct PushTest {
 
 /// The result of a test notification for one registration.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[doc(hidden)]
 pub struct PushTestResult {
     /// The id of the registration.
     pub id: String,
@@ -41,7 +38,6 @@ pub struct PushTestResult {
 /// What a push service has done with a notification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
-#[doc(hidden)]
 pub enum PushTestOutcome {
     Delivered,
     Gone,

@@ -35,7 +35,6 @@ pub enum Failure {
 
 impl Failure {
     /// The series of failures after this one. `None`: the registration ends.
-    #[must_use]
     pub fn continue_series(
         self,
         earlier: Option<PushFailure>,

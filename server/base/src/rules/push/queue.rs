@@ -68,7 +68,6 @@ pub struct Notice<M> {
 
 impl<M> Notice<M> {
     /// A notice without a conversation or message.
-    #[must_use]
     pub const fn generic(urgency: Urgency) -> Self {
         Notice {
             urgency,
@@ -81,7 +80,6 @@ impl<M> Notice<M> {
     }
 
     /// Whether it alerts the user.
-    #[must_use]
     pub fn is_alert(&self) -> bool {
         self.urgency > Urgency::Silent
     }
@@ -187,7 +185,6 @@ pub struct DeviceQueue<M> {
 
 impl<M: Clone> DeviceQueue<M> {
     /// An empty queue.
-    #[must_use]
     pub fn new(channel: Channel, now: Instant) -> Self {
         DeviceQueue {
             channel,
@@ -333,20 +330,17 @@ impl<M: Clone> DeviceQueue<M> {
     }
 
     /// The number of notices in memory.
-    #[must_use]
     pub fn count(&self) -> usize {
         self.waiting.len() + usize::from(self.current.is_some())
     }
 
     /// Whether a notification is in flight, queued or rate limited, so that a retry from the store would duplicate it.
-    #[must_use]
     pub fn is_busy(&self, now: Instant) -> bool {
         self.current.is_some()
             || self.waiting.iter().any(|entry| !entry.is_backing_off || now < self.paused_until)
     }
 
     /// Whether the queue can be dropped without losing a notice or resetting a rate limit.
-    #[must_use]
     pub fn is_disposable(&self, now: Instant) -> bool {
         self.count() == 0 && self.paused_until <= now && self.pace.is_full(now - self.created)
     }

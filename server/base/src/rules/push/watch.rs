@@ -62,13 +62,11 @@ pub struct Unannounced {
 
 impl Unannounced {
     /// Whether a stanza that was queued at this time is one of them. An unknown time is earlier than all others.
-    #[must_use]
     pub fn contains(self, queued: Option<Instant>) -> bool {
         self.after.is_none() || queued > self.after
     }
 
     /// Whether they are all the unacknowledged stanzas.
-    #[must_use]
     pub fn is_all(self) -> bool {
         self.after.is_none()
     }
@@ -133,7 +131,6 @@ impl Watch {
     }
 
     /// When [`on_timeout`](Self::on_timeout) is due, while the device is connected.
-    #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         self.deadline.into_iter().chain(self.calls.map(|calls| calls.first + CALL_ACK_TIMEOUT)).min()
     }
@@ -159,19 +156,16 @@ impl Watch {
     }
 
     /// Whether each new stanza is announced immediately.
-    #[must_use]
     pub fn is_silent(&self) -> bool {
         self.is_silent
     }
 
     /// Whether the device has acknowledged all alerts.
-    #[must_use]
     pub fn is_confirmed(&self) -> bool {
         self.alerts.is_none()
     }
 
     /// The watch as other nodes see it. `state` need not consider silence.
-    #[must_use]
     pub fn report(&self, state: DeviceState, now: Instant) -> Reception {
         let age = |time: Instant| now.saturating_duration_since(time);
         Reception {
@@ -218,7 +212,6 @@ pub enum Receipt {
 }
 
 /// Judges a message that was stored `age` ago, when the session was connected.
-#[must_use]
 pub fn receipt(reception: &Reception, age: Duration) -> Receipt {
     // In a lively conversation, some alert is always on its way.
     let is_later = |unconfirmed: Duration| {
@@ -232,7 +225,6 @@ pub fn receipt(reception: &Reception, age: Duration) -> Receipt {
 }
 
 /// Whether the user is at this device, and will probably read a new message there.
-#[must_use]
 pub fn is_in_use(reception: &Reception) -> bool {
     reception.state == DeviceState::Connected && reception.idle.is_some_and(|idle| idle < USE_TIME)
 }

@@ -63,13 +63,11 @@ impl<S, F> Default for AddressQueues<S, F> {
 
 impl<S: Clone, F: Copy> AddressQueues<S, F> {
     /// Whether there are no stanzas.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.queues.is_empty()
     }
 
     /// The number of stanzas for an address.
-    #[must_use]
     pub fn count(&self, to: &FullJid) -> usize {
         self.queues.get(to).map_or(0, |queue| queue.items.len())
     }
@@ -80,13 +78,11 @@ impl<S: Clone, F: Copy> AddressQueues<S, F> {
     }
 
     /// Whether the stanzas for an address are retried one by one.
-    #[must_use]
     pub fn is_blocked(&self, to: &FullJid) -> bool {
         self.queues.get(to).is_some_and(|queue| queue.owner.is_none())
     }
 
     /// Whether a new stanza could overtake others if it were sent to `owner` now, or handled as one for an absent address.
-    #[must_use]
     pub fn must_wait(&self, to: &FullJid, owner: Option<BindIndex>) -> bool {
         self.queues.get(to).is_some_and(|queue| owner.is_none() || queue.owner != owner)
     }

@@ -134,19 +134,16 @@ impl<T> Default for Queue<T> {
 
 impl<T> Queue<T> {
     /// Whether the queue is empty.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ready.is_empty() && self.late.is_empty()
     }
 
     /// Whether something has to be sent now.
-    #[must_use]
     pub fn is_due(&self) -> bool {
         !self.ready.is_empty() || (self.inactive.is_none() && !self.late.is_empty())
     }
 
     /// The number of deferred items.
-    #[must_use]
     pub fn late(&self) -> usize {
         self.late.len()
     }
@@ -160,7 +157,6 @@ impl<T> Queue<T> {
     }
 
     /// Whether the client is inactive.
-    #[must_use]
     pub fn is_inactive(&self) -> bool {
         self.inactive.is_some()
     }
@@ -243,7 +239,6 @@ impl<T> Queue<T> {
     }
 
     /// The item that a new one would replace, with its length.
-    #[must_use]
     pub fn replaced_by(&self, entry: Entry<'_>) -> Option<(&T, usize)> {
         let (sort, from) = entry.replaceable()?;
         let older = self.late.get(&self.key_of(sort, from)?)?;

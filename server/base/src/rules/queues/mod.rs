@@ -1,6 +1,5 @@
 //! PURE: the queues that keep stanzas in order. They are generic, and know neither sessions nor the store.
 
 pub mod address_queues;
-#[doc(hidden)]
 pub mod client_queue;
 pub mod reorder_buffer;

@@ -62,7 +62,6 @@ impl<M, U> ReorderBuffer<M, U> {
     }
 
     /// The last number passed on.
-    #[must_use]
     pub fn position(&self) -> Option<u64> {
         self.position
     }
@@ -83,7 +82,6 @@ impl<M, U> ReorderBuffer<M, U> {
     }
 
     /// The number of the last message that may be passed on.
-    #[must_use]
     pub fn limit(&self) -> u64 {
         self.limit
     }
@@ -152,7 +150,6 @@ impl<M, U> ReorderBuffer<M, U> {
     }
 
     /// How many stanzas without a number are held.
-    #[must_use]
     pub fn unnumbered_len(&self) -> usize {
         self.unnumbered.len()
     }
@@ -171,7 +168,6 @@ impl<M, U> ReorderBuffer<M, U> {
     }
 
     /// Whether a stanza that arrives now has to queue.
-    #[must_use]
     pub fn has_pending(&self) -> bool {
         !self.unnumbered.is_empty() || self.position.is_some_and(|position| position < self.highest)
     }
@@ -203,7 +199,6 @@ impl<M, U> ReorderBuffer<M, U> {
     }
 
     /// The first range of numbers to read from the store, both ends included.
-    #[must_use]
     pub fn gap(&self) -> Option<(u64, u64)> {
         let first = self.position?.max(self.complete_to) + 1;
         let last = match self.buffered.range(first..).next() {

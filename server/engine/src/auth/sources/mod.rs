@@ -44,7 +44,6 @@ use crate::core::context::NodeContext;
 use crate::routing::new_accounts::Lookup;
 use holder::Holder;
 
-#[doc(hidden)]
 pub use althing_sources::oidc;
 pub use althing_sources::{Entry, Reader, Step, StepResult, user_attributes};
 
@@ -137,14 +136,12 @@ impl AccountSources {
     }
 
     /// The source of `domain`, if it has one.
-    #[must_use]
     pub fn find(&self, domain: &str) -> Option<Arc<Source>> {
         self.sources.load().iter().find(|source| source.domain == domain).cloned()
     }
 }
 
 /// The source that decides about `user`: that of the domain, unless the user is in `sources.local_accounts`.
-#[must_use]
 pub fn source_of(node: &NodeContext, user: &BareJid) -> Option<Arc<Source>> {
     node.state::<AccountSources>()
         .find(user.domain().as_str())
@@ -161,8 +158,6 @@ pub(super) fn source_for_login(node: &NodeContext, user: &BareJid, secret: &Secr
 }
 
 /// The OpenID provider of `domain`, if it has one.
-#[doc(hidden)]
-#[must_use]
 pub fn provider_of(node: &NodeContext, domain: &str) -> Option<Arc<oidc::Provider>> {
     let providers = node.state::<AccountSources>().providers.load();
     providers.iter().find(|provider| provider.config().domain == domain).cloned()
@@ -170,13 +165,11 @@ pub fn provider_of(node: &NodeContext, domain: &str) -> Option<Arc<oidc::Provide
 
 impl Source {
     /// Whether it can tell which users exist. An issuer of tokens cannot.
-    #[must_use]
     pub fn has_lookups(&self) -> bool {
         self.backend.is_some()
     }
 
     /// Whether it is an LDAP directory.
-    #[must_use]
     pub fn is_directory(&self) -> bool {
         matches!(self.backend, Some(Backend::Ldap(_)))
     }

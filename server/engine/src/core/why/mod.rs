@@ -67,7 +67,6 @@ fn write_debug_line(event: &Event<'_>) {
 
 impl NodeContext {
     /// Counts the event if its reason has a metric, and remembers it unless it is routine.
-    #[doc(hidden)]
     pub fn record(&self, event: Event<'_>) {
         if let Some(dropped) = event.counted_as() {
             self.metrics.dropped(dropped);
@@ -82,14 +81,12 @@ impl NodeContext {
 
     /// As [`record`](Self::record), with a rate-limited line in the default log. Never use it for a stanza: that log does not
     /// say who wrote to whom.
-    #[doc(hidden)]
     pub fn record_and_log(&self, event: Event<'_>) {
         self.record(event);
         self.state::<FailureLog>().write(&event);
     }
 
     /// The records of this node that have not expired, and that `is_wanted` selects.
-    #[doc(hidden)]
     pub fn recall(&self, is_wanted: impl FnMut(&Record) -> bool) -> Recalled {
         self.expire_records();
         self.why().recall(is_wanted)
@@ -103,8 +100,6 @@ impl NodeContext {
     }
 
     /// The memory for this node's records.
-    #[doc(hidden)]
-    #[must_use]
     pub fn why(&self) -> &Ring {
         self.state()
     }

@@ -21,7 +21,6 @@ pub enum Topic {
 
 impl Topic {
     /// The name in the API and between nodes. It never changes.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Topic::Stanza => "stanza",
@@ -34,7 +33,6 @@ impl Topic {
     }
 
     /// Whether anyone who can reach a port can cause such records.
-    #[must_use]
     pub const fn is_unauthenticated(self) -> bool {
         matches!(self, Topic::Login | Topic::Connection)
     }
@@ -57,37 +55,31 @@ macro_rules! reasons {
             pub const ALL: &[Reason] = &[$($(Reason::$variant,)*)*];
 
             /// The name in the API, in the log and between nodes. It never changes.
-            #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $($(Reason::$variant => $name,)*)* }
             }
 
             /// What the reason is about.
-            #[must_use]
             pub const fn topic(self) -> Topic {
                 match self { $($(Reason::$variant => Topic::$topic,)*)* }
             }
 
             /// The label under which `althing_stanzas_dropped_total` counts a stanza whose sender gets no error.
-            #[must_use]
             pub const fn counted_as(self) -> Option<Dropped> {
                 match self { $($(Reason::$variant => reasons!(@counted $($dropped)?),)*)* }
             }
 
             /// What happened, as the end of a sentence whose subject is the stanza, the device or the user.
-            #[must_use]
             pub const fn outcome(self) -> &'static str {
                 match self { $($(Reason::$variant => $outcome,)*)* }
             }
 
             /// Why it happened. `{}` stands for the record's detail.
-            #[must_use]
             pub const fn explanation(self) -> &'static str {
                 match self { $($(Reason::$variant => $explanation,)*)* }
             }
 
             /// What the user or the operator can do. Empty if nothing needs to be done.
-            #[must_use]
             pub const fn fix(self) -> &'static str {
                 match self { $($(Reason::$variant => $fix,)*)* }
             }
@@ -97,13 +89,11 @@ macro_rules! reasons {
 
 impl Reason {
     /// The reason with this [`name`](Self::name). `None` for that of a later release.
-    #[must_use]
     pub fn from_name(name: &str) -> Option<Reason> {
         Reason::ALL.iter().copied().find(|reason| reason.name() == name)
     }
 
     /// Whether this happens to healthy phones all day. On a large node, such records would displace those of failures.
-    #[must_use]
     pub const fn is_everyday(self) -> bool {
         matches!(
             self,

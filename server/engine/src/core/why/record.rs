@@ -186,14 +186,12 @@ impl Party {
     }
 
     /// Whether the address is so long that its end may be missing.
-    #[must_use]
     pub fn may_be_cut(&self) -> bool {
         // A character has up to four bytes.
         self.bare.len() + 4 > MAX_BARE_JID_BYTES
     }
 
     /// Whether this is the account, room or domain `bare`.
-    #[must_use]
     pub fn is(&self, bare: &str) -> bool {
         self.bare == cut(bare, MAX_BARE_JID_BYTES)
     }
@@ -262,7 +260,6 @@ impl Record {
     }
 
     /// Whether the account, room or domain `bare` is one of the parties.
-    #[must_use]
     pub fn involves(&self, bare: &str) -> bool {
         self.from.iter().chain(&self.to).chain(&self.actor).any(|party| party.is(bare))
     }

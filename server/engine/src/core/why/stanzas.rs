@@ -30,13 +30,11 @@ pub(super) fn is_routine(stanza: &Stanza) -> bool {
 }
 
 /// The detail for an error whose text this server has composed.
-#[must_use]
 pub fn describe_error(error: &StanzaError) -> String {
     describe(error.condition, error.text.as_deref())
 }
 
 /// The detail for an error stanza that this server routes. `None` if the error is routine.
-#[must_use]
 pub fn describe_answer(config: &Config, answer: &Stanza, condition: StanzaCondition) -> Option<String> {
     use StanzaCondition::{InternalServerError, NotAcceptable, PolicyViolation, ResourceConstraint};
 
@@ -58,7 +56,6 @@ pub fn describe_answer(config: &Config, answer: &Stanza, condition: StanzaCondit
 }
 
 /// The detail for the answer to an element that is no valid stanza. The text names an exceeded limit; others may quote the element.
-#[must_use]
 pub fn describe_invalid(answer: &Stanza, condition: StanzaCondition) -> String {
     let text = if condition == StanzaCondition::PolicyViolation { error_text(answer) } else { None };
     describe(condition, text.as_deref())

@@ -126,7 +126,6 @@ pub async fn detach(node: &Arc<NodeContext>, handle: &Arc<ComponentHandle>, left
 }
 
 /// The stream error for components of a node that is cut off from the cluster.
-#[must_use]
 pub fn cut_off() -> StreamError {
     let text = "this node has lost contact with its cluster: connect to another node";
     StreamError::new(StreamCondition::SystemShutdown, text)

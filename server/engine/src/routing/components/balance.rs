@@ -15,7 +15,6 @@ use althing_storage::PUSH_REGISTRATIONS as PUSH;
 pub const LANES: u8 = 64;
 
 /// The lane of this sender. All stanzas without a sender share one lane.
-#[must_use]
 pub fn lane_of(from: Option<&Jid>) -> u8 {
     let bare = from.map_or("", |from| from.as_str().split('/').next().unwrap_or_default());
     // A user who chooses addresses that share a lane has only one connection, as with a single address.
@@ -26,7 +25,6 @@ pub fn lane_of(from: Option<&Jid>) -> u8 {
 ///
 /// All push notifications come from the server's domain (XEP-0357 §7), so one connection and its node would carry them all.
 /// They are spread by their pubsub node instead, which keeps the notifications of one device in order.
-#[must_use]
 pub fn lane_for(stanza: &Stanza) -> u8 {
     push_node(stanza).map_or_else(|| lane_of(stanza.from()), lane_of_key)
 }
@@ -52,7 +50,6 @@ pub(crate) fn stable_hash(text: &str) -> u64 {
 }
 
 /// The weight of a connection for a lane. The connection with the highest weight serves the lane (rendezvous hashing).
-#[must_use]
 pub fn claim(lane: u8, connection: BindIndex) -> u64 {
     mix(mix(connection.0) ^ u64::from(lane))
 }
@@ -67,7 +64,6 @@ pub struct Domain {
 
 impl Domain {
     /// The domain with this name. `None` if the name is no valid domain.
-    #[must_use]
     pub fn new(name: &str) -> Option<Self> {
         #[cfg(test)]
         tests::MADE.with(|made| made.set(made.get() + 1));
@@ -77,26 +73,22 @@ impl Domain {
     }
 
     /// The domain.
-    #[must_use]
     pub fn bare(&self) -> &BareJid {
         &self.bare
     }
 
     /// The domain's name.
-    #[must_use]
     pub fn name(&self) -> &str {
         self.bare.as_str()
     }
 
     /// The address of a lane. Numbers from [`LANES`] on start again at the first lane.
-    #[must_use]
     pub fn lane(&self, lane: u8) -> &FullJid {
         &self.lanes[usize::from(lane % LANES)]
     }
 }
 
 /// The lane of an address that [`Domain::lane`] has returned. `None` for any other address.
-#[must_use]
 pub fn lane_named(address: &FullJid) -> Option<u8> {
     let lane: u8 = address.resource().as_str().parse().ok()?;
     (address.node().is_none() && lane < LANES).then_some(lane)

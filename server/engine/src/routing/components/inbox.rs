@@ -35,7 +35,6 @@ pub struct QueuedStanza {
 
 impl QueuedStanza {
     /// Its size on the wire.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.stanza.to_bytes().len()
     }
@@ -82,7 +81,6 @@ pub struct Inbox {
 
 impl Inbox {
     /// An empty inbox with these limits.
-    #[must_use]
     pub fn new(max_stanzas: usize, most_bytes: usize) -> Self {
         let state =
             State { entries: VecDeque::new(), items: 0, bytes: 0, max_stanzas, most_bytes, closed: false };
@@ -142,7 +140,6 @@ impl Inbox {
     }
 
     /// As [`Inbox::take`], but without waiting. `None` if the inbox is empty.
-    #[must_use]
     pub fn take_now(&self) -> Option<InboxItem> {
         let mut state = self.state.lock();
         let (mut items, mut bytes) = (VecDeque::new(), 0);
@@ -196,20 +193,17 @@ impl Inbox {
     }
 
     /// Whether the inbox is closed.
-    #[must_use]
     pub fn is_closed(&self) -> bool {
         self.state.lock().closed
     }
 
     /// The number of waiting stanzas, and of their bytes.
-    #[must_use]
     pub fn waiting(&self) -> (usize, usize) {
         let state = self.state.lock();
         (state.items, state.bytes)
     }
 
     /// Whether the component does not keep up: from when the inbox is more than half full until at most a quarter is in use.
-    #[must_use]
     pub fn is_congested(&self) -> bool {
         self.pressure.is_congested()
     }

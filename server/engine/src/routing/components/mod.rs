@@ -123,7 +123,6 @@ pub struct Statistic {
 ///
 /// The list contains components that are attached to any node now. A service of a domain is listed only by that domain. Another
 /// component below a served domain is listed only by the longest such domain, any other one by all domains.
-#[must_use]
 pub fn listed(node: &NodeContext, host: &str) -> Vec<(String, Option<String>)> {
     let config = node.config();
     let external = config.components.external.iter();

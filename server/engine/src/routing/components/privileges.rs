@@ -23,7 +23,6 @@ const PRIVILEGE_1: &str = "urn:xmpp:privilege:1";
 
 /// PURE: the messages that tell a component its privileges (§4.2, §5.2, §6.2), one for each domain. A domain that only `before`
 /// names says that there are none.
-#[must_use]
 pub fn advertisements(component: &BareJid, now: &Privileges, before: &Privileges) -> Vec<Stanza> {
     let none = Privileges::default();
     let advertise = |domain: &String| {
@@ -61,7 +60,6 @@ pub(in crate::routing) fn push_roster(node: &Arc<NodeContext>, account: &BareJid
 }
 
 /// PURE: the element `<privilege/>` of a message to a domain (§5.3).
-#[must_use]
 pub fn wrapper(stanza: &Stanza) -> Option<&Element> {
     if !matches!(stanza.kind(), Kind::Message(_)) || stanza.to()?.node().is_some() {
         return None;
@@ -71,13 +69,11 @@ pub fn wrapper(stanza: &Stanza) -> Option<&Element> {
 }
 
 /// PURE: the message that `parent` forwards (XEP-0297).
-#[must_use]
 pub fn forwarded(parent: &Element) -> Option<&Element> {
     parent.get_child("forwarded", ns::FORWARD)?.get_child("message", ns::CLIENT)
 }
 
 /// PURE: the original of a carbon copy of a sent message (XEP-0280 §8). Spectrum 2 reports the user's own messages like this.
-#[must_use]
 pub fn sent_original(message: &Element) -> Option<&Element> {
     forwarded(message.get_child("sent", ns::CARBONS)?)
 }

@@ -80,7 +80,6 @@ pub struct ComponentStart {
 
 impl ComponentHandle {
     /// A handle for a component of `domain` that was attached.
-    #[must_use]
     pub fn new(start: ComponentStart, domain: Arc<Domain>, origin: Origin, inbox: Inbox) -> Self {
         let ComponentStart { jid, index, losses, since } = start;
         ComponentHandle {
@@ -101,13 +100,11 @@ impl ComponentHandle {
     }
 
     /// Its domain.
-    #[must_use]
     pub fn domain(&self) -> &str {
         self.domain.name()
     }
 
     /// Its domain with the addresses of the lanes.
-    #[must_use]
     pub fn lanes(&self) -> &Arc<Domain> {
         &self.domain
     }
@@ -208,7 +205,6 @@ pub struct ComponentRegistry {
 
 impl NodeContext {
     /// The components of this node.
-    #[must_use]
     pub fn components(&self) -> &ComponentRegistry {
         self.state()
     }
@@ -216,7 +212,6 @@ impl NodeContext {
 
 impl ComponentRegistry {
     /// An empty registry.
-    #[must_use]
     pub fn new(external: ComponentConfig) -> Self {
         ComponentRegistry {
             handles: RwLock::default(),
@@ -239,7 +234,6 @@ impl ComponentRegistry {
     }
 
     /// The component with the bind index `index`.
-    #[must_use]
     pub fn get(&self, index: BindIndex) -> Option<Arc<ComponentHandle>> {
         self.handles.read().get(&index).cloned()
     }
@@ -250,13 +244,11 @@ impl ComponentRegistry {
     }
 
     /// All components that are attached to this node now.
-    #[must_use]
     pub fn all(&self) -> Vec<Arc<ComponentHandle>> {
         self.handles.read().values().cloned().collect()
     }
 
     /// The domain with this name, if the route table contains, or has contained, a component of it.
-    #[must_use]
     pub fn domain(&self, routes: &dyn Routes, name: &DomainRef) -> Option<Arc<Domain>> {
         if let Some(domain) = self.domains.read().get(name.as_str()) {
             return Some(Arc::clone(domain));
@@ -278,7 +270,6 @@ impl ComponentRegistry {
     }
 
     /// Whether a component of this domain is attached to any node.
-    #[must_use]
     pub fn is_attached(&self, routes: &dyn Routes, name: &str) -> bool {
         let name = DomainPart::new(name).ok();
         name.and_then(|name| self.domain(routes, &name))
@@ -287,7 +278,6 @@ impl ComponentRegistry {
 
     /// The connection that serves a lane of the domain now. A connection of this node that is about to end serves none, although
     /// the route table still contains it: its unhandled stanzas go to other connections before other nodes learn of its end.
-    #[must_use]
     pub fn connection(&self, routes: &dyn Routes, domain: &Domain, lane: u8) -> Option<Route> {
         let mut found: Option<(u64, Route)> = None;
         let handles = self.handles.read();
@@ -303,7 +293,6 @@ impl ComponentRegistry {
     }
 
     /// The configuration of external components that applies now.
-    #[must_use]
     pub fn external(&self) -> Arc<ComponentConfig> {
         self.external.load_full()
     }
@@ -314,7 +303,6 @@ impl ComponentRegistry {
     }
 
     /// How the configuration of a component has changed since `shown` applied.
-    #[must_use]
     pub fn changed_since(&self, shown: &Arc<ComponentConfig>, domain: &str) -> Option<Changed> {
         let now = self.external();
         if Arc::ptr_eq(shown, &now) {

@@ -33,7 +33,6 @@ const REROUTE_TIMEOUT: Duration = Duration::from_secs(10);
 const CONGESTION_PAUSE: Duration = Duration::from_millis(50);
 
 /// Finds the connection for `stanza`, with the address of the sender's lane. `None` if no component is attached for its domain.
-#[must_use]
 pub fn find(node: &NodeContext, stanza: &Stanza) -> Option<Receiver> {
     let domain = node.components().domain(node.routes.as_ref(), stanza.to()?.domain())?;
     let lane = lane_for(stanza);
@@ -56,7 +55,6 @@ pub async fn brake(node: &NodeContext, stanza: &Stanza) {
 }
 
 /// The owner of an address that is used between nodes: a session owns its full JID, a component's connection its lanes.
-#[must_use]
 pub fn owner(node: &NodeContext, to: &FullJid) -> Option<Route> {
     let Some(lane) = lane_named(to) else { return node.routes.locate(to) };
     let domain = node.components().domain(node.routes.as_ref(), to.domain())?;

@@ -10,7 +10,6 @@
 
 mod hook;
 mod message;
-#[doc(hidden)]
 pub mod plugins;
 mod rules;
 
@@ -80,7 +79,6 @@ fn create_counters(rules: &Rules, metrics: &NodeMetrics) {
 
 /// Where a stanza enters the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Entrance {
     /// The session of its sender.
     Client,
@@ -92,8 +90,6 @@ pub enum Entrance {
 
 impl Entrance {
     /// Whose share of a busy filter a stanza of `from` takes.
-    #[doc(hidden)]
-    #[must_use]
     pub fn holder(self, from: &Jid, hasher: &RandomState) -> Holder {
         let group = match self {
             Entrance::Client => None,

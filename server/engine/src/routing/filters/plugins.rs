@@ -19,7 +19,6 @@ use crate::core::screening::FilterVerdict;
 /// Something that a plug-in can veto, and that is not a routed stanza.
 #[derive(Debug, Clone)]
 #[allow(missing_docs, reason = "the fields are described in docs/developers/plugins.md")]
-#[doc(hidden)]
 pub enum Action {
     /// A user registers, in band or by an invitation.
     Register { user: BareJid, address: IpAddr, is_invited: bool },
@@ -31,7 +30,6 @@ pub enum Action {
 
 /// The decision of all plug-ins on an [`Action`].
 #[derive(Debug, Clone)]
-#[doc(hidden)]
 pub enum Decision {
     /// It continues.
     Allow,
@@ -42,7 +40,6 @@ pub enum Decision {
 }
 
 /// The hooks of all plug-ins that run on a node.
-#[doc(hidden)]
 pub trait Hooks: Send + Sync {
     /// Whether a hook may apply to this element of a stream. It must be cheap.
     fn wants(&self, config: &Config, element: &Element) -> bool;
@@ -68,13 +65,11 @@ tokio::task_local! {
 }
 
 /// Puts other hooks in force. A stanza that waits for a verdict keeps the old ones.
-#[doc(hidden)]
 pub fn replace(node: &NodeContext, hooks: Option<Arc<dyn Hooks>>) {
     node.state::<ActiveHooks>().0.store(hooks.map(Arc::new));
 }
 
 /// Runs `work`, which passes no hooks if `is_exempt`.
-#[doc(hidden)]
 pub fn exempting<F: Future>(is_exempt: bool, work: F) -> impl Future<Output = F::Output> {
     IS_EXEMPT.scope(is_exempt, work)
 }
@@ -97,7 +92,6 @@ pub(crate) fn interested_in(node: &NodeContext, element: &Element) -> Option<Arc
 }
 
 /// Asks the plug-ins about an action.
-#[doc(hidden)]
 pub async fn decide(node: &Arc<NodeContext>, action: Action) -> Decision {
     match current(node, |_| true) {
         Some(hooks) => hooks.decide(Arc::clone(node), action).await,
@@ -106,8 +100,6 @@ pub async fn decide(node: &Arc<NodeContext>, action: Action) -> Decision {
 }
 
 /// The addresses that get a presence or a message with content, including those of multicasts and invitations.
-#[must_use]
-#[doc(hidden)]
 pub fn recipients(config: &Config, stanza: &Stanza) -> Vec<Jid> {
     let is_for_server =
         stanza.to().is_some_and(|to| to.node().is_none() && config.serves(to.domain().as_str()));
@@ -119,8 +111,6 @@ pub fn recipients(config: &Config, stanza: &Stanza) -> Vec<Jid> {
 }
 
 /// Every text of a stanza that a recipient may be shown, as the rules search it.
-#[must_use]
-#[doc(hidden)]
 pub fn all_text(stanza: &Stanza) -> String {
     Message::read(stanza.clone()).map(|message| message.texts.join("\n")).unwrap_or_default()
 }

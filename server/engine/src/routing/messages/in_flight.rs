@@ -57,7 +57,6 @@ pub struct InFlightGuard {
 
 impl InFlight {
     /// Registers a message from `sender` to `receiver`.
-    #[must_use]
     pub fn start(self: &Arc<Self>, sender: Option<&Jid>, receiver: Option<BareJid>) -> InFlightGuard {
         let mut senders = self.senders.lock();
         let of = senders.entry(sender.cloned()).or_default();
@@ -69,7 +68,6 @@ impl InFlight {
     }
 
     /// Whether no message is being stored.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
     }
@@ -86,7 +84,6 @@ impl InFlight {
     }
 
     /// Whether a message may be in the store without its receivers knowing.
-    #[must_use]
     pub fn has_unannounced(&self) -> bool {
         self.unannounced.load(Ordering::SeqCst) > 0
     }
@@ -99,7 +96,6 @@ impl InFlight {
     }
 
     /// Whether a message of that sender to `receiver`, or with `None` to anybody, is being stored.
-    #[must_use]
     pub fn contains(&self, sender: Option<&Jid>, receiver: Option<&BareJid>) -> bool {
         self.with_sender(sender, |of| match receiver {
             Some(receiver) => of.messages.values().any(|to| to.as_ref() == Some(receiver)),
@@ -115,7 +111,6 @@ impl InFlight {
     }
 
     /// Whether a message of that sender is being retried, so that new ones have to wait.
-    #[must_use]
     pub fn is_retrying(&self, sender: Option<&Jid>) -> bool {
         self.with_sender(sender, |of| of.is_retrying)
     }

@@ -132,7 +132,6 @@ pub struct Page {
 
 impl Reader {
     /// The inbox of this session's account.
-    #[must_use]
     pub fn new(node: &Arc<NodeContext>, session: &SessionState) -> Self {
         Reader {
             node: Arc::clone(node),
@@ -144,7 +143,6 @@ impl Reader {
     }
 
     /// The account that owns the inbox.
-    #[must_use]
     pub fn account(&self) -> &BareJid {
         &self.account
     }
@@ -308,7 +306,6 @@ impl Reader {
     ///
     /// # Errors
     /// [`StorageError`].
-    #[doc(hidden)]
     pub async fn purge_archived(&self) -> Result<u32, StorageError> {
         let has_archive = self.node.config().settings_of(self.account.domain().as_str()).archive;
         // Some clients purge at every login, usually with nothing pending. A read is cheaper than a commit.
@@ -361,7 +358,6 @@ impl Reader {
     }
 
     /// The maximum size of what is written to the client at once, in bytes.
-    #[must_use]
     pub fn most_bytes(&self) -> usize {
         self.node.config().limits.outbox_bytes / 8
     }
@@ -396,21 +392,18 @@ pub async fn has_fetching_client(node: &NodeContext, account: &BareJid, own: Bin
 }
 
 /// The number of these sessions on this node whose clients fetch pending messages themselves.
-#[must_use]
 pub fn count_fetching(node: &NodeContext, sessions: &[BindIndex]) -> u64 {
     let fetches = |index: &&BindIndex| node.sessions.get(**index).is_some_and(|own| own.shown().fetches());
     sessions.iter().filter(fetches).count() as u64
 }
 
 /// The message as its receiver gets it: with its stanza-id (XEP-0359) and the time of its arrival.
-#[must_use]
 pub fn with_id_and_delay(message: &InboxMessage, account: &BareJid) -> Option<Stanza> {
     let stanza = delayed(&own_xml::read_stanza(&message.xml)?, account, message.stamp);
     Some(message_entry::with_id(&stanza, account, message.id))
 }
 
 /// Adds the time of arrival to a message for this account (XEP-0203 §2), unless this server has already added one.
-#[must_use]
 pub fn delayed(stanza: &Stanza, account: &BareJid, stamp: Timestamp) -> Stanza {
     if is_delayed(stanza, account) {
         return stanza.clone();

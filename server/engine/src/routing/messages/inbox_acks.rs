@@ -129,7 +129,6 @@ impl InboxAcks {
 
     /// The messages of an account that this device has acknowledged and that may still be in the store. An
     /// acknowledgement without a device counts for all devices.
-    #[must_use]
     pub fn arrived(&self, user: &BareJid, device: Option<DeviceId>) -> Vec<StanzaId> {
         self.list(user, device, |_| true)
     }
@@ -148,7 +147,6 @@ impl InboxAcks {
     }
 
     /// Whether this message has [arrived](Self::arrived).
-    #[must_use]
     pub fn is_acknowledged(&self, user: &BareJid, id: StanzaId, device: Option<DeviceId>) -> bool {
         let state = self.state.lock();
         state

@@ -71,13 +71,11 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_
 const STANDALONE_OVERHEAD_BYTES: usize = 64;
 
 /// Whether messages stay pending in the store until a session has received them.
-#[must_use]
 pub fn has_inbox(node: &NodeContext) -> bool {
     node.config().offline.enabled
 }
 
 /// Whether a stanza is stored before it is delivered. A message that already has a stanza-id of its receiver's account is not.
-#[must_use]
 pub fn is_stored(node: &NodeContext, stanza: &Stanza) -> bool {
     policy_if_stored(node, stanza).is_some()
 }
@@ -103,7 +101,6 @@ pub(crate) fn policy_if_stored(node: &NodeContext, stanza: &Stanza) -> Option<de
 
 /// Whether the acknowledgement to the sender waits for the commit. It does if the receiver's domain has the durability `commit`,
 /// or if the sender's has it and the message goes into the sender's archive.
-#[must_use]
 pub fn needs_durable_commit(
     node: &NodeContext,
     stanza: &Stanza,
@@ -140,7 +137,6 @@ fn may_learn_of_absence(node: &NodeContext, sender: &Jid, account: &BareJid) -> 
 }
 
 /// The device id of a resource. `None` unless messages stay pending for each device (`offline.per_device`).
-#[must_use]
 pub fn device(node: &NodeContext, resource: &str) -> Option<DeviceId> {
     node.config().offline.per_device.then(|| {
         let hash = StanzaId::derived(b"device", &[resource.as_bytes()]);
@@ -160,7 +156,6 @@ fn recipients(node: &NodeContext, receivers: &[Receiver]) -> Vec<DeliverySession
 }
 
 /// A random id. One system call provides 32 of them.
-#[must_use]
 pub fn random_id(node: &NodeContext) -> Option<StanzaId> {
     thread_local!(static UNUSED: RefCell<Vec<[u8; StanzaId::BYTES]>> = const { RefCell::new(Vec::new()) });
     UNUSED.with_borrow_mut(|unused| {
@@ -209,7 +204,6 @@ pub struct PreparedMessage {
 
 impl PreparedMessage {
     /// Prepares a stanza that [is to be stored](is_stored).
-    #[must_use]
     pub fn new(
         node: &NodeContext,
         stanza: &Stanza,
@@ -238,7 +232,6 @@ impl PreparedMessage {
     }
 
     /// The stanza as it was received.
-    #[must_use]
     pub fn stanza(&self) -> &Stanza {
         &self.stanza
     }
@@ -270,7 +263,6 @@ impl PreparedMessage {
     }
 
     /// Keeps the stanza out of all accounts.
-    #[must_use]
     pub fn without_archive(self) -> Self {
         PreparedMessage { policy: delivery_rules::StoragePolicy::default(), ..self }
     }
@@ -766,7 +758,6 @@ async fn slow_down_senders(node: &NodeContext, account: &BareJid) {
 }
 
 /// Where a message is stored, according to its content and the configuration. Other stanzas are not stored.
-#[must_use]
 pub fn storage_policy(node: &NodeContext, stanza: &Stanza) -> delivery_rules::StoragePolicy {
     if !matches!(stanza.kind(), Kind::Message(_)) {
         return delivery_rules::StoragePolicy::default();

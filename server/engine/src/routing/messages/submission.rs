@@ -133,8 +133,6 @@ fn repeated(record: SendRecord, key: SendKey) -> Result<Sent, SendError> {
 
 /// The size of the largest message of an application, in bytes of XML: what a client may send, as far as the store accepts it.
 /// A lower `limits.stanza_bytes` than [`MAX_MESSAGE_BYTES`] applies only to streams.
-#[doc(hidden)]
-#[must_use]
 pub fn max_message_bytes(node: &NodeContext) -> usize {
     node.config().limits.stanza_bytes.max(MAX_MESSAGE_BYTES).min(node.storage.max_message_bytes())
 }

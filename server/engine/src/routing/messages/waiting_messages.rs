@@ -108,7 +108,6 @@ pub(crate) async fn release(node: &Arc<NodeContext>, account: &BareJid, id: Stan
 
 /// As [`release`], for a message that may have been stored without a notification. Waits for the store to return. After a timeout,
 /// a session finds the message together with the next one, or at its next login.
-#[doc(hidden)]
 pub async fn release_when_possible(node: Arc<NodeContext>, account: BareJid, id: StanzaId) {
     let released = async {
         while node.storage.run(ReleaseMessages { messages: vec![(account.clone(), id)] }).await.is_err() {
@@ -121,7 +120,6 @@ pub async fn release_when_possible(node: Arc<NodeContext>, account: BareJid, id:
 }
 
 /// Whether a message is stored if no session is available.
-#[must_use]
 pub fn is_stored_offline(node: &NodeContext, stanza: &Stanza) -> bool {
     can_wait(node, stanza) && delivery_rules::policy_of(stanza).is_pending
 }
@@ -132,7 +130,6 @@ pub(super) fn can_wait(node: &NodeContext, stanza: &Stanza) -> bool {
 }
 
 /// The delivery rule for a stanza if no session of the account is available.
-#[must_use]
 pub fn rule_without_sessions(stanza: &Stanza) -> Rule {
     rule_for(stanza, false)
 }
@@ -154,7 +151,6 @@ pub(crate) async fn notify_available(node: &Arc<NodeContext>, account: &BareJid)
 }
 
 /// As [`notify_available`], for many accounts with one update of the route table.
-#[doc(hidden)]
 pub async fn notify_all_available(node: &Arc<NodeContext>, accounts: &[BareJid]) {
     if update_routes(node).await {
         accounts.iter().for_each(|account| notify_available_now(node, account));

@@ -64,14 +64,12 @@ impl Queue {
 
 impl Overflow {
     /// Whether tasks are waiting for `node`.
-    #[must_use]
     pub fn holds(&self, node: NodeId) -> bool {
         self.count.load(Ordering::Acquire) > 0 && self.queues.lock().contains_key(&node)
     }
 
     /// Sends a task that needs no reply to `target`, after all tasks that wait for it. Normally none waits, and no lock is
     /// needed. This keeps the order: a caller that sends two tasks has seen the first one queued before it sends the second.
-    #[doc(hidden)]
     pub fn send(&self, node: &Arc<NodeContext>, target: NodeId, task: Task) {
         if !self.holds(target) && !Self::is_full(node, target, &task) {
             return;
@@ -118,7 +116,6 @@ impl Overflow {
     }
 
     /// Whether no task is waiting.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
     }

@@ -74,7 +74,6 @@ pub struct InFlightStanza {
 
 impl InFlightStanza {
     /// A stanza that is sent now.
-    #[must_use]
     pub fn new(node: &NodeContext, stanza: Stanza, share: OtherReceivers) -> Self {
         InFlightStanza { stanza, share, losses: node.lease.losses(), ack_guard: None }
     }
@@ -134,7 +133,6 @@ pub struct Transit {
 
 impl Transit {
     /// Whether a new stanza has to [wait behind](queue_behind) others. `owner` is the owner of the address in the route table.
-    #[must_use]
     pub fn must_wait(&self, to: &FullJid, owner: Option<BindIndex>) -> bool {
         self.has_stanzas.load(Ordering::Acquire) && self.queues.lock().must_wait(to, owner)
     }

@@ -80,7 +80,6 @@ async fn ask(
 }
 
 /// Selects those of these sessions on this node whose clients are active.
-#[must_use]
 pub fn used_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<BindIndex> {
     let now = node.now();
     let is_used = |index: &BindIndex| node.sessions.get(*index).is_some_and(|own| own.shown().is_used(now));

@@ -43,7 +43,6 @@ const STEP: usize = 1_024;
 /// Asks for presence on behalf of the session `from` with the bind index `asker`: that of the accounts in `targets`, and of the
 /// sessions `here` on this node. Sessions of this node are asked until their presences have [`ANSWER_BYTES`]. Returns the others.
 /// The caller passes them as `here` when the session has space for more.
-#[must_use]
 pub fn ask(
     node: &Arc<NodeContext>,
     from: &FullJid,

@@ -14,7 +14,6 @@ pub mod listeners;
 pub mod rates;
 pub mod requests;
 pub(crate) mod sender_check;
-#[doc(hidden)]
 pub mod subscription_requests;
 
 use std::hash::BuildHasher;
@@ -51,26 +50,22 @@ pub struct ClientRates {
 
 impl ClientRates {
     /// The time for [`Rates`]. It is monotonic, so that a step of the wall clock freezes no sender.
-    #[must_use]
     pub fn now(&self) -> Timestamp {
         Timestamp::from_millis(0).after(self.clock.elapsed())
     }
 }
 
 /// Whether `jid` is the address of a room of this server, or of an occupant of one.
-#[must_use]
 pub fn is_room(node: &NodeContext, jid: &Jid) -> bool {
     jid.node().is_some() && node.config().rooms_host(jid.domain().as_str()).is_some()
 }
 
 /// The node that runs `room`, according to the cluster's placement. Shared jobs also use it for accounts and block lists.
-#[must_use]
 pub fn host_of(node: &NodeContext, room: &BareJid) -> NodeId {
     node.placement().host_of(stable_hash(room.as_str())).unwrap_or(node.node_id)
 }
 
 /// Whether a stanza comes from an occupant of a room of this server.
-#[must_use]
 pub fn is_from_occupant(node: &NodeContext, stanza: &Stanza) -> bool {
     stanza.from().is_some_and(|from| from.resource().is_some() && is_room(node, from))
 }
@@ -136,7 +131,6 @@ fn with_rates<T>(
 }
 
 /// The error that replaces an answer that cannot be delivered, so that its receiver does not wait in vain.
-#[must_use]
 pub fn failed_answer(answer: &Stanza, error: &StanzaError) -> Stanza {
     let element = Element::builder("iq", ns::CLIENT)
         .set(name!("type"), IqType::Error.name())

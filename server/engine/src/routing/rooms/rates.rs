@@ -39,7 +39,6 @@ pub enum Traffic {
 
 impl Traffic {
     /// How many stanzas a user can send in a minute; 0 for no limit.
-    #[must_use]
     pub fn per_minute(self, limits: &Rooms) -> u64 {
         u64::from(limits.messages_per_minute) * u64::from(self.factor())
     }
@@ -67,7 +66,6 @@ pub struct Cost {
 
 impl Cost {
     /// The cost of a stanza with this many bytes. Each invitation in it counts as a stanza.
-    #[must_use]
     pub fn of(stanza: &Stanza, bytes: usize) -> Cost {
         let traffic = match stanza.kind() {
             Kind::Iq(_) if stanza.to().is_some_and(|to| to.resource().is_some()) => Traffic::Requests,
@@ -108,7 +106,6 @@ impl<K> Default for Rates<K> {
 
 impl<K: Hash + Eq + Clone> Rates<K> {
     /// Whether [`admit_paced`](Self::admit_paced) would accept the stanza.
-    #[must_use]
     pub fn has_credit(&self, sender: K, cost: Cost, limits: &Rooms, now: Timestamp) -> bool {
         self.excess(&sender, cost, limits, now) <= PACED_TOLERANCE
     }
@@ -124,7 +121,6 @@ impl<K: Hash + Eq + Clone> Rates<K> {
     }
 
     /// For the room: how far the sender is ahead of its rate, if its node should know.
-    #[must_use]
     pub fn lead(&self, sender: K, traffic: Traffic, limits: &Rooms, now: Timestamp) -> Option<Duration> {
         let excess = self.excess(&sender, Cost { traffic, units: 0 }, limits, now);
         (excess > ARRIVAL_TOLERANCE).then_some(excess.min(PACED_TOLERANCE))

@@ -101,7 +101,6 @@ pub enum Request {
 /// A request that is newer than release 0.6.0. It travels as a [`Request::Operator`] that older nodes
 /// refuse. Fields never change, and new cases are added at the end.
 #[derive(Debug, Serialize, Deserialize)]
-#[doc(hidden)]
 pub enum AddedRequest {
     /// Asks whether the room permits the sender to send such a message. It changes nothing.
     CheckSender {
@@ -124,7 +123,6 @@ impl AddedRequest {
     const TAG: u8 = 250;
 
     /// `None` if the content of a [`Request::Operator`] is something else.
-    #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         wire::decode(bytes.strip_prefix(&[Self::TAG])?).ok()
     }
@@ -134,7 +132,6 @@ impl AddedRequest {
 ///
 /// # Errors
 /// The reason why the room has not handled it.
-#[doc(hidden)]
 pub async fn ask_added(
     node: &Arc<NodeContext>,
     room: &BareJid,
@@ -161,7 +158,6 @@ impl PostRefusal {
     const REPEATED: &str = "repeated";
 
     /// The reason in [`Refusals`].
-    #[must_use]
     pub fn encode(self) -> String {
         match self {
             PostRefusal::Repeated => Self::REPEATED.to_owned(),
@@ -189,7 +185,6 @@ impl RateLead {
     const PREFIX: &str = "lead_ms=";
 
     /// The entry in [`Refusals`].
-    #[must_use]
     pub fn encode(self) -> String {
         format!("{}{}", Self::PREFIX, self.0.as_millis())
     }
@@ -201,13 +196,11 @@ impl RateLead {
 
 impl Request {
     /// The request inside [`Request::Caused`], or else this one.
-    #[must_use]
     pub fn content(&self) -> &Request {
         if let Request::Caused(_, request) = self { request } else { self }
     }
 
     /// The name of the API key that has made the request.
-    #[must_use]
     pub fn cause(&self) -> Option<&str> {
         if let Request::Caused(cause, _) = self { Some(cause) } else { None }
     }
@@ -219,7 +212,6 @@ impl Request {
     }
 
     /// Whether this is a stanza of a user of another server.
-    #[must_use]
     pub fn is_from_other_server(&self, node: &NodeContext) -> bool {
         let Request::Stanza { stanza, session: None, .. } = self else { return false };
         stanza.stanza().and_then(Stanza::from).is_some_and(|from| node.is_remote(from))

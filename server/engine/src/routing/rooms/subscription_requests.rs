@@ -12,7 +12,6 @@ pub const MUCSUB: &str = "urn:xmpp:mucsub:0";
 
 /// The message that stands for a request to subscribe another local user: a direct invitation (XEP-0249) from the requester, with
 /// the room's address as its body. It is only checked, and never sent. `None` for all other stanzas.
-#[must_use]
 pub fn as_invitation(config: &Config, stanza: &Stanza) -> Option<Stanza> {
     if stanza.kind() != Kind::Iq(IqType::Set) {
         return None;

@@ -47,14 +47,12 @@ const CERTIFICATE_REFUSED: &str = "certificate-refused";
 const NS_FEDERATION: &str = "urn:althing:federation:0";
 
 /// The error for a stanza of more than `limit` bytes.
-#[must_use]
 pub fn too_large(limit: usize) -> StanzaError {
     let text = format!("the remote server accepts stanzas of at most {limit} bytes");
     StanzaError::new(StanzaCondition::PolicyViolation, text)
 }
 
 /// The error for a stanza that has no space in a queue or in the outbox.
-#[must_use]
 pub fn queue_full(pair: &Pair) -> StanzaError {
     let text = format!("too many stanzas are waiting for {}: try again later", pair.remote());
     StanzaError::new(StanzaCondition::ResourceConstraint, text)
@@ -77,7 +75,6 @@ pub(super) fn unreachable(pair: &Pair, failure: Option<&ConnectFailure>) -> Stan
 }
 
 /// Whether an error stanza says that this server has refused the certificate of the recipient's server.
-#[must_use]
 pub fn is_certificate_refusal(answer: &Stanza) -> bool {
     let error = answer.element().get_child("error", ns::CLIENT);
     error.is_some_and(|error| error.has_child(CERTIFICATE_REFUSED, NS_FEDERATION))
@@ -111,7 +108,6 @@ fn error_for(node: &NodeContext, stanza: &Stanza, error: &StanzaError) -> Option
 }
 
 /// The effects that tell the sender of a stanza that it is not sent.
-#[must_use]
 pub fn refuse(node: &NodeContext, stanza: &Stanza, error: &StanzaError) -> Effects {
     error_for(node, stanza, error).map(Effect::Route).into_iter().collect()
 }

@@ -98,7 +98,6 @@ pub struct Registration {
 
 impl Registration {
     /// Adds a stream, whose stanzas `received` counts.
-    #[must_use]
     pub fn new(node: &Arc<NodeContext>, received: &Arc<ReceivedStanzas>) -> Self {
         let all = node.state::<IncomingStreams>();
         let (received, is_reading) = (Arc::clone(received), AtomicBool::new(false));
@@ -133,7 +132,6 @@ impl Drop for Registration {
 }
 
 /// The authenticated pairs of all streams that end on this node, sorted.
-#[must_use]
 pub fn list(node: &NodeContext) -> Vec<IncomingPair> {
     let streams = node.state::<IncomingStreams>().streams.lock();
     let mut pairs: Vec<_> = streams.values().flat_map(|stream| stream.pairs.lock().clone()).collect();
@@ -180,7 +178,6 @@ pub async fn flush_here(node: &NodeContext, pair: &Pair) {
 
 /// Counts `bytes` that `sender`, a domain or an address, has sent. Returns the time from which its streams may be read again, if it
 /// is above `federation.bytes_per_second`, or its site above a multiple of it.
-#[must_use]
 pub fn pace(node: &NodeContext, sender: &str, bytes: usize) -> Option<Instant> {
     let per_second = u64::from(node.config().federation.bytes_per_second);
     let (all, rate) = (node.state::<IncomingStreams>(), |tokens| Rate::per_second(tokens, BURST_DURATION));

@@ -86,13 +86,11 @@ struct Routing {
 
 impl Intake {
     /// The intake for a stream from another server.
-    #[must_use]
     pub fn of_server(node: &Arc<NodeContext>) -> Self {
         Intake::new(node, Some(StrangerFilter::default()))
     }
 
     /// The intake for a component. It is not slowed down by receivers, and the limits for strangers do not apply.
-    #[must_use]
     pub fn of_component(node: &Arc<NodeContext>) -> Self {
         Intake::new(node, None)
     }
@@ -112,7 +110,6 @@ impl Intake {
     }
 
     /// The count of the stanzas. A stanza that is not submitted is counted with [`ReceivedStanzas::begin`].
-    #[must_use]
     pub fn received(&self) -> &Arc<ReceivedStanzas> {
         &self.0.received
     }
@@ -159,7 +156,6 @@ impl Intake {
     }
 
     /// Whether more of the stream may be read.
-    #[must_use]
     pub fn has_capacity(&self) -> bool {
         self.0.lane_bytes.get() < MAX_LANE_BYTES && self.0.received.has_capacity()
     }

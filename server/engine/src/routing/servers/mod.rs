@@ -36,7 +36,6 @@ use althing_cluster::feature::Feature;
 use crate::core::context::NodeContext;
 
 /// Whether federation is on, and all nodes of the cluster run a release that has it.
-#[must_use]
 pub fn is_active(node: &NodeContext) -> bool {
     node.config().federation.enabled && node.links.supports(Feature::Federation)
 }

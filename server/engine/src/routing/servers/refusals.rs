@@ -31,7 +31,6 @@ use crate::session::stream::acknowledgements::AckGuard;
 const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether `answer` refuses a message from another server that its sender would miss. A room misses none of its own.
-#[must_use]
 pub fn is_refusal(node: &NodeContext, message: &Stanza, answer: &Stanza) -> bool {
     let has_author = match message.kind() {
         Kind::Message(MessageType::Groupchat) => message.to().is_some_and(|to| rooms::is_room(node, to)),

@@ -68,7 +68,6 @@ impl RefusedCertificates {
     }
 
     /// The recent refusals, except for the domains that `federation` now admits or blocks.
-    #[must_use]
     pub fn current(&self, federation: &Federation) -> Vec<RefusedCertificate> {
         let is_current = |refusal: &&RefusedCertificate| {
             let remote = refusal.pair.remote().as_str();

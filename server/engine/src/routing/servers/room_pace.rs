@@ -29,7 +29,6 @@ const MAX_OTHER_WAIT: Duration = Duration::from_secs(5);
 const MAX_ANSWER_DELAY: Duration = Duration::from_secs(10);
 
 /// Whether a room of another server has sent the stanza.
-#[must_use]
 pub fn is_of_remote_room(node: &NodeContext, stanza: &Stanza) -> bool {
     let is_of_room = match stanza.kind() {
         Kind::Message(kind) => kind == MessageType::Groupchat,
@@ -40,7 +39,6 @@ pub fn is_of_remote_room(node: &NodeContext, stanza: &Stanza) -> bool {
 }
 
 /// Whether a stanza goes from a service or a remote server straight to the mailboxes of a user, and not through the store.
-#[must_use]
 pub fn is_paced(node: &NodeContext, stanza: &Stanza) -> bool {
     let (Some(from), Some(to)) = (stanza.from(), stanza.to()) else { return false };
     !node.serves(from.domain().as_str())
@@ -83,7 +81,6 @@ fn pause_for_address(
 }
 
 /// The pause before the node of the stream learns that `session` has a paced stanza. That node limits the unanswered ones.
-#[must_use]
 pub fn pause_before_answer(
     node: &NodeContext,
     session: Arc<SessionHandle>,

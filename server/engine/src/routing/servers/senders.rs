@@ -185,7 +185,6 @@ impl Senders {
     }
 
     /// The state of each sender.
-    #[must_use]
     pub fn list(&self) -> Vec<(Pair, SenderStatus)> {
         let running = self.running.lock();
         running.iter().map(|(pair, sender)| (pair.clone(), sender.handle.status.lock().clone())).collect()
@@ -197,7 +196,6 @@ impl Senders {
 }
 
 /// The node that sends for `pair`, according to the cluster's placement.
-#[must_use]
 pub fn host_of(node: &NodeContext, pair: &Pair) -> NodeId {
     let hash = mix(stable_hash(pair.local().as_str())) ^ stable_hash(pair.remote().as_str());
     node.placement().without_stopping_nodes().host_of(hash).unwrap_or(node.node_id)
@@ -312,7 +310,6 @@ async fn sweep(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
 
 /// Some outboxes of a node, and the totals of all of them. Nodes of different releases exchange it: fields never change.
 #[derive(Default, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct OutboxShare {
     heads: Vec<OutboxHead>,
     rows: i64,
@@ -341,7 +338,6 @@ async fn hand_out(node: &Arc<NodeContext>, host: NodeId, mut heads: Vec<OutboxHe
 }
 
 /// Executes [`ResumeOutboxes`].
-#[doc(hidden)]
 pub fn resume_outboxes(node: &Arc<NodeContext>, share: &OutboxShare) {
     let senders = node.state::<Senders>();
     let is_own = |pair: &Pair| !senders.is_stopping() && host_of(node, pair) == node.node_id;

@@ -125,7 +125,6 @@ impl Drop for OutboxTicket {
 }
 
 /// The capacity of each outbox.
-#[must_use]
 pub fn outbox_limits(node: &NodeContext) -> OutboxLimits {
     let config = node.config();
     OutboxLimits {
@@ -136,7 +135,6 @@ pub fn outbox_limits(node: &NodeContext) -> OutboxLimits {
 }
 
 /// Whether a stanza is for another server, and can be sent there.
-#[must_use]
 pub fn is_outbound(node: &NodeContext, stanza: &Stanza) -> bool {
     stanza.to().is_some_and(|to| node.is_remote(to))
         && stanza.from().is_some_and(|from| !node.is_remote(from))
@@ -144,7 +142,6 @@ pub fn is_outbound(node: &NodeContext, stanza: &Stanza) -> bool {
 }
 
 /// Whether a user would miss the stanza, so that it goes through the outbox.
-#[must_use]
 pub fn is_durable(stanza: &Stanza) -> bool {
     match stanza.kind() {
         Kind::Message(MessageType::Groupchat) => {

@@ -211,7 +211,6 @@ async fn has_capacity_for_request(node: &NodeContext, account: &BareJid, sender:
 
 /// The part of a domain that its owner has registered: two labels, or three below a suffix such as `co.uk`. Subdomains cost nothing,
 /// so they must not multiply the limits. The Public Suffix List is not used, because it also has services with free subdomains.
-#[must_use]
 pub fn site_of(domain: &str) -> &str {
     let mut labels = domain.rsplit('.');
     let is_country = labels.next().is_some_and(|top| top.len() == 2);
@@ -222,7 +221,6 @@ pub fn site_of(domain: &str) -> &str {
 
 /// Whether `stanza` is presence from another server, and its sender is neither a contact of the session nor has got its directed
 /// presence, as a room has. Such presence is dropped before it can end the session.
-#[must_use]
 pub fn is_unsolicited_presence(node: &NodeContext, session: &PublishedPresence, stanza: &Stanza) -> bool {
     let (Kind::Presence(_), Some(from)) = (stanza.kind(), stanza.from()) else { return false };
     node.is_remote(from) && {

@@ -202,7 +202,6 @@ pub struct SenderQueues {
 
 impl SenderQueues {
     /// Whether no sender has background jobs or queued stanzas.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.senders.is_empty()
     }

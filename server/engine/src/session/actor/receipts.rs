@@ -171,19 +171,16 @@ impl PendingReceipts {
     }
 
     /// The oldest message of that name for which a receipt is owed.
-    #[must_use]
     pub fn named(&self, name: u64) -> Option<StanzaId> {
         self.messages.values().find(|message| message.name == Some(name)).map(|message| message.id)
     }
 
     /// Whether the client has ever sent a receipt. If so, an acknowledgement may still be on its way to the store.
-    #[must_use]
     pub fn has_given(&self) -> bool {
         self.given
     }
 
     /// Whether the client owes no receipt.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.messages.is_empty()
     }

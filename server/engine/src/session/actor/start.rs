@@ -44,7 +44,6 @@ use crate::session::transfer::handover::{
 impl Session {
     /// Starts the session after a new bind, on the current arbiter. It loads the roster before it processes its mailbox, so it
     /// misses no change.
-    #[must_use]
     pub fn begin(
         node: &Arc<NodeContext>,
         jid: FullJid,
@@ -57,7 +56,6 @@ impl Session {
 
     /// As [`begin`](Self::begin), with features that are enabled from the start (XEP-0386). Also returns the `<enabled/>` element
     /// of stream management, which the caller has to send before anything of the outbox.
-    #[must_use]
     pub fn begin_with(
         node: &Arc<NodeContext>,
         jid: FullJid,
@@ -82,7 +80,6 @@ impl Session {
     }
 
     /// Starts the actor that continues a stream, on the current arbiter.
-    #[must_use]
     pub fn resume(
         node: &Arc<NodeContext>,
         jid: FullJid,
@@ -121,7 +118,6 @@ impl Session {
     }
 
     /// Starts a session only to end it, for a route whose session was lost: contacts may still see the address as available.
-    #[must_use]
     pub fn of_lost(
         node: &Arc<NodeContext>,
         (jid, index): (FullJid, BindIndex),

@@ -27,7 +27,6 @@ pub struct RecentIds {
 
 impl RecentIds {
     /// Starts with the ids of messages that another session has received, at `now` at the latest.
-    #[must_use]
     pub fn new(ids: Vec<StanzaId>, now: Instant) -> Self {
         let mut recent = RecentIds::default();
         for id in ids {

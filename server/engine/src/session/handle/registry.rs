@@ -42,11 +42,9 @@ pub struct SessionRegistry {
 
 impl SessionRegistry {
     /// Maximum number of changed accounts that are remembered. A watcher that gets this many has to check all accounts.
-    #[doc(hidden)]
     pub const MAX_CHANGED: usize = 100_000;
 
     /// Returns the accounts whose sessions have changed since the last call, and sets whether further changes are noted.
-    #[doc(hidden)]
     pub fn take_changed(&self, is_watched: bool) -> HashSet<BareJid> {
         self.is_watched.store(is_watched, Ordering::SeqCst);
         std::mem::take(&mut *self.changed.lock())
@@ -72,7 +70,6 @@ impl SessionRegistry {
 
     /// Runs an action when a session is registered, in the order of the calls. Returns `true` for the first action that has to
     /// wait: its caller has to [cancel](Self::cancel_deferred) the actions if the session does not start.
-    #[must_use]
     pub fn defer(&self, index: BindIndex, action: StartAction) -> bool {
         let mut starting = self.starting.lock();
         if let Some(session) = self.get(index) {
@@ -122,7 +119,6 @@ impl SessionRegistry {
     }
 
     /// The session of the bind `index`.
-    #[must_use]
     pub fn get(&self, index: BindIndex) -> Option<Arc<SessionHandle>> {
         self.sessions.read().get(&index).cloned()
     }
@@ -132,13 +128,11 @@ impl SessionRegistry {
     }
 
     /// All sessions, in the order of their binds. One that begins or ends meanwhile may be missing.
-    #[must_use]
     pub fn all(&self) -> Vec<Arc<SessionHandle>> {
         self.pages().flatten().collect()
     }
 
     /// [All](Self::all) sessions: those with a connection, and those without.
-    #[must_use]
     pub fn connected_and_sleeping(&self) -> (Vec<Arc<SessionHandle>>, Vec<Arc<SessionHandle>>) {
         self.pages().flatten().partition(|session| !session.shown().is_detached())
     }
@@ -165,13 +159,11 @@ impl SessionRegistry {
     }
 
     /// The number of sessions.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.sessions.read().len()
     }
 
     /// Whether there are no sessions.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

@@ -14,14 +14,12 @@ pub struct Attachment(Rc<Outbox>);
 
 impl Attachment {
     /// Takes an outbox that no connection uses.
-    #[must_use]
     pub fn new(outbox: &Rc<Outbox>) -> Self {
         outbox.is_attached.set(true);
         Attachment(Rc::clone(outbox))
     }
 
     /// The outbox.
-    #[must_use]
     pub fn outbox(&self) -> &Rc<Outbox> {
         &self.0
     }

@@ -178,13 +178,11 @@ impl Outbox {
     }
 
     /// Whether the client has received a carbon copy of this message.
-    #[must_use]
     pub fn has_received_copy(&self, id: StanzaId) -> bool {
         self.stored.copies.borrow().state(id) == Some(CopyState::Received)
     }
 
     /// The messages of which the client has received carbon copies, the oldest first.
-    #[must_use]
     pub fn received_copies(&self) -> Vec<StanzaId> {
         self.stored.copies.borrow().received().collect()
     }
@@ -205,19 +203,16 @@ impl Outbox {
     }
 
     /// Whether the outbox may have had stored messages.
-    #[must_use]
     pub fn had_stored_messages(&self) -> bool {
         self.stored.acknowledger.borrow().is_some()
     }
 
     /// Whether there are stored messages that the client has not received yet.
-    #[must_use]
     pub fn has_unreceived(&self) -> bool {
         !self.stored.unreceived.borrow().is_empty()
     }
 
     /// Whether `id` is one of them.
-    #[must_use]
     pub fn is_unreceived(&self, id: StanzaId) -> bool {
         self.stored.unreceived.borrow().contains(&id)
     }

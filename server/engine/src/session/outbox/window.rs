@@ -140,7 +140,6 @@ impl Outbox {
     /// Continues a stream that was interrupted. `handled` is the number of the client's stanzas that were handled, and
     /// `acknowledged` the number of the server's stanzas that the client has acknowledged. `waiting` has the others; the client
     /// may already have received the first `already` of them.
-    #[must_use]
     pub fn resume(
         &self,
         (handled, acknowledged): (Count, Count),
@@ -202,7 +201,6 @@ impl Outbox {
     }
 
     /// Removes all stanzas that the client has not acknowledged or was not sent, for the session that continues the stream.
-    #[must_use]
     pub fn hand_over(&self) -> HandedOver {
         let mut managed = self.managed.borrow_mut();
         let Some(managed) = managed.as_mut() else { return HandedOver::default() };
@@ -242,7 +240,6 @@ impl Outbox {
     ///
     /// # Errors
     /// [`Full`].
-    #[doc(hidden)]
     pub fn push_early_answer(&self) -> Result<(), Full> {
         self.queue_answer(RequestKind::Early)
     }
@@ -260,7 +257,6 @@ impl Outbox {
     }
 
     /// Whether the stream uses XEP-0198.
-    #[must_use]
     pub fn is_managed(&self) -> bool {
         self.managed.borrow().is_some()
     }
@@ -327,13 +323,11 @@ impl Outbox {
     }
 
     /// Whether all unacknowledged stanzas can be resent. Otherwise the stream cannot be resumed.
-    #[must_use]
     pub fn can_resend(&self) -> bool {
         self.managed.borrow().as_ref().is_none_or(|managed| managed.sent.dropped() == 0)
     }
 
     /// Whether the client acknowledges fewer stanzas than it reads. It would get some of them twice after a resumption.
-    #[must_use]
     pub fn is_miscounting(&self) -> bool {
         self.managed.borrow().as_ref().is_some_and(|managed| managed.sent.is_miscounting())
     }
@@ -355,13 +349,11 @@ impl Outbox {
     }
 
     /// The bytes that wait to be written or acknowledged, without the backlog.
-    #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.bytes.get() + self.managed.borrow().as_ref().map_or(0, |managed| managed.sent.bytes())
     }
 
     /// When the writer has to check the stream again, even if nothing is queued. The client has `ack_timeout` to acknowledge.
-    #[must_use]
     pub fn next_check(&self, ack_timeout: Duration) -> Option<Instant> {
         let managed = self.managed.borrow();
         let managed = managed.as_ref()?;
@@ -369,7 +361,6 @@ impl Outbox {
     }
 
     /// Whether the client was asked for an acknowledgement and has not answered within `ack_timeout`.
-    #[must_use]
     pub fn is_overdue(&self, ack_timeout: Duration) -> bool {
         let managed = self.managed.borrow();
         managed.as_ref().is_some_and(|managed| managed.sent.is_overdue(Instant::now(), ack_timeout))
@@ -397,7 +388,6 @@ impl Outbox {
     }
 
     /// The messages that the client has not acknowledged or was not sent, in order. Omits those that a miscounting client has read.
-    #[must_use]
     pub fn unacknowledged_messages(&self) -> Vec<Bytes> {
         let mut stanzas = self.unacknowledged_stanzas();
         stanzas.retain(|bytes| bytes.starts_with(b"<message"));
@@ -405,14 +395,12 @@ impl Outbox {
     }
 
     /// As [`unacknowledged_messages`](Self::unacknowledged_messages), including IQs.
-    #[must_use]
     pub fn unacknowledged_stanzas(&self) -> Vec<Bytes> {
         self.read_unacknowledged(|all| all.map(|stanza| stanza.bytes.clone()).collect())
     }
 
     /// Removes the stanzas that the client has not acknowledged or was not sent and that can be delivered elsewhere. Returns them
     /// in order, when the session ends.
-    #[must_use]
     pub fn take_undelivered(&self) -> Vec<UnacknowledgedStanza> {
         let mut managed = self.managed.borrow_mut();
         if managed.is_none() && !self.is_fetched() {

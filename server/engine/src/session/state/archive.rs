@@ -21,7 +21,6 @@ impl SessionState {
 
     /// Whether messages with `peer` are archived. `default` applies to accounts without settings. For contacts without a
     /// subscription, the setting `roster` counts as `false` here.
-    #[must_use]
     pub fn archives(&self, peer: &Jid, default: ArchiveDefault) -> bool {
         match self.archive.as_ref().map_or(default, |preferences| preferences.of(peer)) {
             ArchiveDefault::Always => true,
@@ -32,7 +31,6 @@ impl SessionState {
 
     /// Removes the account's `<stanza-id/>` from a message that is not archived. Returns `None` if nothing has to be removed.
     /// `default` applies to accounts without settings. It is `None` if the server has no archive.
-    #[must_use]
     pub fn without_false_stanza_id(
         &self,
         stanza: &Stanza,

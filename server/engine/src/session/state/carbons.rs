@@ -18,7 +18,6 @@ pub(crate) struct Carbons {
 
 impl SessionState {
     /// Whether the client wants carbon copies.
-    #[must_use]
     pub fn wants_carbons(&self) -> bool {
         self.carbons.enabled
     }
@@ -38,7 +37,6 @@ impl SessionState {
     }
 
     /// Whether the message with this hash was copied, as far as the session remembers.
-    #[must_use]
     pub fn was_copied(&self, hash: u64) -> bool {
         self.carbons.copied.contains(&hash)
     }

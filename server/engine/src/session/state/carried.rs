@@ -10,7 +10,6 @@ use crate::session::transfer::handover::{Carried, presence};
 
 impl SessionState {
     /// The state to preserve.
-    #[must_use]
     pub fn carried(&self) -> Carried {
         let xml = |presence: &Stanza| Bytes::from(presence.to_standalone());
         Carried {

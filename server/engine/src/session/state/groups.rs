@@ -15,7 +15,6 @@ use crate::core::effect::{Effect, SessionChange, UserEvent};
 
 impl SessionState {
     /// The shared roster groups of the account; `None` if it has never been in one.
-    #[must_use]
     pub fn groups(&self) -> Option<&Groups> {
         self.has_groups.then(|| self.contacts.groups())
     }

@@ -8,7 +8,6 @@ use crate::core::effect::Effect;
 
 impl SessionState {
     /// Set while the session is invisible. The value says whether it asks for the presence of others.
-    #[must_use]
     pub fn invisible(&self) -> Option<bool> {
         self.invisible
     }

@@ -28,7 +28,6 @@ pub struct KnownOccupants {
 
 impl KnownOccupants {
     /// For a session from a node that does not remember occupants.
-    #[must_use]
     pub fn incomplete() -> Self {
         KnownOccupants { is_incomplete: true, ..KnownOccupants::default() }
     }
@@ -45,7 +44,6 @@ impl KnownOccupants {
     }
 
     /// Whether the client may see this occupant.
-    #[must_use]
     pub fn may_contain(&self, occupant: OccupantHash) -> bool {
         self.is_incomplete
             || self.by_room.get(&occupant.room).is_some_and(|all| all.contains(&occupant.nickname))

@@ -11,7 +11,6 @@ pub struct OnlineAccounts(pub Arc<dyn Routes>);
 
 impl OnlineAccounts {
     /// The accounts in the wanted domains.
-    #[must_use]
     pub fn list(&self, is_wanted: &dyn Fn(&str) -> bool) -> Vec<BareJid> {
         let table = self.0.table();
         let sessions = table.accounts().filter_map(|routes| Some(&routes.first()?.0));

@@ -79,20 +79,17 @@ impl SessionState {
     }
 
     /// The list that this session uses instead of the default list.
-    #[must_use]
     pub fn active_list(&self) -> Option<u32> {
         self.privacy.active
     }
 
     /// Whether the client gets pushes for changes of the block list.
-    #[must_use]
     pub fn asked_for_blocks(&self) -> bool {
         self.privacy.asked_for_blocks
     }
 
     /// The decision of the list that applies about a stanza of this `kind` to or from `peer`. Stanzas of the user's own resources
     /// and of the server are always allowed (XEP-0016 §2.1, XEP-0191 §5).
-    #[must_use]
     pub fn decide(&self, peer: &Jid, kind: Kinds) -> Decision {
         self.decide_by(self.privacy.rules.as_deref(), peer, kind)
     }
@@ -106,13 +103,11 @@ impl SessionState {
     }
 
     /// Whether the privacy list permits `peer` to see the presence of this session.
-    #[must_use]
     pub fn may_be_seen_by(&self, peer: &Jid) -> bool {
         self.decide(peer, Kinds::PRESENCE_OUT) == Decision::Allow
     }
 
     /// Whether the privacy list permits the presence of at least one resource of `contact`.
-    #[must_use]
     pub fn wants_to_see(&self, contact: &BareJid) -> bool {
         self.decide(contact, Kinds::PRESENCE_IN) == Decision::Allow
             || self.privacy.rules.as_ref().is_some_and(|rules| rules.names_resources())
@@ -120,7 +115,6 @@ impl SessionState {
 
     /// Sends `stanza` to all who receive the presence of this session (RFC 6121 §4.2.2, §4.4.2): the contacts that the privacy
     /// list permits, and the account itself.
-    #[must_use]
     pub fn broadcast(&self, stanza: Stanza) -> Effect {
         if self.invisible.is_some() {
             // XEP-0186 §3.1.1 rule 1.
@@ -339,7 +333,6 @@ pub(crate) fn is_own(peer: &Jid, account: &BareJid) -> bool {
 }
 
 /// A probe for the presence of an account. Only the session `from` gets the answer (RFC 6121 §4.3.1).
-#[must_use]
 pub fn probe(from: &FullJid, to: &BareJid) -> Stanza {
     super::remote::presence(PresenceType::Probe, from, to)
 }

@@ -21,7 +21,6 @@ pub(crate) struct PendingMessageMode {
 
 impl SessionState {
     /// Whether the client fetches pending messages itself (XEP-0013 §2.2).
-    #[must_use]
     pub fn fetches(&self) -> bool {
         self.reception.fetches
     }
@@ -32,7 +31,6 @@ impl SessionState {
     }
 
     /// Whether the client sends a receipt for each message.
-    #[must_use]
     pub fn gives_receipts(&self) -> bool {
         self.reception.receipts
     }
@@ -43,7 +41,6 @@ impl SessionState {
     }
 
     /// The current rules for the senders from which the client accepts messages.
-    #[must_use]
     pub fn judge(&self) -> SenderFilter {
         SenderFilter { account: self.account.clone(), contacts: self.contacts(), rules: self.privacy.rules() }
     }
@@ -59,7 +56,6 @@ pub struct SenderFilter {
 
 impl SenderFilter {
     /// Whether the client accepts messages from `from`.
-    #[must_use]
     pub fn admits(&self, from: &Jid) -> bool {
         let Some(rules) = &self.rules else { return true };
         let subscription = || self.contacts.subscription(&from.to_bare());

@@ -91,19 +91,16 @@ impl Remote {
     }
 
     /// The addresses that see the session as available.
-    #[must_use]
     pub fn receivers(&self) -> Vec<Jid> {
         self.receivers.jids.iter().cloned().collect()
     }
 
     /// Whether no address sees the session as available.
-    #[must_use]
     pub fn has_no_receivers(&self) -> bool {
         self.receivers.jids.is_empty()
     }
 
     /// Whether the session has written its row at any time.
-    #[must_use]
     pub fn has_row(&self) -> bool {
         self.first_bind.is_some()
     }
@@ -114,7 +111,6 @@ impl Remote {
     }
 
     /// Whether the client sees any address of `account` as available.
-    #[must_use]
     pub fn has_seen(&self, account: &BareJid) -> bool {
         !self.seen_of(account).is_empty()
     }
@@ -135,7 +131,6 @@ impl Remote {
 }
 
 /// Whether `stanza` answers a ping that the server has sent to a room for the session.
-#[must_use]
 pub fn is_room_ping_answer(stanza: &Stanza) -> bool {
     matches!(stanza.kind(), Kind::Iq(IqType::Result | IqType::Error)) && stanza.id() == Some(ROOM_PING_ID)
 }

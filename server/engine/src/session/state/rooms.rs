@@ -47,13 +47,11 @@ impl SessionState {
     }
 
     /// The state of the session in `room`, if it is an occupant.
-    #[must_use]
     pub fn occupancy(&self, room: &BareJid) -> Option<&Occupancy> {
         self.rooms.joined.get(room).map(|joined| &joined.state)
     }
 
     /// Its states in all rooms, for a resumption.
-    #[must_use]
     pub fn occupancies(&self) -> Vec<Occupancy> {
         self.rooms.joined.values().map(|joined| joined.state.clone()).collect()
     }
@@ -73,7 +71,6 @@ impl SessionState {
     }
 
     /// The client's nickname in a room of this server, of another one, or of a component.
-    #[must_use]
     pub fn nick_in(&self, room: &BareJid) -> Option<&str> {
         if let Some(state) = self.occupancy(room) {
             return Some(state.identity.address.resource().as_str());
@@ -83,13 +80,11 @@ impl SessionState {
     }
 
     /// The address in `room` that has the client's directed presence. There is none once the session has become unavailable.
-    #[must_use]
     pub fn directed_to(&self, room: &BareJid) -> Option<&Jid> {
         self.directed.iter().find(|target| is_of_account(target, room))
     }
 
     /// Whether the session is in `room`.
-    #[must_use]
     pub fn attendance(&self, room: &BareJid) -> Attendance {
         if self.rooms.joined.contains_key(room) {
             Attendance::Joined
@@ -101,7 +96,6 @@ impl SessionState {
     }
 
     /// Whether the client has sent available presence to this address.
-    #[must_use]
     pub fn is_directed_to(&self, target: &Jid) -> bool {
         self.directed.contains(target)
     }
@@ -142,13 +136,11 @@ impl SessionState {
     }
 
     /// Counts the session's stanzas that rooms have not handled yet.
-    #[must_use]
     pub fn room_stanza_counter(&self) -> &watch::Sender<usize> {
         self.rooms.unhandled.get_or_init(|| watch::Sender::new(0))
     }
 
     /// If more than `most` of these stanzas are not handled, returns a future that waits for the end of this.
-    #[must_use]
     pub fn wait_for_rooms(&self, most: usize) -> Option<impl Future<Output = ()> + use<>> {
         let mut count = self.rooms.unhandled.get().filter(|count| *count.borrow() > most)?.subscribe();
         // An error means that the session and all its stanzas are gone.

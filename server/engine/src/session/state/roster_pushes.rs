@@ -16,7 +16,6 @@ use crate::core::effect::{Effect, RosterChanged, SessionChange, UserEvent};
 use crate::core::pipeline::Effects;
 
 /// Returns the event that tells the owner's sessions of a change.
-#[must_use]
 pub fn event(contact: &BareJid, changed: &Changed) -> UserEvent {
     let item = changed.outcome.item.as_ref();
     let push = changed.outcome.push.then(|| push(contact, item, changed.version));
@@ -60,19 +59,16 @@ pub enum Next {
 
 impl Pushes {
     /// The state of a new session, which has loaded `version` of the roster. Its client has not asked for the roster yet.
-    #[must_use]
     pub fn new(version: u64) -> Self {
         Pushes { known: version, client: Client::Uninterested }
     }
 
     /// The latest version that the session knows.
-    #[must_use]
     pub fn known(&self) -> u64 {
         self.known
     }
 
     /// The version that the client has, if it has asked for its roster.
-    #[must_use]
     pub fn has(&self) -> Option<u64> {
         match self.client {
             Client::Uninterested => None,
@@ -81,7 +77,6 @@ impl Pushes {
     }
 
     /// Whether the client has asked for its roster.
-    #[must_use]
     pub fn is_interested(&self) -> bool {
         self.client != Client::Uninterested
     }
@@ -147,7 +142,6 @@ pub(super) fn connect_again(text: &str) -> Effect {
 }
 
 /// §2.1.6: the push for a changed or removed item, for all sessions of the account.
-#[must_use]
 pub fn push(contact: &BareJid, item: Option<&RosterItem>, version: u64) -> Stanza {
     versioned_push(contact, item, &version.to_string())
 }
@@ -167,7 +161,6 @@ pub(super) fn versioned_push(contact: &BareJid, item: Option<&RosterItem>, versi
 }
 
 /// §2.1.2: the item in the form for clients.
-#[must_use]
 pub fn item_element(item: &RosterItem) -> Element {
     let mut element = Element::builder("item", ns::ROSTER)
         .set(name!("jid"), item.jid.as_str())

@@ -35,7 +35,6 @@ pub enum Step {
 
 impl Schedule {
     /// For a stream that was promised `resume_s`, and whose client has asked for `client_max_s` (XEP-0198 §5).
-    #[must_use]
     pub fn new(config: &Config, resume_s: u64, client_max_s: Option<u64>) -> Self {
         let most = client_max_s.unwrap_or(u64::MAX);
         let may_sleep = config.push.enabled && config.push.sleep_s > 0 && most > config.limits.resume_s;
@@ -44,19 +43,16 @@ impl Schedule {
     }
 
     /// Whether the session sleeps if its device can be woken.
-    #[must_use]
     pub fn may_sleep(self) -> bool {
         self.sleep.is_some()
     }
 
     /// How long the record of the stream outlasts the session, in seconds. A device that is woken after the end needs it too.
-    #[must_use]
     pub fn record_seconds(self) -> u64 {
         self.sleep.map_or(self.resume, |_| self.resume + WAKE_TIME).as_secs()
     }
 
     /// Whether a record with these [seconds](Self::record_seconds) belongs to a session that may sleep.
-    #[must_use]
     pub fn is_record_of_sleeper(config: &Config, seconds: u64) -> bool {
         config.push.sleep_s > 0 && seconds > config.limits.resume_s
     }
@@ -66,7 +62,6 @@ impl Schedule {
     }
 
     /// The action that is due after `waited`.
-    #[must_use]
     pub fn step(self, waited: Duration, can_wake: bool) -> Step {
         if waited >= self.sleep.filter(|_| can_wake).unwrap_or(self.resume) {
             Step::End
@@ -78,7 +73,6 @@ impl Schedule {
     }
 
     /// The time until the next step.
-    #[must_use]
     pub fn next_step(self, waited: Duration) -> Duration {
         let later =
             [Some(self.resume), self.wake(), self.sleep].into_iter().flatten().filter(|at| *at > waited);
@@ -86,7 +80,6 @@ impl Schedule {
     }
 
     /// The time until the first step on this node. A session that has moved here may have missed one.
-    #[must_use]
     pub fn first_step(self, waited: Duration) -> Duration {
         self.next_step(waited).min(self.resume)
     }

@@ -88,7 +88,6 @@ impl fmt::Debug for ReceivedStanzas {
 
 impl ReceivedStanzas {
     /// A stream on which `handled` stanzas are already handled. `writer` is woken when an acknowledgement is due.
-    #[must_use]
     pub fn new(handled: Count, writer: Arc<Notify>) -> Arc<Self> {
         let counter = Mutex::new(HandledCounter::after(handled));
         let (progress, record) = (Notify::new(), OnceLock::new());
@@ -115,7 +114,6 @@ impl ReceivedStanzas {
     }
 
     /// Whether [`AckGuard::abandon_stream`] has succeeded.
-    #[must_use]
     pub fn is_abandoned(&self) -> bool {
         self.is_abandoned.load(Ordering::Acquire)
     }
@@ -197,7 +195,6 @@ impl ReceivedStanzas {
     }
 
     /// Counts a received stanza. It is not handled before the returned guard is dropped.
-    #[must_use]
     pub fn begin(self: &Arc<Self>) -> AckGuard {
         let number = self.counter.lock().begin();
         AckGuard::new(Arc::clone(self), number, true)
@@ -205,7 +202,6 @@ impl ReceivedStanzas {
 
     /// The client has sent `<r/>`. Returns the number to acknowledge. If more stanzas are handled than recorded, the record is
     /// written at once.
-    #[must_use]
     pub fn answer_request(self: &Arc<Self>) -> Count {
         let (acknowledged, actions) = {
             let mut counter = self.counter.lock();
@@ -216,14 +212,12 @@ impl ReceivedStanzas {
     }
 
     /// Returns the number to acknowledge without a new request, if the client is still waiting for an earlier one.
-    #[must_use]
     pub fn take_due(&self) -> Option<Count> {
         self.counter.lock().take_due()
     }
 
     /// The stream moves to another connection. Returns the highest number that this one may still acknowledge, and the number of
     /// handled stanzas.
-    #[must_use]
     pub fn freeze(&self) -> (Count, Count) {
         let mut counter = self.counter.lock();
         (counter.freeze(), counter.handled())
@@ -235,13 +229,11 @@ impl ReceivedStanzas {
     }
 
     /// The number of the last handled stanza.
-    #[must_use]
     pub fn handled(&self) -> Count {
         self.counter.lock().handled()
     }
 
     /// Whether the server may read more from the client.
-    #[must_use]
     pub fn has_capacity(&self) -> bool {
         self.counter.lock().unhandled_stanzas() < MAX_UNHANDLED_STANZAS
     }
@@ -257,7 +249,6 @@ impl ReceivedStanzas {
     }
 
     /// Whether all received stanzas are handled.
-    #[must_use]
     pub fn is_all_handled(&self) -> bool {
         self.counter.lock().unhandled_stanzas() == 0
     }
@@ -323,7 +314,6 @@ impl AckGuard {
 
     /// Ends the stream of another server without an acknowledgement of this stanza, so that it comes again. Returns `false`, and
     /// changes nothing, if the peer would not notice this.
-    #[must_use]
     pub fn abandon_stream(&self) -> bool {
         let is_repeatable = self.received.is_repeatable();
         if is_repeatable {
@@ -335,7 +325,6 @@ impl AckGuard {
     }
 
     /// Whether this stanza or another one has [abandoned](Self::abandon_stream) the stream.
-    #[must_use]
     pub fn is_stream_abandoned(&self) -> bool {
         self.received.is_abandoned()
     }
@@ -346,13 +335,11 @@ impl AckGuard {
     }
 
     /// The number of the stanza on its stream.
-    #[must_use]
     pub fn number(&self) -> Count {
         self.number
     }
 
     /// The session that has received the stanza, if its stream can be resumed.
-    #[must_use]
     pub fn resumable_session(&self) -> Option<BindIndex> {
         self.received.record.get().map(|record| record.bind)
     }
@@ -363,7 +350,6 @@ impl AckGuard {
     }
 
     /// Whether a message of this stanza can be submitted to the store without waiting for the record or for earlier stanzas.
-    #[must_use]
     pub fn is_ready_to_commit(&self) -> bool {
         let counter = self.received.counter.lock();
         !counter.needs_record() && !counter.needs_earlier_stanzas(self.number)
@@ -414,7 +400,6 @@ impl AckGuard {
     /// Derives the id of a message (XEP-0359) from the stream, the stanza's number and its content. So the id is the same if the
     /// client sends the message again. A client that has lost its state may use the number for another message, which gets
     /// another id. `xml` is the message as a standalone document. Returns `None` if the store has no record of the stream.
-    #[must_use]
     pub fn stanza_id(&self, secret: &[u8; 32], message: &Stanza, xml: &[u8]) -> Option<StanzaId> {
         let record = self.received.record.get()?;
         let xml =

@@ -383,7 +383,6 @@ pub async fn learn_secret(node: Arc<NodeContext>) {
 }
 
 /// The key of a stream in the store.
-#[must_use]
 pub fn key(jid: &FullJid, hash: [u8; 32]) -> StreamKey {
     StreamKey { jid: jid.clone(), hash }
 }

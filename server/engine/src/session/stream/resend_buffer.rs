@@ -85,7 +85,6 @@ pub(crate) struct SentStanzas<T> {
 
 impl<T> SentStanzas<T> {
     /// Starts with a client that has acknowledged all stanzas up to `handled`.
-    #[must_use]
     pub(crate) fn after(handled: Count) -> Self {
         SentStanzas {
             handled,
@@ -167,13 +166,11 @@ impl<T> SentStanzas<T> {
     }
 
     /// The number of stanzas in the buffer.
-    #[must_use]
     pub(crate) fn count(&self) -> usize {
         self.unacknowledged.len()
     }
 
     /// The size of the stanzas in the buffer.
-    #[must_use]
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -265,7 +262,6 @@ impl<T> SentStanzas<T> {
     }
 
     /// When to check again whether to ask, or whether the client has not answered within `ack_timeout`.
-    #[must_use]
     pub(crate) fn next_check(&self, ack_timeout: Duration) -> Option<Instant> {
         let for_new = self.since_request.map(|(since, _)| since + REQUEST_DELAY);
         let timeout = self.requested.map(|request| request.deadline(ack_timeout));
@@ -273,7 +269,6 @@ impl<T> SentStanzas<T> {
     }
 
     /// Whether the client has not answered within `ack_timeout`.
-    #[must_use]
     pub(crate) fn is_overdue(&self, now: Instant, ack_timeout: Duration) -> bool {
         self.requested.is_some_and(|request| now >= request.deadline(ack_timeout))
     }
@@ -298,7 +293,6 @@ impl<T> SentStanzas<T> {
     }
 
     /// The number of the last stanza that was sent.
-    #[must_use]
     pub(crate) fn last(&self) -> Count {
         let open = (self.position - self.acknowledged_to) & u64::from(u32::MAX);
         Count(self.handled.0.wrapping_add(u32::try_from(open).unwrap_or(u32::MAX)))

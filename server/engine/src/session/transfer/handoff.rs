@@ -61,7 +61,6 @@ pub struct Handoff {
 
 impl Handoff {
     /// Transfers sessions of this node to the others that are up and do not stop. New transfers start within `start_timeout`.
-    #[must_use]
     pub fn new(node: &Arc<NodeContext>, start_timeout: Duration) -> Self {
         let up = |peer: NodeId| match node.routes.node_state(peer) {
             Some(NodeState::Up(incarnation)) if peer != node.node_id => Some((peer, incarnation)),
@@ -153,7 +152,6 @@ pub async fn move_sleeper(node: Arc<NodeContext>, session: Arc<SessionHandle>, t
 }
 
 /// Transfers a connected session for balance if its stream is quiet, and then closes its connection. Returns whether it was closed.
-#[doc(hidden)]
 pub async fn move_used(node: Arc<NodeContext>, session: Arc<SessionHandle>, to: Target) -> bool {
     // The transfer is completed even if the caller stops waiting, so that no session is left in between.
     let closed = tokio::spawn(async move {

@@ -81,7 +81,6 @@ pub enum TransferError {
 }
 
 /// Creates the SM-ID of a stream: random octets, followed by the resource, with which every node can find the session.
-#[must_use]
 pub fn sm_id(random: [u8; 16], jid: &FullJid) -> String {
     let mut octets = random.to_vec();
     octets.extend_from_slice(jid.resource().as_str().as_bytes());
@@ -89,7 +88,6 @@ pub fn sm_id(random: [u8; 16], jid: &FullJid) -> String {
 }
 
 /// The session of `user` to which an SM-ID belongs. `None` if the SM-ID cannot be from this server.
-#[must_use]
 pub fn session_of(sm_id: &str, user: &BareJid) -> Option<FullJid> {
     let octets = base64::Engine::decode(&base64::engine::general_purpose::URL_SAFE_NO_PAD, sm_id).ok()?;
     let resource = std::str::from_utf8(octets.get(16..)?).ok()?;
@@ -97,7 +95,6 @@ pub fn session_of(sm_id: &str, user: &BareJid) -> Option<FullJid> {
 }
 
 /// The hash under which the server knows an SM-ID.
-#[must_use]
 pub fn hash(sm_id: &str, jid: &FullJid) -> [u8; 32] {
     let mut context = digest::Context::new(&digest::SHA256);
     context.update(sm_id.as_bytes());
@@ -228,7 +225,6 @@ pub struct TransferredSession {
 
 impl TransferredSession {
     /// A session whose stream continues after `handled` stanzas of the client and `acknowledged` stanzas of the server.
-    #[must_use]
     pub fn new(
         (from, since): (NodeId, Timestamp),
         ticket: Ticket,
@@ -264,7 +260,6 @@ impl TransferredSession {
     }
 
     /// What is needed to resume the stream the next time.
-    #[must_use]
     pub fn ticket(&self) -> Ticket {
         Ticket { hash: self.hash, seconds: self.seconds }
     }
@@ -345,7 +340,6 @@ impl TransferredSession {
 }
 
 /// Decodes a presence of [`Carried`].
-#[must_use]
 pub fn presence(carried: Option<&Bytes>) -> Option<Stanza> {
     carried.and_then(|xml| own_xml::read_stanza(xml))
 }

@@ -55,14 +55,11 @@ const MAX_SESSION_BYTES: usize = Lane::Tasks.max_body() - 64;
 const UNKNOWN: ResumeError = ResumeError::Unknown { handled: None };
 
 /// Whether resumptions leave sessions on their nodes. Older nodes cannot attach, and rely on moves for their balance.
-#[must_use]
 pub fn attaches(node: &NodeContext) -> bool {
     node.links.supports(Feature::Relay)
 }
 
 /// Whether tasks can be sent to a node now.
-#[doc(hidden)]
-#[must_use]
 pub fn is_linked(node: &NodeContext, peer: NodeId) -> bool {
     node.links.is_connected_on(peer, Lane::Tasks)
 }
@@ -118,7 +115,6 @@ pub fn attach(
 }
 
 /// As [`attach`], for a connection that was `accepted_by` any node and `opened` at this time. It does not displace a newer one.
-#[doc(hidden)]
 pub async fn attach_opened(
     node: Arc<NodeContext>,
     jid: FullJid,
@@ -136,7 +132,6 @@ pub async fn attach_opened(
 ///
 /// # Errors
 /// As [`wire::encode`].
-#[doc(hidden)]
 pub fn with_age(
     node: &NodeContext,
     to: NodeId,
@@ -153,7 +148,6 @@ pub fn with_age(
 ///
 /// # Errors
 /// As [`wire::decode`].
-#[doc(hidden)]
 pub fn opened_at(age: &[u8]) -> Result<Option<Instant>, WireError> {
     if age.is_empty() { Ok(None) } else { Ok(Instant::now().checked_sub(wire::decode(age)?)) }
 }

@@ -26,14 +26,12 @@ pub struct OccupantIds {
 
 impl OccupantIds {
     /// The ids of `user` in the room with this secret.
-    #[must_use]
     pub fn new(secret: [u8; 32], user: &BareJid) -> Self {
         OccupantIds { secret, user: user.clone() }
     }
 
     /// Whether an import has attributed the message to this address, and it belongs to the current holder. The import knew no
     /// account, so the message does unless it is from before the last deletion of the name.
-    #[must_use]
     pub fn has_imported(&self, message: &RoomMessage, deleted_at: Option<Timestamp>) -> bool {
         message.author.as_ref() == Some(&self.user)
             && deleted_at.is_none_or(|deleted_at| message.archived.stamp > deleted_at)

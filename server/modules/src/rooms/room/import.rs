@@ -45,7 +45,6 @@ pub enum RoomImportError {
 
 /// Why a subscriber is not imported. The texts are for the operator.
 #[derive(Debug, thiserror::Error)]
-#[doc(hidden)]
 pub enum SubscriberImportError {
     /// The subscriber is banned.
     #[error("the subscriber is banned from the room")]
@@ -280,14 +279,12 @@ impl ImportedRoom {
     }
 
     /// Makes a room that has no owner in the source like one that an application has created, which stays without members.
-    #[doc(hidden)]
     pub fn manage_if_ownerless(&mut self) {
         let has_owner = self.members.values().any(|member| member.affiliation == Affiliation::Owner);
         self.settings.is_managed |= !has_owner && !self.is_moved();
     }
 
     /// Whether the room would be deleted as abandoned, because nobody could enter it.
-    #[doc(hidden)]
     pub fn is_abandoned(&self) -> bool {
         self.settings.needs_members() && !self.has_members()
     }

@@ -42,8 +42,6 @@ fn is_blank(letter: char) -> bool {
 }
 
 /// A nickname as a room uses it: without blanks around it (§17.1).
-#[doc(hidden)]
-#[must_use]
 pub fn trim_nick(nick: &str) -> &str {
     nick.trim_matches(is_blank)
 }

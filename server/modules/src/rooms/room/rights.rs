@@ -79,7 +79,6 @@ impl Membership {
     }
 
     /// The member as a subscriber, if it is one.
-    #[must_use]
     pub fn subscriber(&self) -> Option<Subscriber> {
         let nodes = self.subscription.as_ref()?.nodes.clone();
         Some(Subscriber { user: self.user.clone(), nick: self.nick.clone()?, nodes })

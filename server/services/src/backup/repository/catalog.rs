@@ -82,7 +82,6 @@ pub struct Point {
 
 impl Point {
     /// The path or URL of its chain.
-    #[must_use]
     pub fn location(&self) -> String {
         self.objects.location(&self.chain.to_string())
     }

@@ -39,7 +39,6 @@ pub struct MissingFiles(Arc<Mutex<BTreeMap<Hash, MissingFile>>>);
 
 impl MissingFiles {
     /// The list.
-    #[must_use]
     pub fn to_vec(&self) -> Vec<MissingFile> {
         self.0.lock().values().cloned().collect()
     }
@@ -150,7 +149,6 @@ impl Restorable {
     }
 
     /// The uploaded files that cannot be restored. The list is complete once this has been read to its end.
-    #[must_use]
     pub fn missing_files(&self) -> MissingFiles {
         self.source.missing.clone()
     }

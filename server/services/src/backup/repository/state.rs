@@ -122,7 +122,6 @@ impl State {
     }
 
     /// The most urgent problem, as a clause.
-    #[must_use]
     pub fn problem(&self) -> Option<&str> {
         self.problems.values().next().or(self.incident.as_ref().map(|(_, text)| text)).map(String::as_str)
     }
@@ -133,13 +132,11 @@ impl State {
     }
 
     /// When the current chain began; `None` if the next backup is a base.
-    #[must_use]
     pub fn chain_began(&self) -> Option<Timestamp> {
         self.chain.as_ref().map(|chain| chain.end.chain.began)
     }
 
     /// Whether each minute gets a point, rather than each base.
-    #[must_use]
     pub fn has_pieces(&self) -> bool {
         self.has_pieces
     }

@@ -18,7 +18,6 @@ pub struct AccountId(pub u64);
 
 impl AccountId {
     /// Whether the account is newer than a row of this time, for rows that cannot record an id. An id is the time of creation.
-    #[must_use]
     pub fn is_newer_than(self, time: Timestamp) -> bool {
         self.0 > time.as_millis()
     }
@@ -45,8 +44,6 @@ pub struct AccessGrant {
 impl AccessGrant {
     /// The grant without the stamp of a source's password, which matches none of the account's keys. A node of release 0.7.0 would
     /// refuse that stamp, so a grant that other nodes read must have this form.
-    #[doc(hidden)]
-    #[must_use]
     pub fn without_source_stamp(self) -> Self {
         let stamp = self.stamp.filter(|stamp| matches!(TokenBasis::of(*stamp), TokenBasis::Password(_)));
         AccessGrant { stamp, ..self }
@@ -75,7 +72,6 @@ pub struct Access {
 
 impl Access {
     /// The grant for a credential that is issued now.
-    #[must_use]
     pub fn grant(&self) -> AccessGrant {
         AccessGrant { identity: self.identity, stamp: self.account.credentials.stamp() }
     }

@@ -21,7 +21,6 @@ pub struct DirectoryPassword {
 
 impl DirectoryPassword {
     /// Whether an entry with this time has a newer password. An earlier time comes from a replica that lags behind.
-    #[must_use]
     pub fn is_replaced_at(self, time: Option<u64>) -> bool {
         time != self.time && (time == Some(0) || time > self.time)
     }

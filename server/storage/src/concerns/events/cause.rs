@@ -26,7 +26,6 @@ pub fn with_cause_now<T>(cause: Option<String>, work: impl FnOnce() -> T) -> T {
 }
 
 /// The name that [`with_cause`] has set.
-#[must_use]
 pub fn current_cause() -> Option<String> {
     CAUSE.try_with(Clone::clone).ok().flatten()
 }

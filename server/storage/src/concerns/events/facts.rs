@@ -17,13 +17,11 @@ macro_rules! kinds {
             pub const ALL: &[EventKind] = &[$(EventKind::$kind),*];
 
             /// The name for operators and applications.
-            #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $(EventKind::$kind => $name,)* }
             }
 
             /// When such an event is written.
-            #[must_use]
             pub fn about(self) -> &'static str {
                 match self { $(EventKind::$kind => $about,)* }
             }
@@ -55,7 +53,6 @@ kinds! {
 
 impl EventKind {
     /// The kind with this name.
-    #[must_use]
     pub fn named(name: &str) -> Option<EventKind> {
         EventKind::ALL.iter().copied().find(|kind| kind.name() == name)
     }
@@ -74,7 +71,6 @@ impl EventKinds {
     const WILDCARD: u64 = 1 << 63;
 
     /// Whether the set has `kind`.
-    #[must_use]
     pub fn contains(self, kind: EventKind) -> bool {
         self.has_number(kind as u8)
     }
@@ -85,7 +81,6 @@ impl EventKinds {
     }
 
     /// Whether the set has no kind.
-    #[must_use]
     pub fn is_empty(self) -> bool {
         self.0 == 0
     }
@@ -96,14 +91,12 @@ impl EventKinds {
     }
 
     /// The union of both sets.
-    #[must_use]
     pub fn with(self, other: EventKinds) -> EventKinds {
         let has_presence = [self, other].iter().any(|kinds| kinds.contains(EventKind::AccountPresence));
         EventKinds((self.0 | other.0) & if has_presence { !Self::WILDCARD } else { u64::MAX })
     }
 
     /// The kinds that `other` does not have.
-    #[must_use]
     pub fn without(self, other: EventKinds) -> EventKinds {
         EventKinds(self.0 & !other.0)
     }
@@ -210,7 +203,6 @@ pub enum Fact {
 
 /// The status of an account, across all its sessions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub enum PresenceStatus {
     /// It has no session.
     #[default]
@@ -238,7 +230,6 @@ pub struct AuditedAction {
 
 impl Fact {
     /// Its kind.
-    #[must_use]
     pub fn kind(&self) -> EventKind {
         match self {
             Fact::AccountCreated(_) => EventKind::AccountCreated,

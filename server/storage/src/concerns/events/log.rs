@@ -99,20 +99,17 @@ impl EventLog {
     }
 
     /// The earliest place after which no event of these kinds is missing.
-    #[must_use]
     pub fn start(&self, kinds: EventKinds) -> EventCursor {
         let expired = |lane| if lane == AUDIT_LANE { self.audit.expired } else { self.main.expired };
         EventCursor { epoch: self.epoch, number: lanes_of(kinds).map(expired).max().unwrap_or(0) }
     }
 
     /// The place after the newest event.
-    #[must_use]
     pub fn end(&self) -> EventCursor {
         EventCursor { epoch: self.epoch, number: self.last }
     }
 
     /// Whether the log has all events of these kinds after `cursor`.
-    #[must_use]
     pub fn continues(&self, cursor: EventCursor, kinds: EventKinds) -> bool {
         let is_own = cursor.epoch == self.epoch || cursor == EventCursor::default();
         is_own && (self.start(kinds).number..=self.last).contains(&cursor.number)
@@ -293,7 +290,6 @@ pub struct ExpireEvents {
 
 impl ExpireEvents {
     /// Whether the change would delete anything.
-    #[must_use]
     pub fn is_due(&self, log: &EventLog) -> bool {
         log.main.is_due(self.before, self.max_bytes) || log.audit.is_due(self.audit_before, self.max_bytes)
     }
@@ -431,7 +427,6 @@ pub struct EventText {
 
 impl Fact {
     /// The message whose text belongs to the event.
-    #[must_use]
     pub fn text(&self) -> Option<EventText> {
         match self {
             Fact::MessageStored { id, .. } => Some(EventText { id: *id, room: None }),

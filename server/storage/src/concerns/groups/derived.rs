@@ -342,7 +342,6 @@ impl OwnRoster {
     }
 
     /// The item for a contact, listed or not.
-    #[must_use]
     pub fn item(&self, contact: &BareJid, lists: &[Arc<MemberList>]) -> Option<RosterItem> {
         let settled = self.settled.get(contact).map_or(&[][..], Vec::as_slice);
         let (own, views) = lists.split_at(lists.partition_point(|list| !list.is_view()));
@@ -360,7 +359,6 @@ impl OwnRoster {
     }
 
     /// All items, in the order of [`Roster::items`](crate::Roster::items).
-    #[must_use]
     pub fn items(&self, lists: &[Arc<MemberList>]) -> Vec<RosterItem> {
         let members = lists.iter().flat_map(|list| &list.members);
         let contacts: BTreeSet<&BareJid> = members.chain(self.items.keys()).collect();

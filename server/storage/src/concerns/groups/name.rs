@@ -16,7 +16,6 @@ pub struct GroupName<'a> {
 
 impl<'a> GroupName<'a> {
     /// The inverse of [`key`](Self::key).
-    #[must_use]
     pub fn from_key(key: &'a str) -> Self {
         match key.strip_prefix(SEPARATOR).and_then(|rest| rest.split_once(SEPARATOR)) {
             Some((domain, name)) => GroupName { domain: Some(domain), name },
@@ -25,7 +24,6 @@ impl<'a> GroupName<'a> {
     }
 
     /// The stored form, which is not for display. A domain's groups sort together, and before the server-wide groups.
-    #[must_use]
     pub fn key(self) -> String {
         match self.domain {
             Some(domain) => format!("{SEPARATOR}{domain}{SEPARATOR}{}", self.name),

@@ -22,7 +22,6 @@ use crate::outcomes::GroupMemberOutcome;
 pub(super) const VISIBLE: Keyspace = Keyspace::of_nobody(0xc9, RowContent::Data).locked_by(LockScope::Store);
 
 /// Maximum number of visible groups of a domain, and of server-wide ones. Together they have at most [`MAX_GROUP_MEMBERS`] members.
-#[doc(hidden)]
 pub const MAX_VISIBLE_GROUPS: usize = 200;
 
 /// Encloses the domain in the name of a view. The group's key follows, or nothing for the union of all visible groups.
@@ -52,8 +51,6 @@ pub(super) fn is_registered(user: &BareJid) -> bool {
 }
 
 /// Whether visible groups apply between two users. They never cross domains, so they cannot break isolation.
-#[doc(hidden)]
-#[must_use]
 pub fn is_domain_peer(one: &BareJid, other: &BareJid) -> bool {
     one != other && one.domain() == other.domain() && is_registered(one) && is_registered(other)
 }
@@ -65,8 +62,6 @@ pub(super) fn parse_view(name: &str) -> Option<(&str, &str)> {
 
 impl MemberList {
     /// Whether the list has members of visible groups. Such lists follow a user's own groups, and the last one is their union.
-    #[doc(hidden)]
-    #[must_use]
     pub fn is_view(&self) -> bool {
         self.name.starts_with(VIEW)
     }
@@ -166,7 +161,6 @@ pub(super) fn capacity(rows: &Tx<'_, '_>, name: &str) -> Result<usize, Fault> {
 }
 
 /// Makes a group visible or hides it. `GroupFull` means that the visible groups would exceed their limits.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetGroupVisible {
     /// The name of the group.
@@ -207,7 +201,6 @@ impl Apply for SetGroupVisible {
 }
 
 /// Whether non-members see a group.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IsGroupVisible {
     /// The name of the group.

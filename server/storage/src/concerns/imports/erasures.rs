@@ -18,7 +18,6 @@ pub(crate) fn may_be_erasure(key: &[u8]) -> bool {
 }
 
 /// Records that the erasure of a user has begun.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordErasure {
     pub user: BareJid,
@@ -35,7 +34,6 @@ impl Apply for RecordErasure {
 }
 
 /// The time of the last [`RecordErasure`] for an address.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetErasure {
     pub user: BareJid,

@@ -14,7 +14,6 @@ use crate::embedded::backup::changes::encode_row;
 const RECENT_RESTORES: usize = 16;
 
 /// A restore of the whole server.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastRestore {
     /// When the restore began.
@@ -30,7 +29,6 @@ fn key(time: u64) -> Vec<u8> {
 
 impl PastRestore {
     /// The restore that a row of a backup records, if it is such a row.
-    #[must_use]
     pub fn from_row(row_key: &[u8], value: &[u8]) -> Option<Self> {
         if !OWNERS.has(row_key) {
             return None;
@@ -40,7 +38,6 @@ impl PastRestore {
     }
 
     /// Whether all such rows come before the row with this key.
-    #[must_use]
     pub fn precede(row_key: &[u8]) -> bool {
         row_key.first().is_some_and(|kind| *kind > OWNERS.kind())
     }
@@ -58,7 +55,6 @@ impl PastRestore {
 }
 
 /// The most recent restores, the newest first.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListPastRestores;
 

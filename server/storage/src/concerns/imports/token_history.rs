@@ -44,7 +44,6 @@ pub(crate) fn name_in(key: &[u8]) -> Option<StanzaId> {
 }
 
 /// The history of an address: its logins with the tokens of an issuer, and its last deletion.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenHistory {
     /// The longest time that a token without a time of issue had left at a login.
@@ -56,7 +55,6 @@ pub struct TokenHistory {
 }
 
 /// The deletion of an account.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastDeletion {
     pub time: Timestamp,
@@ -66,13 +64,11 @@ pub struct PastDeletion {
 
 impl PastDeletion {
     /// The deletion of an account that was bound to `holder`.
-    #[must_use]
     pub fn new(time: Timestamp, holder: Option<&Person>) -> Self {
         PastDeletion { time, holder: holder.map(digest) }
     }
 
     /// Whether the account belonged to `person`. `None` if it was bound to nobody.
-    #[must_use]
     pub fn was_of(&self, person: &Person) -> Option<bool> {
         self.holder.map(|holder| holder == digest(person))
     }
@@ -83,7 +79,6 @@ fn digest(person: &Person) -> StanzaId {
 }
 
 /// Raises the times in a [`TokenHistory`].
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NoteTokenLogin {
     pub user: BareJid,
@@ -105,7 +100,6 @@ impl Apply for NoteTokenLogin {
 }
 
 /// Sets [`TokenHistory::deletion`] while a node cannot read [`SetPastDeletion`].
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordDeletion {
     pub user: BareJid,
@@ -135,7 +129,6 @@ pub struct SetPastDeletion {
 
 impl SetPastDeletion {
     /// The change in `command`, if it has this type.
-    #[must_use]
     pub fn of(command: &Command) -> Option<&Self> {
         if let AddedCommand::SetPastDeletion(change) = command.added()? { Some(change) } else { None }
     }
@@ -220,7 +213,6 @@ impl Lookup for GetHistoryAtDeletion {
 }
 
 /// The history of an address, which is empty if nothing was recorded.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetTokenHistory {
     pub user: BareJid,

@@ -65,7 +65,6 @@ pub enum ImportPlace {
 
 impl ImportPlace {
     /// The end of the key of its mark.
-    #[must_use]
     pub fn hash(&self) -> StanzaId {
         let hash = |kind: &str, first: &str, second: &str| {
             StanzaId::derived(kind.as_bytes(), &[first.as_bytes(), second.as_bytes()])
@@ -94,7 +93,6 @@ impl ImportPlace {
     }
 
     /// Whether [`ImportAction::Remove`] deletes the data. Other servers replace the rest, but do not delete it.
-    #[must_use]
     pub fn is_removable(&self) -> bool {
         use ImportPlace::{Archive, ArchivePreferences, Document, Keys, RoomMembers, RoomSettings, Standing};
         !matches!(
@@ -147,7 +145,6 @@ impl ImportPlace {
 }
 
 /// The digest of a value for an [`ImportMark`].
-#[must_use]
 pub fn import_digest(parts: &[&[u8]]) -> u64 {
     StanzaId::derived(b"digest", parts).tag()
 }
@@ -160,7 +157,6 @@ fn key_digests(credentials: &Credentials) -> impl Iterator<Item = u64> + '_ {
 
 impl ImportData {
     /// The place of the data. `None` for data that is recognized in another way.
-    #[must_use]
     pub fn place(&self) -> Option<ImportPlace> {
         Some(match self {
             ImportData::Account { .. } | ImportData::Archived { .. } | ImportData::Room(_) => return None,
@@ -188,7 +184,6 @@ impl ImportData {
     }
 
     /// The digest of the data, without the times that the import itself gives it.
-    #[must_use]
     pub fn digest(&self) -> u64 {
         match self {
             ImportData::Standing { disabled, .. } => disabled.is_some().into(),
@@ -310,7 +305,6 @@ pub enum ImportAction {
 
 impl UpdateImport {
     /// Whether it has to be sent as an [`ExtendedImport`](super::ExtendedImport), because older nodes could not decode it.
-    #[must_use]
     pub fn is_extended(&self) -> bool {
         self.updates.iter().any(|update| matches!(update.action, ImportAction::Extended(_)))
     }

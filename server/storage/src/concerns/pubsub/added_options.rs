@@ -16,7 +16,6 @@ pub(super) const ADDED_OPTIONS: Keyspace = Keyspace::of_users(0xd8, RowContent::
 const MAX_TEXT_BYTES: usize = 4 << 10;
 
 /// Options of XEP-0060 §16.4.4. The default describes a node of release 0.7.0.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddedNodeOptions {
     /// Whether subscribers get messages of type `normal` instead of headlines.
@@ -41,7 +40,6 @@ impl AddedNodeOptions {
 }
 
 /// As [`ConfigureNode`], and also writes the added options.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigureWholeNode {
     /// The node.
@@ -70,7 +68,6 @@ impl Apply for ConfigureWholeNode {
 }
 
 /// Gives an imported node its added options. Options that the node already has are kept.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportNodeOptions {
     /// The node.
@@ -85,7 +82,6 @@ pub struct ImportNodeOptions {
 
 impl ImportNodeOptions {
     /// The change in `command`, if it has this type.
-    #[must_use]
     pub fn of(command: &Command) -> Option<&Self> {
         if let AddedCommand::ImportNodeOptions(change) = command.added()? { Some(change) } else { None }
     }
@@ -120,7 +116,6 @@ impl Apply for ImportNodeOptions {
 }
 
 /// The added options of several nodes, in the same order. A node that does not exist has the default ones.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetAddedNodeOptions {
     /// The nodes.

@@ -42,11 +42,9 @@ pub struct ListPushBuckets {
 
 impl ListPushBuckets {
     /// The number of buckets.
-    #[doc(hidden)]
     pub const BUCKETS: u16 = BUCKETS as u16;
 
     /// The first page for the node with this `rank`, from 0, among `count` nodes.
-    #[must_use]
     pub fn share(rank: usize, count: usize) -> Self {
         let boundary = |rank: usize| (rank.min(count) * BUCKETS / count.max(1)) as u16;
         ListPushBuckets { start: boundary(rank), end: boundary(rank + 1), after: None }

@@ -49,7 +49,6 @@ impl PushRegistration {
     ///
     /// # Errors
     /// The row is too large.
-    #[doc(hidden)]
     pub fn encode_with_time(&self, time: Timestamp) -> Result<Vec<u8>, WireError> {
         wire::encode(&(&self.resource, &self.options, &self.origin, time))
     }
@@ -66,7 +65,6 @@ impl PushRegistration {
     ///
     /// # Errors
     /// The row is damaged.
-    #[doc(hidden)]
     pub fn decode_with_time(row: &[u8]) -> Result<(Self, Option<Timestamp>), WireError> {
         let ((resource, options), rest) = wire::decode_first(row)?;
         let (origin, rest) =
@@ -96,7 +94,6 @@ pub enum PushSelection {
 
 impl PushSelection {
     /// The registrations that the commit of `change` removes.
-    #[must_use]
     pub fn revoked_by(change: LifeCycle) -> Option<Self> {
         match change {
             LifeCycle::PasswordReset | LifeCycle::CredentialsRevoked => Some(PushSelection::All),
@@ -148,7 +145,6 @@ pub(crate) fn revoke_registrations(
 
 impl Storage {
     /// Whether all nodes run a release that knows [`PushOrigin`] and [`GetPushStatus`].
-    #[must_use]
     pub fn has_push_origins(&self, _user: &BareJid) -> bool {
         self.engine.supports(Feature::PushOrigins)
     }

@@ -40,7 +40,6 @@ pub struct RoomMessage {
 
 impl RoomMessage {
     /// The id of the message with this number: the number, and a tag that cannot be guessed without `secret`.
-    #[must_use]
     pub fn id_for(number: u64, secret: &[u8]) -> StanzaId {
         let mut id = *StanzaId::derived(secret, &[b"message", &number.to_be_bytes()]).as_bytes();
         id[..8].copy_from_slice(&number.to_be_bytes());
@@ -48,7 +47,6 @@ impl RoomMessage {
     }
 
     /// The number of the message in its room.
-    #[must_use]
     pub fn number(&self) -> u64 {
         number_in(self.archived.id)
     }

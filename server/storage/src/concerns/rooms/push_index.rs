@@ -85,7 +85,6 @@ pub(crate) fn update_push_indexes(rows: &mut Tx<'_, '_>, user: &BareJid, adds: b
 
 /// Starts or continues the push index of a room. Returns whether no step is left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct BuildPushIndex {
     pub room: BareJid,
 }
@@ -115,7 +114,6 @@ impl Apply for BuildPushIndex {
 
 /// As [`ListRoomFollowers`], for the followers in the push index. `None` until the index is complete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct ReadPushIndex(pub ListRoomFollowers);
 
 impl Lookup for ReadPushIndex {

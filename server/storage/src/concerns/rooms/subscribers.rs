@@ -25,7 +25,6 @@ use crate::reply::AddedOutcome;
 /// As [`CommitRoomAndSend`], and changes the accounts of subscribers. The outcome is `None` if the room has another revision.
 ///
 /// Each text and each account is in the command once, so its size does not grow with their product.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitRoomAndCopy {
     pub step: CommitRoomAndSend,
@@ -38,7 +37,6 @@ pub struct CommitRoomAndCopy {
 }
 
 /// As [`CommitRoomAndCopy`], but the copies for absent accounts count only against their own quota.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitRoomWithEventQuota {
     pub commit: CommitRoomAndCopy,
@@ -46,7 +44,6 @@ pub struct CommitRoomWithEventQuota {
 }
 
 /// An account that gets copies.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscribedAccount {
     pub user: BareJid,
@@ -57,7 +54,6 @@ pub struct SubscribedAccount {
 }
 
 /// A stanza for several accounts.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedText {
     /// Its XML. The address of the account goes between each two parts.
@@ -67,7 +63,6 @@ pub struct CopiedText {
 }
 
 /// A new message for several accounts.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedMessage {
     pub text: CopiedText,
@@ -79,7 +74,6 @@ pub struct CopiedMessage {
 }
 
 /// The outcome of a [`CommitRoomAndCopy`].
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomCopied {
     pub outboxes: Vec<RoomCopiesStored>,
@@ -88,7 +82,6 @@ pub struct RoomCopied {
 }
 
 /// Where an account has a copy.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredCopy {
     /// `None` if it is not stored.
@@ -237,7 +230,6 @@ fn store_copy(
 }
 
 /// As [`ListRoomsOfUser`], each room with the row of the user's affiliation.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListRoomMemberships(pub ListRoomsOfUser);
 

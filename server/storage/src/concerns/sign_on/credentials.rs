@@ -15,13 +15,11 @@ pub(super) const TICKETS: Keyspace =
     Keyspace::of_users(0xc5, RowContent::AccessUntil(|_| true)).with_private_keys();
 
 /// Maximum number of device passwords of an account. A SCRAM proof is tried against each.
-#[doc(hidden)]
 pub const MAX_DEVICE_PASSWORDS: usize = 20;
 /// Maximum number of unused tickets of an account. Another one replaces the oldest.
 const MAX_TICKETS: usize = 10;
 
 /// The credential for which a device has got its tokens. It is stored in place of the stamp of a password.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TokenBasis {
     /// The account's own password.
@@ -36,7 +34,6 @@ pub enum TokenBasis {
 
 impl TokenBasis {
     /// A real stamp is a hash, so it does not begin with one of these markers.
-    #[must_use]
     pub fn stamp(self) -> PasswordStamp {
         let (marker, value) = match self {
             TokenBasis::Password(stamp) => return stamp,
@@ -48,7 +45,6 @@ impl TokenBasis {
     }
 
     /// The reverse of [`stamp`](Self::stamp).
-    #[must_use]
     pub fn of(stamp: PasswordStamp) -> Self {
         match stamp.0.split_last_chunk() {
             Some((b"\0device\0", id)) => TokenBasis::DevicePassword(DeviceId(*id)),
@@ -59,14 +55,12 @@ impl TokenBasis {
     }
 
     /// The id of the device password. Sessions and push registrations carry it, so that one revocation ends them all.
-    #[must_use]
     pub fn device(self) -> Option<DeviceId> {
         if let TokenBasis::DevicePassword(device) = self { Some(device) } else { None }
     }
 }
 
 /// A random password for one app.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DevicePassword {
     /// Its id, and the name that the user has chosen.
@@ -100,7 +94,6 @@ fn is_current(rows: &impl ReadRows, user: &BareJid, identity: Identity) -> Resul
 }
 
 /// Adds a device password. Returns `false` if there are too many, or if the login with `identity` has been revoked.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddDevicePassword {
     pub user: BareJid,
@@ -122,7 +115,6 @@ impl Apply for AddDevicePassword {
 }
 
 /// The device passwords of an account.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListDevicePasswords {
     pub user: BareJid,
@@ -137,7 +129,6 @@ impl Lookup for ListDevicePasswords {
 }
 
 /// Stores the hash of a ticket. Returns `false` if the login with `identity` has been revoked.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddLoginTicket {
     pub user: BareJid,
@@ -168,7 +159,6 @@ impl Apply for AddLoginTicket {
 }
 
 /// Uses up a ticket. Returns whether it was valid.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UseLoginTicket {
     pub user: BareJid,

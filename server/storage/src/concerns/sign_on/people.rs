@@ -23,26 +23,22 @@ const COMPARED_PEOPLE: usize = 1_000;
 /// These share the index of people. A real issuer is a URL, so no login can match them.
 impl Person {
     /// The person of an open binding.
-    #[must_use]
     pub fn placeholder(user: &BareJid) -> Self {
         Person { issuer: String::new(), id: user.to_string() }
     }
 
     /// The index entry for [`Provisioning::user_name`], which is case-insensitive (RFC 7643 §4.1.1).
-    #[must_use]
     pub fn with_user_name(name: &str) -> Self {
         Person { issuer: "userName".to_owned(), id: name.to_lowercase() }
     }
 
     /// The index entry for [`Provisioning::external_id`].
-    #[must_use]
     pub fn with_external_id(id: &str) -> Self {
         Person { issuer: "externalId".to_owned(), id: id.to_owned() }
     }
 }
 
 /// How provisioning knows the person of an account.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Provisioning {
     pub user_name: Option<String>,
@@ -61,7 +57,6 @@ impl Provisioning {
     }
 
     /// Whether provisioning has a name or an id for the account.
-    #[must_use]
     pub fn is_known(&self) -> bool {
         self.user_name.is_some() || self.external_id.is_some()
     }
@@ -92,7 +87,6 @@ fn replace_binding(rows: &mut Tx<'_, '_>, user: &BareJid, binding: Binding) -> R
 }
 
 /// Replaces the [`Provisioning`] of an account. Returns `false` if another account has its name or id.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetProvisioning {
     pub user: BareJid,
@@ -125,7 +119,6 @@ impl Apply for SetProvisioning {
 }
 
 /// Frees an account for the next person with its name, and revokes the credentials of the last one.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseAccount {
     pub user: BareJid,
@@ -144,7 +137,6 @@ impl Apply for ReleaseAccount {
 
 /// As [`ReleaseAccount`], for the same person at another issuer. The open binding still names the former person, and provisioning
 /// keeps its ids and its hold.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveToNewIssuer(pub ReleaseAccount);
 
@@ -186,7 +178,6 @@ impl ReleaseAccount {
 
 /// Everything that ties an account to a person, without credentials or roles. Exports contain it as JSON, so field names never
 /// change.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bindings {
     pub oidc: Option<Binding>,
@@ -196,7 +187,6 @@ pub struct Bindings {
 
 impl Bindings {
     /// Whether an imported account with these bindings has the same person as the account `here`. `None` if they cannot tell.
-    #[must_use]
     pub fn has_same_person(&self, here: &Bindings) -> Option<bool> {
         let own = self.oidc.as_ref().filter(|it| !it.is_open);
         // An open binding with a time of login comes from a reassignment, which an import must not undo.
@@ -207,7 +197,6 @@ impl Bindings {
     }
 
     /// Whether provisioning has the id with which the person has logged in.
-    #[must_use]
     pub fn have_same_id(&self) -> bool {
         let external_id = self.provisioning.as_ref().and_then(|it| it.external_id.as_ref());
         self.oidc.as_ref().is_some_and(|binding| external_id == Some(&binding.person.id))
@@ -230,7 +219,6 @@ impl Bindings {
 }
 
 /// The [`Bindings`] of an account.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetBindings {
     pub user: BareJid,
@@ -245,7 +233,6 @@ impl Lookup for GetBindings {
 }
 
 /// Binds an imported account. The one result is a conflict if the account has another person, or the person another account.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportBindings {
     pub user: BareJid,
@@ -254,7 +241,6 @@ pub struct ImportBindings {
 
 impl ImportBindings {
     /// The change in `command`, if it has this type.
-    #[must_use]
     pub fn of(command: &Command) -> Option<&Self> {
         if let AddedCommand::ImportBindings(change) = command.added()? { Some(change) } else { None }
     }
@@ -306,7 +292,6 @@ impl Apply for ImportBindings {
 }
 
 /// The bound accounts of a domain, each with whether it is [hidden](Provisioning::is_removed).
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListBoundAccounts {
     pub list: ListAccounts,
@@ -345,7 +330,6 @@ impl Paginate for ListBoundAccounts {
 }
 
 /// The accounts of a domain that provisioning knows, bound or not, each with [`Provisioning::is_removed`].
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListProvisioned {
     pub list: ListAccounts,
@@ -378,7 +362,6 @@ impl Paginate for ListProvisioned {
 }
 
 /// Whether someone in a domain has logged in at `issuer` with the id that provisioning has for their account.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HaveIdsAgreed {
     pub domain: String,

@@ -13,7 +13,6 @@ use crate::concerns::person_groups::{
 use crate::outcomes::Imported;
 
 /// SCIM's hold and groups. Exports contain it as JSON, so field names never change.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Provisioned {
     /// When an account without a binding was deactivated. This is a hold only while the account is disabled.
@@ -30,7 +29,6 @@ impl Provisioned {
 }
 
 /// Adds the state to an imported account. Groups that provisioning has listed here are newer, and stay.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportProvisioned {
     pub user: BareJid,
@@ -39,7 +37,6 @@ pub struct ImportProvisioned {
 
 impl ImportProvisioned {
     /// The change in `command`, if it has this type.
-    #[must_use]
     pub fn of(command: &Command) -> Option<&Self> {
         if let AddedCommand::ImportProvisioned(change) = command.added()? { Some(change) } else { None }
     }

@@ -37,7 +37,6 @@ pub struct UploadLimit {
 }
 
 /// The bytes that a file of `size` bytes takes from the limit of its owner.
-#[must_use]
 pub fn counted_upload_bytes(size: u64) -> u64 {
     size.max(MIN_UPLOAD_BYTES)
 }

@@ -27,7 +27,6 @@ pub fn backed_up_rows(rows: &Bytes) -> Result<Option<Bytes>, TruncatedRows> {
 }
 
 /// The value that a change gives its row; `None` for a deletion.
-#[must_use]
 pub fn untagged_value(value: &Bytes) -> Option<Bytes> {
     (!value.is_empty()).then(|| value.slice(1..))
 }

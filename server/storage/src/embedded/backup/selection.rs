@@ -32,7 +32,6 @@ fn split_owner(key: &[u8]) -> Option<(&[u8], &[u8])> {
 
 impl ArchiveFilter {
     /// A filter for these users or rooms.
-    #[must_use]
     pub fn new(owners: &[BareJid]) -> Self {
         ArchiveFilter { owners: owners.iter().map(key_form).collect() }
     }

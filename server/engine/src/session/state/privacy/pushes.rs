@@ -34,7 +34,6 @@ impl SessionState {
 
     /// The pushes that send the whole block list: one unblocks everybody, and one blocks the current addresses. Used if the
     /// removed addresses are unknown.
-    #[must_use]
     pub fn whole_block_list(&self, lists: &Lists) -> Vec<Effect> {
         let mut all: Vec<Jid> = lists.list.iter().flat_map(|list| list.blocked()).cloned().collect();
         all.sort();
@@ -68,7 +67,6 @@ impl SessionState {
 }
 
 /// An address in a block list or a push (XEP-0191 §3.2).
-#[must_use]
 pub fn block_item(jid: &Jid) -> Element {
     Element::builder("item", ns::BLOCKING).set(name!("jid"), jid.as_str()).build()
 }

@@ -34,7 +34,6 @@ impl SessionState {
     }
 
     /// The server of `domain` has returned. Presence may have been lost in both directions, so it is sent and requested again.
-    #[must_use]
     pub fn on_server_returned(&self, domain: &DomainRef) -> Vec<Effect> {
         let mut effects = Vec::new();
         let is_probing = self.presence.is_some() && self.invisible != Some(false);
@@ -62,7 +61,6 @@ impl SessionState {
     }
 
     /// The servers of the client's rooms, and of the contacts that it sees as available. Strangers cannot add to them.
-    #[must_use]
     pub fn needed_servers(&self) -> BTreeSet<Pair> {
         let rooms = self.remote.rooms.values().filter(|room| room.join_state == JoinState::Joined);
         let contacts = self.remote.seen.jids.iter().filter(|jid| self.subscription(&jid.to_bare()).is_to());
@@ -90,7 +88,6 @@ impl SessionState {
     }
 
     /// Processes the answer to a ping that the server has sent to a room for the session (XEP-0410 §3.2).
-    #[must_use]
     pub fn on_room_ping_answer(&self, answer: &Stanza) -> Vec<Effect> {
         use StanzaCondition::{
             FeatureNotImplemented, RemoteServerNotFound, RemoteServerTimeout, ServiceUnavailable,

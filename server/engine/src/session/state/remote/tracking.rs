@@ -19,13 +19,11 @@ const MAX_SEEN_BYTES_FOR_STRANGERS: usize = MAX_SEEN_BYTES / 2;
 
 impl SessionState {
     /// The state with regard to other servers.
-    #[must_use]
     pub fn remote(&self) -> &Remote {
         &self.remote
     }
 
     /// Whether presence from `peer` could be due to a subscription of an earlier account with this name.
-    #[must_use]
     pub fn may_inherit_subscription(&self, peer: &Jid) -> bool {
         if !self.has_reused_name {
             return false;

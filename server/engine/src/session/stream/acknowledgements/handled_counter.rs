@@ -77,7 +77,6 @@ pub(super) struct NextActions {
 
 impl HandledCounter {
     /// A stream on which `handled` stanzas are handled and no others are received.
-    #[must_use]
     pub(super) fn after(handled: Count) -> Self {
         HandledCounter {
             handled,
@@ -95,19 +94,16 @@ impl HandledCounter {
     }
 
     /// The number of the last received stanza.
-    #[must_use]
     pub(super) fn last_received(&self) -> Count {
         self.handled.plus(u32::try_from(self.unhandled.len()).unwrap_or(u32::MAX))
     }
 
     /// The number of the last handled stanza.
-    #[must_use]
     pub(super) fn handled(&self) -> Count {
         self.handled
     }
 
     /// How many received stanzas are not handled.
-    #[must_use]
     pub(super) fn unhandled_stanzas(&self) -> usize {
         self.unhandled.len()
     }
@@ -132,13 +128,11 @@ impl HandledCounter {
     }
 
     /// Whether messages have to wait because the store may not have the record of the stream yet.
-    #[must_use]
     pub(super) fn needs_record(&self) -> bool {
         self.stored.is_limit && self.stored.awaits_record
     }
 
     /// Whether a message of this stanza has to wait for an earlier stanza, because its commit could not count it as handled.
-    #[must_use]
     pub(super) fn needs_earlier_stanzas(&self, number: Count) -> bool {
         if !self.stored.is_limit || self.slow_stanza == Some(self.handled.next()) {
             return false;
@@ -226,7 +220,6 @@ impl HandledCounter {
     }
 
     /// The highest number that may be acknowledged.
-    #[must_use]
     pub(super) fn acknowledgeable(&self) -> Count {
         self.frozen.unwrap_or_else(|| self.stored.acknowledgeable(self.handled))
     }
@@ -237,7 +230,6 @@ impl HandledCounter {
     }
 
     /// The actions that are necessary now.
-    #[must_use]
     pub(super) fn next_actions(&self) -> NextActions {
         let write_count = self.stored.needs_write(self.handled);
         let is_urgent =
@@ -268,7 +260,6 @@ impl HandledCounter {
     }
 
     /// Whether [`take_due`](Self::take_due) would return a number.
-    #[must_use]
     pub(super) fn is_due(&self) -> bool {
         self.requested.is_some() && self.acknowledgeable() != self.acknowledged
     }
@@ -309,7 +300,6 @@ fn later(one: Count, other: Count) -> Count {
 
 impl StoredCount {
     /// A stream on which `stored` stanzas are already handled.
-    #[must_use]
     pub(super) fn after(stored: Count) -> Self {
         StoredCount { stored, ..StoredCount::default() }
     }
@@ -373,7 +363,6 @@ impl StoredCount {
     }
 
     /// Whether another write is necessary to record that `handled` stanzas are handled.
-    #[must_use]
     pub(super) fn needs_write(&self, handled: Count) -> bool {
         !self.awaits_record && is_later(handled, self.after_writes())
     }
@@ -392,13 +381,11 @@ impl StoredCount {
     }
 
     /// Whether the server acknowledges no more than is recorded.
-    #[must_use]
     pub(super) fn limits_acknowledgements(&self) -> bool {
         self.is_limit
     }
 
     /// The highest number that may be acknowledged if `handled` stanzas are handled.
-    #[must_use]
     pub(super) fn acknowledgeable(&self, handled: Count) -> Count {
         if self.is_limit && is_later(handled, self.stored) { self.stored } else { handled }
     }

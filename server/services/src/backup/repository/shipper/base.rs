@@ -33,7 +33,6 @@ const MAX_URGENT_DELAY: Duration = Duration::from_secs(600);
 
 impl State {
     /// PURE: when the next base is due. It is in the past if one was missed.
-    #[must_use]
     pub fn next_base(&self, config: &Backup, now: Timestamp) -> Timestamp {
         match self.chain_began().filter(|began| !began.is_future(now)) {
             None => now,

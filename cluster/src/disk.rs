@@ -163,9 +163,6 @@ pub(crate) fn have_space(replicas: &[ReplicaSpace]) -> bool {
         || !replicas.iter().any(|replica| replica.is_low)
 }
 
-#[deprecated(since = "0.4.0", note = "renamed to `SpaceLevel`")]
-pub type Room = SpaceLevel;
-
 #[cfg(test)]
 pub(crate) mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};

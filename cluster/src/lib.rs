@@ -44,7 +44,6 @@ pub mod bugs;
 pub mod cluster;
 pub mod controller;
 pub mod delays;
-mod deprecated;
 pub mod descriptors;
 pub mod disk;
 pub mod durable;
@@ -70,14 +69,3 @@ pub mod task;
 pub mod tick;
 mod upkeep;
 pub mod wire;
-
-#[deprecated(since = "0.4.0", note = "renamed to `controller`")]
-pub mod steward {
-    pub use crate::controller::{MemberLimits, ReplicaData as Holdings};
-    #[deprecated(since = "0.4.0", note = "renamed to `MembershipState`")]
-    pub type Fate = crate::controller::MembershipState;
-    #[deprecated(since = "0.4.0", note = "renamed to `MemberRequest`")]
-    pub type Petition = crate::controller::MemberRequest;
-    #[deprecated(since = "0.4.0", note = "renamed to `MemberReply`")]
-    pub type Verdict = crate::controller::MemberReply;
-}

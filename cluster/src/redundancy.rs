@@ -185,7 +185,7 @@ pub(crate) struct Redundancy {
 
 /// The members that should have a copy.
 pub(crate) fn holders(state: &ClusterState) -> BTreeSet<NodeId> {
-    let seated = &state.metadata().seats;
+    let seated = &state.metadata.seats;
     let mut holders = &seats::wanted(state, seated) | seated;
     holders.retain(|node| !state.is_removed(*node));
     holders
@@ -217,7 +217,7 @@ impl Redundancy {
 
     /// Judges the copy of one of the [`holders`].
     pub(crate) fn judge(&self, state: &ClusterState, node: NodeId, observed: Observed) -> ReplicaCopy {
-        let has_seat = state.metadata().seats.contains(&node);
+        let has_seat = state.metadata.seats.contains(&node);
         let plain = |copy| ReplicaCopy {
             node,
             name: state.name(node),

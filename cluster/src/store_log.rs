@@ -105,12 +105,6 @@ pub trait StoreLog: Send + Sync {
     /// Whether the store accepts new data: a majority of the replicas, with or without this one, is up and has disk
     /// space. This is not checked while no replica is low on disk space.
     fn has_space(&self) -> bool {
-        #[allow(deprecated, reason = "an implementation may override only the former name")]
-        self.has_room()
-    }
-
-    #[deprecated(since = "0.4.0", note = "renamed to `has_space`")]
-    fn has_room(&self) -> bool {
         true
     }
 }

@@ -177,7 +177,7 @@ impl Cluster {
         let (state, store) = (self.controller.state(), self.parts.store_group.numbers());
         let known =
             state.members.keys().chain(state.states.keys()).chain(&store.voters).chain(&store.learners);
-        let metadata = state.metadata();
+        let metadata = &state.metadata;
         let recovery = Recovery {
             removed: known.copied().collect(),
             version: metadata.version,

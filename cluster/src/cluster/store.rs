@@ -102,10 +102,6 @@ impl StoreLog for ClusterStore {
         self.links.spoken()
     }
 
-    fn has_room(&self) -> bool {
-        self.has_space()
-    }
-
     fn has_space(&self) -> bool {
         if self.low.is_empty() {
             return true;

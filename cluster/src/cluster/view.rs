@@ -1,7 +1,5 @@
 //! The state of the cluster as a node shows it to operators.
 
-#![allow(deprecated, reason = "a public field keeps its former name")]
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -42,7 +40,7 @@ pub struct ClusterView {
     /// Its present incarnation.
     pub incarnation: Incarnation,
     /// The state of its lease.
-    pub standing: LeaseState,
+    pub lease_state: LeaseState,
     /// The remaining time of its lease.
     pub lease_remaining: Duration,
     /// The groups `routes` and `store`.
@@ -50,21 +48,13 @@ pub struct ClusterView {
     /// All members, sorted by name.
     pub members: Vec<MemberView>,
     /// The cluster metadata, with the states of the members.
-    #[deprecated(since = "0.4.0", note = "use `state()`")]
-    pub picture: ClusterState,
+    pub state: ClusterState,
     /// As [`Cluster::may_fail`].
     pub may_fail: Option<isize>,
     /// The number of sessions on all nodes.
     pub sessions: usize,
     /// The reason why the node does not serve yet; `None` if it does.
     pub waiting_for: Option<String>,
-}
-
-impl ClusterView {
-    /// The cluster metadata, with the states of the members.
-    pub const fn state(&self) -> &ClusterState {
-        &self.picture
-    }
 }
 
 impl Cluster {
@@ -113,7 +103,7 @@ impl Cluster {
         let is_there =
             |node| state.is_reliable(node) && (node == self.node() || self.parts.links.is_connected(node));
         let mut majorities = self.parts.route_group.majorities();
-        majorities.push(state.metadata().seats.clone());
+        majorities.push(state.metadata.seats.clone());
         let copies = self.copies();
         let is_outdated =
             |node| copies.iter().any(|copy| copy.node == node && copy.state != CopyState::Current);
@@ -178,12 +168,12 @@ impl Cluster {
         ClusterView {
             node: self.parts.links.node(),
             incarnation: self.parts.links.incarnation(),
-            standing: self.parts.lease.state(),
+            lease_state: self.parts.lease.state(),
             lease_remaining: self.parts.lease.remaining(),
             groups: self.groups(),
             members,
             may_fail: self.may_fail(),
-            picture: self.controller.state(),
+            state: self.controller.state(),
             sessions: table.sessions(),
             waiting_for: self.waiting_for(),
         }

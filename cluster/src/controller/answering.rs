@@ -23,7 +23,7 @@ impl Controller {
             let state = self.current_state().await?;
             match request {
                 MemberRequest::Remove(node) => self.remove(&state, node).await,
-                _ if !state.metadata().has_begun() => Ok(self.too_old(&state)),
+                _ if !state.metadata.has_begun() => Ok(self.too_old(&state)),
                 MemberRequest::Replicas(replicas) => self.set_replicas(&state, replicas).await,
                 MemberRequest::Leave(incarnation) => {
                     asked.insert(from, boot_time());
@@ -58,7 +58,7 @@ impl Controller {
             } else if node != self.own() && !(self.answers(node) && self.parts.links.is_connected(node)) {
                 // It has probably just failed, and can hand nothing over.
                 return Ok(MemberReply::Wait(format!("{name} to respond, or to be declared down")));
-            } else if state.metadata().has_begun() {
+            } else if state.metadata.has_begun() {
                 self.write(Amend::Retire(node).into()).await?;
             } else {
                 return Ok(self.too_old(state));
@@ -76,7 +76,7 @@ impl Controller {
         Ok(MemberReply::Wait(match self.seats_wait(&self.state()).await {
             Some(what) => what,
             None if state.is_up(node) => {
-                let lacks = self.lacking(&state.metadata().seats).await;
+                let lacks = self.lacking(&state.metadata.seats).await;
                 lacks.unwrap_or_else(|| format!("{name} to hand its sessions over"))
             }
             None => format!("{name} to leave the routes group"),
@@ -87,7 +87,7 @@ impl Controller {
         if !seats::REPLICAS.contains(&replicas) {
             return Ok(MemberReply::Refused(format!("a cluster has 3 or 5 replicas, not {replicas}")));
         }
-        if state.metadata().replicas != replicas {
+        if state.metadata.replicas != replicas {
             self.write(Amend::Replicas(replicas).into()).await?;
             tracing::info!(voters = replicas, "the number of replicas is changed by an operator");
         }
@@ -96,7 +96,7 @@ impl Controller {
 
     /// The reason why the wanted members do not vote in both groups yet.
     async fn seats_wait(&self, state: &ClusterState) -> Option<String> {
-        let (seated, staying) = (&state.metadata().seats, state.staying());
+        let (seated, staying) = (&state.metadata.seats, state.staying());
         let wanted = seats::wanted(state, seated);
         if wanted != *seated || seated.is_empty() {
             let Some(report) = self.store_report().await else { return Some(NO_STORE.to_owned()) };
@@ -104,7 +104,7 @@ impl Controller {
                 .waits
                 .or_else(|| Some(format!("the replicas to move to {}", state.names(&wanted))));
         }
-        let is_full = seated.len() == seats::count(state.metadata().replicas, staying.len());
+        let is_full = seated.len() == seats::count(state.metadata.replicas, staying.len());
         if !is_full || seated.iter().any(|node| state.is_being_removed(*node)) {
             let down: BTreeSet<_> = staying.into_iter().filter(|node| !seated.contains(node)).collect();
             return Some(format!(
@@ -130,7 +130,7 @@ impl Controller {
             state = self.state();
         }
         let reply = if all_leave(&state) { MemberReply::AllStop } else { MemberReply::Done };
-        if state.metadata().leaving.get(&node).is_some_and(|leave| self.permits_process(node, *leave)) {
+        if state.metadata.leaving.get(&node).is_some_and(|leave| self.permits_process(node, *leave)) {
             return Ok(reply);
         }
         if reply == MemberReply::AllStop {
@@ -154,8 +154,8 @@ impl Controller {
                 return Ok(MemberReply::Wait(format!("{} to receive the store from this node", copy.name)));
             }
             // A former sole replica has the only copy of the files that arrived while its successor was copying.
-            if state.metadata().seats.len() == 1
-                && let Some(lacks) = self.lacking(&state.metadata().seats).await
+            if state.metadata.seats.len() == 1
+                && let Some(lacks) = self.lacking(&state.metadata.seats).await
             {
                 return Ok(MemberReply::Wait(lacks));
             }

@@ -45,7 +45,7 @@ impl Controller {
     async fn start_hash(&self) {
         let is_due = self.parts.store.leadership().is_some()
             && self.parts.checkpoints.latest().is_none()
-            && self.state().metadata().supports(Feature::RunningHash);
+            && self.state().metadata.supports(Feature::RunningHash);
         if !is_due {
             return;
         }

@@ -30,7 +30,8 @@ impl Controller {
             let Ok(state) = self.current_state().await else { continue };
             let view = self.route_members.view();
             if view.leads && view.committed_at.is_some() {
-                let step = LeaderView::new(&view, &Quorum::of(&view, self.alive), &state).routes_step();
+                let quorum = Quorum::of(&view, self.alive);
+                let step = LeaderView { view: &view, quorum: &quorum, state: &state }.routes_step();
                 if let Step::Change(Change::Remove(node)) = step
                     && self.may_vote_in_store(node).await
                 {
@@ -77,10 +78,11 @@ impl Controller {
         let at = view.committed_at?;
         let quorum = Quorum::of(view, self.alive);
         let step = |state: &ClusterState| {
-            LeaderView::new(view, &quorum, state).store_step(&seats::wanted(state, &view.voters), is_quiet)
+            LeaderView { view, quorum: &quorum, state }
+                .store_step(&seats::wanted(state, &view.voters), is_quiet)
         };
         let state = self.state();
-        if state.metadata().has_begun() && !view.is_joint() && state.metadata().seats != view.voters {
+        if state.metadata.has_begun() && !view.is_joint() && state.metadata.seats != view.voters {
             let seats = Amend::Seats { at, seats: view.voters.clone() };
             let reported = self.parts.routes.proposer.propose(seats.into(), STEP_TIMEOUT).await;
             return reported.err().map(|error| format!("the routes group: {error}"));
@@ -93,7 +95,7 @@ impl Controller {
             }
             let state = self.state();
             // The version decides how a new learner gets its snapshot, so it must not wait for the next check.
-            self.parts.links.set_agreed(state.metadata().version);
+            self.parts.links.set_agreed(state.metadata.version);
             next = step(&state);
         }
         if let Step::Change(Change::Voters(voters)) = &next

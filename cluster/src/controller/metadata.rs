@@ -50,7 +50,7 @@ impl Controller {
         (absences, gone): (&mut Absences, &mut BTreeMap<NodeId, Duration>),
     ) -> Result<(), ControllerError> {
         let (state, now) = (self.current_state().await?, boot_time());
-        let (metadata, routes) = (state.metadata(), self.route_members.view());
+        let (metadata, routes) = (&state.metadata, self.route_members.view());
         let version = self.versions(&state).map(|(_, version)| version).min().unwrap_or(VERSION_MAX);
         if Feature::Metadata.is_in(version) && version > metadata.version {
             let replicas = seats::first_replicas(routes.voters.len());

@@ -176,7 +176,7 @@ impl Controller {
     /// The members, as far as this node has applied the log.
     pub(crate) fn state(&self) -> ClusterState {
         let (metadata, states) = self.parts.table.metadata();
-        let mut state = ClusterState::new(self.route_members.view().members, metadata, states);
+        let mut state = ClusterState { members: self.route_members.view().members, metadata, states };
         state.extend_permissions(|node, leave| self.permits_process(node, leave));
         state
     }
@@ -193,7 +193,7 @@ impl Controller {
             return false;
         }
         let (state, own) = (self.state(), self.own());
-        let seated = &state.metadata().seats;
+        let seated = &state.metadata.seats;
         // Until a change is complete, the former voters are needed too, and one of them may be gone.
         let has_seat = seated.contains(&own)
             && self.parts.routes.majorities().iter().all(|voters| voters.contains(&own));
@@ -250,7 +250,7 @@ impl Controller {
     async fn follow(&self) {
         loop {
             let (state, links) = (self.state(), &self.parts.links);
-            links.set_agreed(state.metadata().version);
+            links.set_agreed(state.metadata.version);
             let is_gone = |node: &NodeId| state.is_removed(*node) && !state.members.contains_key(node);
             links.peers().into_iter().filter(is_gone).for_each(|node| links.forget(node));
             self.waits_for_seat();
@@ -270,7 +270,7 @@ impl Controller {
             if state.is_removed(own) {
                 continue;
             }
-            let (seats, membership_state) = (&state.metadata().seats, *self.membership_state.borrow());
+            let (seats, membership_state) = (&state.metadata.seats, *self.membership_state.borrow());
             let votes = seats.contains(&own) || self.route_members.view().votes(own);
             if membership_state == MembershipState::Retired && !state.is_up(own) {
                 let removal = NodeDown { node: own, incarnation: LAST_INCARNATION };

@@ -196,9 +196,6 @@ fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-#[deprecated(since = "0.4.0", note = "renamed to `LeaseState`")]
-pub type Standing = LeaseState;
-
 #[cfg(test)]
 mod tests {
     use super::*;

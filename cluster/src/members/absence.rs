@@ -25,10 +25,10 @@ impl Absences {
         let absent = staying.iter().copied().filter(|node| !state.is_up(*node) && !answers(*node));
         self.0 = absent.map(|node| (node, self.0.get(&node).copied().unwrap_or(now))).collect();
         let is_free = staying.len() == state.members.len();
-        if !state.metadata().has_begun() || !is_free || staying.len() <= state.metadata().replicas.into() {
+        if !state.metadata.has_begun() || !is_free || staying.len() <= state.metadata.replicas.into() {
             return None;
         }
-        let seats = &state.metadata().seats;
+        let seats = &state.metadata.seats;
         // A copy that may still return is better than none.
         let has_spare = staying.iter().any(|node| !seats.contains(node) && state.is_up(*node));
         staying.into_iter().rev().find(|node| {

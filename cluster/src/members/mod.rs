@@ -37,36 +37,3 @@ pub use discovery::Discovery;
 pub use group::{Change, Group, GroupError, GroupName, GroupView};
 pub use identity::{ClusterIdentity, IdentityFile};
 pub use message::NodeAddress;
-
-// Former names.
-#[deprecated(since = "0.4.0", note = "renamed to `Bootstrap`")]
-pub type Settle = Bootstrap;
-#[deprecated(since = "0.4.0", note = "renamed to `BootstrapError`")]
-pub type SettleError = BootstrapError;
-#[deprecated(since = "0.4.0", note = "renamed to `Bootstrapped`")]
-pub type Settled = Bootstrapped;
-
-#[deprecated(since = "0.4.0", note = "renamed to `reconcile`")]
-pub mod keeper {
-    pub use super::reconcile::*;
-    #[deprecated(since = "0.4.0", note = "renamed to `LeaderView`")]
-    pub type Led<'a> = LeaderView<'a>;
-}
-
-#[deprecated(since = "0.4.0", note = "renamed to `state`")]
-pub mod picture {
-    pub use super::state::*;
-    #[deprecated(since = "0.4.0", note = "renamed to `ClusterState`")]
-    pub type Picture = ClusterState;
-}
-
-#[deprecated(since = "0.4.0", note = "renamed to `bootstrap`")]
-pub mod settle {
-    pub use super::bootstrap::*;
-    #[deprecated(since = "0.4.0", note = "renamed to `Bootstrap`")]
-    pub type Settle = Bootstrap;
-    #[deprecated(since = "0.4.0", note = "renamed to `BootstrapError`")]
-    pub type SettleError = BootstrapError;
-    #[deprecated(since = "0.4.0", note = "renamed to `Bootstrapped`")]
-    pub type Settled = Bootstrapped;
-}

@@ -283,9 +283,6 @@ fn not_empty(
     reasons
 }
 
-#[deprecated(since = "0.4.0", note = "renamed to `SeedAnswer`")]
-pub type Said = SeedAnswer;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -60,7 +60,7 @@ pub fn others_leave(state: &ClusterState, node: NodeId) -> bool {
 /// # Errors
 /// The reason for waiting, for an operator.
 pub fn can_spare(state: &ClusterState, node: NodeId, groups: &[Quorum]) -> Result<(), String> {
-    let seated = &state.metadata().seats;
+    let seated = &state.metadata.seats;
     let wanted = seats::wanted(state, seated);
     if seated.contains(&node) && !wanted.contains(&node) {
         return Err(format!("the replicas to move to {}", state.names(&wanted)));
@@ -107,7 +107,7 @@ mod tests {
     /// Whether the first member may stop, if all members are fit in `routes`.
     fn spared(replicas: u8, letters: &str, store: Quorum) -> Result<(), String> {
         let state = ClusterState::of(replicas, letters);
-        let routes = Quorum { voters: vec![state.metadata().seats.clone()], fit: nodes("0123456") };
+        let routes = Quorum { voters: vec![state.metadata.seats.clone()], fit: nodes("0123456") };
         can_spare(&state, NodeId::new(0), &[routes, store])
     }
 

@@ -3,8 +3,6 @@
 //! The leader of `store` gives the seats to the nodes that [`seats::wanted`](super::seats::wanted) names, and reports its voters
 //! in the cluster metadata. The leader of `routes` follows the cluster metadata. So a removed node leaves `routes` last.
 
-#![allow(deprecated, reason = "a public field keeps its former name")]
-
 use std::collections::BTreeSet;
 
 use super::group::{Change, GroupView};
@@ -33,20 +31,14 @@ pub struct LeaderView<'a> {
     /// Its voters and the members that are fit.
     pub quorum: &'a Quorum,
     /// The members of the cluster.
-    #[deprecated(since = "0.4.0", note = "use `new()`")]
-    pub picture: &'a ClusterState,
+    pub state: &'a ClusterState,
 }
 
-impl<'a> LeaderView<'a> {
-    /// The group of `view`, in a cluster with these members.
-    pub const fn new(view: &'a GroupView, quorum: &'a Quorum, state: &'a ClusterState) -> Self {
-        LeaderView { view, quorum, picture: state }
-    }
-
+impl LeaderView<'_> {
     /// The next step of `store`. A former voter stays a learner until `is_quiet`, so that its last reads are answered.
     pub fn store_step(self, wanted: &BTreeSet<NodeId>, is_quiet: bool) -> Step {
-        let LeaderView { view, picture: state, .. } = self;
-        if !state.metadata().has_begun() {
+        let LeaderView { view, state, .. } = self;
+        if !state.metadata.has_begun() {
             return self.toward(&view.voters);
         }
         let mut new = wanted.iter().filter(|node| !view.members.contains_key(node));
@@ -65,8 +57,8 @@ impl<'a> LeaderView<'a> {
 
     /// The next step of `routes`.
     pub fn routes_step(self) -> Step {
-        let LeaderView { view, picture: state, .. } = self;
-        let seats = &state.metadata().seats;
+        let LeaderView { view, state, .. } = self;
+        let seats = &state.metadata.seats;
         if seats.is_empty() || seats.iter().any(|node| !view.members.contains_key(node)) {
             return self.toward(&view.voters);
         }
@@ -80,7 +72,7 @@ impl<'a> LeaderView<'a> {
 
     /// The next step towards these voters, which are members. Majorities of the old and of the new voters must be fit.
     fn toward(self, wanted: &BTreeSet<NodeId>) -> Step {
-        let LeaderView { view, quorum, picture: state } = self;
+        let LeaderView { view, quorum, state } = self;
         let is_leader =
             |voters: &BTreeSet<NodeId>| view.leader.is_some_and(|leader| voters.contains(&leader));
         if view.is_joint() {
@@ -125,13 +117,13 @@ mod tests {
         let state = ClusterState::of(3, letters);
         let (view, quorum) = (view(&state, members, voters), Quorum { voters: Vec::new(), fit: nodes(fit) });
         let wanted = seats::wanted(&state, &view.voters);
-        LeaderView::new(&view, &quorum, &state).store_step(&wanted, is_quiet)
+        LeaderView { view: &view, quorum: &quorum, state: &state }.store_step(&wanted, is_quiet)
     }
 
     fn routes(letters: &str, voters: &str, fit: &str) -> Step {
         let state = ClusterState::of(3, letters);
         let (view, quorum) = (view(&state, "01234", voters), Quorum { voters: Vec::new(), fit: nodes(fit) });
-        LeaderView::new(&view, &quorum, &state).routes_step()
+        LeaderView { view: &view, quorum: &quorum, state: &state }.routes_step()
     }
 
     fn voters(digits: &str) -> Step {
@@ -173,11 +165,15 @@ mod tests {
 
     #[test]
     fn before_the_metadata_only_a_change_that_is_half_done_is_finished() {
-        let state =
-            ClusterState { roster: crate::routes::ClusterMetadata::default(), ..ClusterState::of(3, "uuuu") };
+        let state = ClusterState {
+            metadata: crate::routes::ClusterMetadata::default(),
+            ..ClusterState::of(3, "uuuu")
+        };
         let (mut view, quorum) =
             (view(&state, "0123", "012"), Quorum { voters: Vec::new(), fit: nodes("0123") });
-        let step = |view: &GroupView| LeaderView::new(view, &quorum, &state).store_step(&view.voters, true);
+        let step = |view: &GroupView| {
+            LeaderView { view, quorum: &quorum, state: &state }.store_step(&view.voters, true)
+        };
         assert_eq!(step(&view), Step::Rest);
         view.former = nodes("0");
         assert_eq!(step(&view), voters("012"));

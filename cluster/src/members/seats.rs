@@ -29,14 +29,14 @@ pub fn count(replicas: u8, members: usize) -> usize {
 
 /// The members that should have the seats, if `seated` have them now. Equal to `seated` if nothing can be improved.
 pub fn wanted(state: &ClusterState, seated: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-    if !state.metadata().has_begun() || seated.is_empty() {
+    if !state.metadata.has_begun() || seated.is_empty() {
         return seated.clone();
     }
     let mut candidates = state.staying();
-    let full = count(state.metadata().replicas, candidates.len());
+    let full = count(state.metadata.replicas, candidates.len());
     let stays_up = |node: NodeId| state.is_up(node) && state.leave(node).is_none();
     candidates.retain(|node| seated.contains(node) || stays_up(*node));
-    let possible = count(state.metadata().replicas, candidates.len()).min(candidates.len());
+    let possible = count(state.metadata.replicas, candidates.len()).min(candidates.len());
     if possible == 1 || full < seated.len() {
         // The sort is stable. Fewer seats go to nodes that can vote, and a sole voter passes its seat on before it stops.
         candidates.sort_by_key(|node| !stays_up(*node));
@@ -58,7 +58,7 @@ mod tests {
     fn check(replicas: u8, cases: &[(&str, &str)]) {
         for (letters, seats) in cases {
             let state = ClusterState::of(replicas, letters);
-            assert_eq!(wanted(&state, &state.metadata().seats), nodes(seats), "{letters}");
+            assert_eq!(wanted(&state, &state.metadata.seats), nodes(seats), "{letters}");
         }
     }
 
@@ -101,7 +101,7 @@ mod tests {
             replicas in proptest::sample::select(&REPLICAS[..]),
         ) {
             let state = ClusterState::of(replicas, &letters);
-            let seated = &state.metadata().seats;
+            let seated = &state.metadata.seats;
             let next = wanted(&state, seated);
             prop_assert_eq!(&wanted(&state, &next), &next);
             if next != *seated {

@@ -1,7 +1,5 @@
 //! PURE: the members of the cluster at one moment, with all facts that the log of `routes` has about them.
 
-#![allow(deprecated, reason = "a public field keeps its former name")]
-
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,27 +18,12 @@ pub struct ClusterState {
     /// The members of `routes`.
     pub members: BTreeMap<NodeId, Member>,
     /// The cluster metadata.
-    #[deprecated(since = "0.4.0", note = "use `metadata()`")]
-    pub roster: ClusterMetadata,
+    pub metadata: ClusterMetadata,
     /// The states of all nodes that were ever up, or were removed.
     pub states: BTreeMap<NodeId, NodeState>,
 }
 
 impl ClusterState {
-    /// Combines the members with the facts about them.
-    pub fn new(
-        members: BTreeMap<NodeId, Member>,
-        metadata: ClusterMetadata,
-        states: BTreeMap<NodeId, NodeState>,
-    ) -> Self {
-        ClusterState { members, roster: metadata, states }
-    }
-
-    /// The cluster metadata.
-    pub const fn metadata(&self) -> &ClusterMetadata {
-        &self.roster
-    }
-
     /// Whether the node is up.
     pub fn is_up(&self, node: NodeId) -> bool {
         matches!(self.states.get(&node), Some(NodeState::Up(_)))
@@ -53,19 +36,19 @@ impl ClusterState {
 
     /// Whether the removal of the node has begun.
     pub fn is_being_removed(&self, node: NodeId) -> bool {
-        self.is_removed(node) || self.roster.retiring.contains(&node)
+        self.is_removed(node) || self.metadata.retiring.contains(&node)
     }
 
     /// The request of the node to stop, if it is that of the incarnation that is up.
     pub fn leave(&self, node: NodeId) -> Option<Leave> {
-        let leave = self.roster.leaving.get(&node).copied();
+        let leave = self.metadata.leaving.get(&node).copied();
         leave.filter(|leave| self.states.get(&node) == Some(&NodeState::Up(leave.incarnation)))
     }
 
     /// Extends each permission to stop to the incarnation that is up, if it is one of the same process. A node that has lost its lease
     /// can come up again while it stops. `has_permission` says whether the present process has got the permission.
     pub(crate) fn extend_permissions(&mut self, has_permission: impl Fn(NodeId, Leave) -> bool) {
-        for (node, leave) in &mut self.roster.leaving {
+        for (node, leave) in &mut self.metadata.leaving {
             if let Some(NodeState::Up(incarnation)) = self.states.get(node)
                 && has_permission(*node, *leave)
             {
@@ -87,7 +70,7 @@ impl ClusterState {
     /// The members that are not up, and whose return would keep a replica from stopping: the replicas, and beside a sole replica
     /// all members that could take its seat.
     pub(crate) fn missed(&self) -> impl Iterator<Item = NodeId> {
-        let seats = &self.roster.seats;
+        let seats = &self.metadata.seats;
         let counts =
             move |node: &NodeId| seats.contains(node) || (seats.len() == 1 && !self.is_being_removed(*node));
         self.members.keys().copied().filter(counts).filter(|node| !self.is_up(*node))
@@ -121,12 +104,12 @@ impl ClusterState {
     /// removed, `r` is retiring, `w` wants to stop, `p` may stop.
     pub(crate) fn of(replicas: u8, letters: &str) -> Self {
         let mut state = ClusterState::default();
-        state.roster.amend(crate::routes::Amend::Version { version: 4, replicas });
+        state.metadata.amend(crate::routes::Amend::Version { version: 4, replicas });
         for (letter, number) in letters.chars().zip(0..) {
             let (node, incarnation) = (NodeId::new(number), Incarnation(1));
             state.members.insert(node, Member { name: format!("a-{number}"), address: String::new() });
             if letter.is_ascii_uppercase() {
-                state.roster.seats.insert(node);
+                state.metadata.seats.insert(node);
             }
             let letter = letter.to_ascii_lowercase();
             let node_state = match letter {
@@ -135,9 +118,9 @@ impl ClusterState {
                 _ => NodeState::Up(incarnation),
             };
             state.states.insert(node, node_state);
-            state.roster.retiring.extend((letter == 'r').then_some(node));
+            state.metadata.retiring.extend((letter == 'r').then_some(node));
             if matches!(letter, 'w' | 'p') {
-                state.roster.leaving.insert(node, Leave { incarnation, permitted: letter == 'p' });
+                state.metadata.leaving.insert(node, Leave { incarnation, permitted: letter == 'p' });
             }
         }
         state

@@ -126,7 +126,7 @@ impl Separation {
 
 /// PURE: whether there are several replicas, and all of them are up and staying.
 fn is_settled(state: &ClusterState) -> bool {
-    let seats = &state.metadata().seats;
+    let seats = &state.metadata.seats;
     let stays =
         |node: &NodeId| state.is_up(*node) && state.leave(*node).is_none() && !state.is_being_removed(*node);
     seats.len() > 1 && seats.iter().all(stays)

@@ -7,10 +7,6 @@ use serde::{Deserialize, Serialize};
 use crate::feature::Feature;
 use crate::node_id::{Incarnation, NodeId};
 
-/// The first protocol version that knows the cluster metadata.
-#[deprecated(since = "0.6.0", note = "use `Feature::Metadata`")]
-pub const METADATA_SINCE: u16 = Feature::Metadata.since();
-
 /// The facts about the members. The cluster metadata is empty until all members support [`Feature::Metadata`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ClusterMetadata {

@@ -176,15 +176,3 @@ pub struct Ended {
     /// or after such a stop. Otherwise it may have stored messages without notifying their receivers.
     pub is_orderly: bool,
 }
-
-#[deprecated(since = "0.4.0", note = "renamed to `ClusterMetadata`")]
-pub type Roster = ClusterMetadata;
-
-#[deprecated(since = "0.4.0", note = "renamed to `metadata`")]
-pub mod roster {
-    pub use super::metadata::*;
-    #[deprecated(since = "0.4.0", note = "renamed to `ClusterMetadata`")]
-    pub type Roster = ClusterMetadata;
-    #[deprecated(since = "0.4.0", note = "use `Feature::Metadata`")]
-    pub const ROSTER_SINCE: u16 = crate::feature::Feature::Metadata.since();
-}

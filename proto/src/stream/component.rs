@@ -307,12 +307,6 @@ impl std::fmt::Debug for ComponentMachine {
     }
 }
 
-/// The earlier name of [`closing_bytes`].
-#[deprecated(since = "0.4.0", note = "renamed to `closing_bytes`")]
-pub fn last_words(error: Option<&StreamError>) -> Bytes {
-    closing_bytes(error)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

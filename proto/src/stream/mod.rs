@@ -33,7 +33,6 @@ mod bind2;
 pub mod component;
 mod config;
 mod continuation;
-mod deprecated;
 pub mod error;
 mod fast;
 mod features;
@@ -57,8 +56,6 @@ pub use action::Action;
 pub use bind::second_bind;
 pub use config::{AccountSource, BearerLogin, RegistrationOffer, RegistrationOffers, StreamConfig};
 pub use continuation::Continuation;
-#[allow(deprecated, reason = "the earlier name stays available")]
-pub use deprecated::Bar;
 pub use framing::Framing;
 pub use inline::{Enable, FastRequest, InlineBinding, SessionFeatures, TokenAttempt, TokenGrant};
 pub use input::{

@@ -2,7 +2,6 @@
 
 pub mod assembly;
 pub mod auth;
-mod compat;
 pub mod core;
 pub mod routing;
 pub mod session;

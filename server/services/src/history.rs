@@ -212,15 +212,6 @@ pub fn of_node(node: &NodeContext) -> Vec<Sample> {
     state(node).recent.iter().map(sample).collect()
 }
 
-/// The samples of each running node, or `None` if it does not respond in time.
-#[deprecated(since = "0.5.0", note = "use `usage_of_all_nodes`")]
-pub async fn of_all_nodes(node: &NodeContext) -> Vec<Option<Vec<Sample>>> {
-    let others = node.nodes_up().into_iter().filter(|member| *member != node.node_id);
-    let mut samples = join_all(others.map(|member| samples_of(node, member))).await;
-    samples.push(Some(of_node(node)));
-    samples
-}
-
 async fn samples_of(node: &NodeContext, member: NodeId) -> Option<Vec<Sample>> {
     match node.links.request(member, ReadHistory {}, ANSWER_TIMEOUT).await {
         Ok(bytes) => wire::decode(&bytes).ok(),

@@ -26,14 +26,6 @@ const _: () =
 /// The newest format of an embedded store, and of backups.
 pub const CURRENT: u32 = LADDER.last().embedded;
 
-/// The oldest format of an embedded store, and of backups.
-#[deprecated(since = "0.6.0", note = "there can be more than two formats: use `Engine::backup_format`")]
-pub const EARLIER: u32 = LADDER.first().embedded;
-
-/// The protocol version of the first release that reads [`CURRENT`].
-#[deprecated(since = "0.6.0", note = "there can be more than two formats: use `Engine::backup_format`")]
-pub const SINCE: u16 = LADDER.last().since;
-
 /// The format numbers that belong to a protocol version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]

@@ -30,7 +30,6 @@ mod account_change;
 mod backend;
 mod concern;
 mod concerns;
-mod deprecated;
 mod engine;
 mod error;
 pub mod format;
@@ -79,8 +78,6 @@ pub use space::FreeSpace;
 pub use steps::PurgedSender;
 pub use storage::{Storage, StoreMessageFuture, StoreOptions};
 pub use sweep::SweepPace;
-#[allow(deprecated, reason = "the earlier names stay available")]
-pub use {deprecated::*, space::Room};
 
 /// The log filter for the database engines: only warnings and errors, which is what operators need.
 /// `tokio_postgres` would log the parameters of statements, which are the data of users.

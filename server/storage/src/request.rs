@@ -22,14 +22,7 @@ pub trait Change: Into<Command> + Send + 'static {
     }
 
     /// The level of free disk space that the change needs.
-    #[allow(deprecated, reason = "a type may implement only the earlier name")]
     fn needed_space(&self) -> SpaceLevel {
-        self.room()
-    }
-
-    /// The earlier name of [`needed_space`](Self::needed_space).
-    #[deprecated(since = "0.4.0", note = "renamed to `needed_space`")]
-    fn room(&self) -> SpaceLevel {
         SpaceLevel::Enough
     }
 
@@ -51,10 +44,6 @@ impl<T: Apply + Into<Command>> Change for T {
     }
 
     fn needed_space(&self) -> SpaceLevel {
-        Apply::needed_space(self)
-    }
-
-    fn room(&self) -> SpaceLevel {
         Apply::needed_space(self)
     }
 

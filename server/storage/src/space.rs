@@ -37,10 +37,6 @@ pub struct FreeSpace {
     pub is_low: bool,
 }
 
-/// The earlier name of [`FreeSpace`].
-#[deprecated(since = "0.4.0", note = "renamed to `FreeSpace`")]
-pub type Room = FreeSpace;
-
 impl DiskSpace {
     /// The disk that contains `path`. `reserve` bytes of it should stay free; 0: all may be used. Until the first
     /// check, there is enough space.

@@ -46,7 +46,7 @@ impl Question {
             Some(process) => PERMITTED.with_borrow(|permitted| permitted.contains(&process)),
             None => host.stopped_at.get() + DETECTION_TIME < world::now(),
         });
-        let state = server.process.enter(|| server.cluster.view().state().clone());
+        let state = server.process.enter(|| server.cluster.view().state);
         let staying = site.servers().filter(|other| {
             other.stage.get() == Stage::Serving
                 && other.has_served.get()
@@ -56,7 +56,7 @@ impl Question {
                 && !ASKED.with_borrow(|asked| asked.contains(&other.process))
         });
         let is_repeated = site.servers().any(|other| {
-            let leave = other.process.enter(|| other.cluster.view().state().leave(server.cluster.node()));
+            let leave = other.process.enter(|| other.cluster.view().state.leave(server.cluster.node()));
             leave.is_some_and(|leave| {
                 leave.permitted && leave.incarnation == server.cluster.links().incarnation()
             })

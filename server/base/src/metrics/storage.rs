@@ -52,14 +52,6 @@ impl Meter for NodeMetrics {
     }
 }
 
-impl NodeMetrics {
-    /// The former name of [`NodeMetrics::storage_free_space`].
-    #[deprecated(since = "0.4.0", note = "renamed to `NodeMetrics::storage_free_space`")]
-    pub fn storage_room(&self, free: u64, is_low: bool) {
-        self.storage_free_space(free, is_low);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

@@ -71,31 +71,6 @@ impl NodeEvent {
     }
 }
 
-/// A [`NodeEvent`] whose payload is a message.
-#[deprecated(since = "0.9.0", note = "use `NodeEvent`")]
-pub struct Event {
-    pub room: BareJid,
-    pub node: &'static str,
-    pub id: String,
-    pub message: Stanza,
-    pub is_silent: bool,
-}
-
-#[allow(deprecated, reason = "converts the released type")]
-impl Event {
-    /// The stanza for one subscriber.
-    pub fn stanza_for(&self, to: &BareJid) -> Stanza {
-        let event = NodeEvent {
-            room: self.room.clone(),
-            node: self.node,
-            id: self.id.clone(),
-            payload: Payload::Stanza(self.message.clone()),
-            is_silent: self.is_silent,
-        };
-        event.stanza_for(to)
-    }
-}
-
 fn is_of_room(items: &Element) -> bool {
     items.is("items", ns::PUBSUB_EVENT)
         && items.attr("node").is_some_and(|node| node.starts_with(NODE_PREFIX))

@@ -10,8 +10,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use althing_proto::time::Timestamp;
-
 use super::clock::Stopwatch;
 
 /// Maximum number of buckets in a map.
@@ -177,33 +175,6 @@ impl Limiter {
     }
 }
 
-/// [`Buckets`] on the wall clock.
-#[deprecated(since = "0.5.0", note = "use `Limiter`")]
-#[derive(Debug)]
-pub struct RateLimit<K = IpAddr>(Buckets<K>, Rate);
-
-#[allow(deprecated, missing_docs, reason = "kept for other projects")]
-impl<K: Hash + Eq> RateLimit<K> {
-    pub fn new(burst: u32, per_hour: u32) -> Self {
-        RateLimit(Buckets::default(), Rate::per_hour(per_hour.max(1), burst.max(1)))
-    }
-
-    pub fn set(&mut self, burst: u32, per_hour: u32) {
-        self.1 = Self::new(burst, per_hour).1;
-    }
-
-    pub fn admit_as(&mut self, who: K, now: Timestamp) -> bool {
-        self.0.admit(who, self.1, Duration::from_millis(now.as_millis()))
-    }
-}
-
-#[allow(deprecated, missing_docs, reason = "kept for other projects")]
-impl RateLimit {
-    pub fn admit(&mut self, address: IpAddr, now: Timestamp) -> bool {
-        self.admit_as(network(address), now)
-    }
-}
-
 /// The network of an address. An IPv6 /64 counts as one address, because a provider usually assigns this much to one customer.
 pub fn network(address: IpAddr) -> IpAddr {
     match address {
@@ -216,47 +187,51 @@ pub fn network(address: IpAddr) -> IpAddr {
 }
 
 #[cfg(test)]
-#[allow(deprecated, reason = "the old interface is tested too")]
 mod tests {
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
 
     use super::*;
 
-    fn at(seconds: u64) -> Timestamp {
-        Timestamp::from_millis(seconds * 1_000)
+    /// Returns whether an address is admitted at a given second.
+    fn limit(burst: u32, per_hour: u32) -> impl FnMut(&str, u64) -> bool {
+        let rate = Rate::per_hour(per_hour, burst);
+        let mut buckets = Buckets::default();
+        move |address, second| {
+            buckets.admit(network(address.parse().unwrap()), rate, Duration::from_secs(second))
+        }
     }
 
     #[test]
     fn a_burst_then_a_trickle() {
-        let mut limit = RateLimit::new(2, 2);
-        let address: IpAddr = "192.0.2.1".parse().unwrap();
-        assert!(limit.admit(address, at(0)));
-        assert!(limit.admit(address, at(0)));
-        assert!(!limit.admit(address, at(1)));
-        assert!(!limit.admit(address, at(1_799)));
-        assert!(limit.admit(address, at(1_801)));
-        assert!(!limit.admit(address, at(1_802)));
-        assert!(limit.admit("192.0.2.2".parse().unwrap(), at(1_802)), "another address");
+        let mut admit = limit(2, 2);
+        let address = "192.0.2.1";
+        assert!(admit(address, 0));
+        assert!(admit(address, 0));
+        assert!(!admit(address, 1));
+        assert!(!admit(address, 1_799));
+        assert!(admit(address, 1_801));
+        assert!(!admit(address, 1_802));
+        assert!(admit("192.0.2.2", 1_802), "another address");
     }
 
     #[test]
     fn trying_often_costs_nothing() {
-        let mut limit = RateLimit::new(1, 3);
-        let address: IpAddr = "192.0.2.1".parse().unwrap();
-        assert!(limit.admit(address, at(0)));
-        assert!((1..1_200).all(|second| !limit.admit(address, at(second))));
-        assert!(limit.admit(address, at(1_200)));
+        let mut admit = limit(1, 3);
+        let address = "192.0.2.1";
+        assert!(admit(address, 0));
+        assert!((1..1_200).all(|second| !admit(address, second)));
+        assert!(admit(address, 1_200));
     }
 
     #[test]
     fn a_v6_network_counts_as_one() {
-        let mut limit = RateLimit::new(1, 1);
-        assert!(limit.admit("2001:db8::1".parse().unwrap(), at(0)));
-        assert!(!limit.admit("2001:db8::2".parse().unwrap(), at(0)));
-        assert!(limit.admit("2001:db8:0:1::1".parse().unwrap(), at(0)));
-        assert!(limit.admit("::ffff:192.0.2.1".parse().unwrap(), at(0)));
-        assert!(!limit.admit("192.0.2.1".parse().unwrap(), at(0)));
+        let mut admit = limit(1, 1);
+        assert!(admit("2001:db8::1", 0));
+        assert!(!admit("2001:db8::2", 0));
+        assert!(admit("2001:db8:0:1::1", 0));
+        assert!(admit("::ffff:192.0.2.1", 0));
+        assert!(!admit("192.0.2.1", 0));
     }
 
     #[test]

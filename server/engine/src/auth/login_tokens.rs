@@ -31,10 +31,6 @@ const CHAT_ONLY: &str = "chat_only";
 const ACCOUNT_ID: &str = "account_id";
 const GENERATION: &str = "generation";
 
-/// The first protocol version whose nodes enforce [`Rights`]. Older nodes ignore these claims.
-#[deprecated(since = "0.6.0", note = "use `Feature::Rights` of `althing_cluster`")]
-pub const RIGHTS_VERSION: u16 = Feature::Rights.since();
-
 /// Makes a token for `account`, which belongs to `user`. Returns `None` until the node has read the shared secret.
 pub fn issue(
     node: &NodeContext,

@@ -186,15 +186,3 @@ impl<C: Command> Command for ForDomainAdmins<C> {
         }
     }
 }
-
-/// The former name of [`SimpleCommand`].
-#[deprecated(since = "0.4.0", note = "renamed to `SimpleCommand`")]
-pub type Simple = SimpleCommand;
-
-impl Step {
-    /// The former name of [`Step::done_with`].
-    #[deprecated(since = "0.4.0", note = "renamed to `Step::done_with`")]
-    pub fn tell(form: Form) -> Step {
-        Self::done_with(form)
-    }
-}

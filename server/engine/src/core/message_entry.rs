@@ -218,10 +218,6 @@ pub fn id_of_copied(stanza: &Stanza, account: &BareJid) -> Option<StanzaId> {
     id_in(original, account)
 }
 
-/// The former name of [`CopyDirection`].
-#[deprecated(since = "0.4.0", note = "renamed to `CopyDirection`")]
-pub type Way = CopyDirection;
-
 #[cfg(test)]
 mod carbons_tests {
     use althing_cluster::node_id::{Incarnation, NodeId};

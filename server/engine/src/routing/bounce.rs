@@ -171,12 +171,6 @@ fn error_condition(stanza: &Stanza) -> Option<StanzaCondition> {
     conditions.find_map(|child| StanzaCondition::from_name(child.name()))
 }
 
-/// The former name of [`storage_full`].
-#[deprecated(since = "0.4.0", note = "renamed to `storage_full`")]
-pub fn no_room(node: &NodeContext, stanza: &Stanza) -> Effects {
-    storage_full(node, stanza)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -49,7 +49,6 @@ use super::state::SessionState;
 use super::state::occupants::KnownOccupants;
 use super::stream::acknowledgements::{AckGuard, ReceivedStanzas};
 use super::transfer::handover::{TransferredSession, UnacknowledgedStanza};
-pub use crate::compat::actor_paths::*;
 use crate::core::context::NodeContext;
 use crate::core::pipeline::View;
 use background::SenderQueues;
@@ -261,7 +260,7 @@ impl Session {
             ctx.set_mailbox_capacity(self.node.config().limits.mailbox_stanzas);
             self
         });
-        let mut handle = SessionHandle::with_mailbox(start, Box::new(actor.recipient()), pressure, shown);
+        let mut handle = SessionHandle::new(start, Box::new(actor.recipient()), pressure, shown);
         handle.rights = rights;
         Arc::new(handle)
     }

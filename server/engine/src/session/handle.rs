@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use actix::prelude::SendError;
-use actix::{MailboxError, Message, MessageResponse, Recipient};
+use actix::{MailboxError, Message, Recipient};
 use futures_util::future::{BoxFuture, FutureExt};
 use minidom::Element;
 use parking_lot::{Mutex, RwLock};
@@ -38,7 +38,6 @@ use super::outbox::Attachment;
 use super::pressure::Pressure;
 use super::stream::acknowledgements::AckGuard;
 use super::transfer::handover::{Claim, TransferError, TransferredSession};
-pub use crate::compat::session_actor::*;
 use crate::core::effect::{Effect, UserEvent};
 use crate::core::message_entry::Entry;
 use crate::core::pipeline::Effects;
@@ -249,7 +248,7 @@ pub struct SessionStart {
 }
 
 impl SessionHandle {
-    pub(crate) fn with_mailbox(
+    pub(crate) fn new(
         start: SessionStart,
         mailbox: Box<dyn Mailbox>,
         pressure: Arc<Pressure>,
@@ -654,7 +653,6 @@ pub enum Pacing {
 }
 
 /// The result of processing the work.
-#[derive(MessageResponse)]
 pub enum Progress {
     /// Everything is processed.
     Done,
@@ -666,8 +664,6 @@ pub enum Progress {
 
 /// The effects of a background job. If the session has ended, the sender of this message takes the effects back. The session
 /// answers `false` and takes nothing if they are for a client that first has to read other data.
-#[derive(Message)]
-#[rtype(result = "bool")]
 pub struct JobEffects {
     /// The effects, until the session takes them.
     pub effects: Arc<Mutex<Effects>>,
@@ -678,8 +674,7 @@ pub struct JobEffects {
 }
 
 /// An event that concerns other servers.
-#[derive(Debug, Clone, Message)]
-#[rtype(result = "()")]
+#[derive(Debug, Clone)]
 pub enum ServerEvent {
     /// The other server of the pair is lost.
     Lost(Arc<Pair>),
@@ -701,8 +696,6 @@ pub enum ServerEvent {
 
 /// The stream will continue on another connection. The session answers when all received stanzas are handled. Then [`HandOver`]
 /// follows.
-#[derive(Message)]
-#[rtype(result = "Result<(), TransferError>")]
 pub enum Prepare {
     /// A client resumes the stream. The old connection is closed.
     Resumed(Claim),
@@ -711,8 +704,6 @@ pub enum Prepare {
 }
 
 /// Transfer the session to this start of a node. The mailbox accepts no stanzas after this message.
-#[derive(Message)]
-#[rtype(result = "()")]
 pub struct HandOver {
     /// The node and its incarnation.
     pub to: (NodeId, Incarnation),
@@ -783,12 +774,7 @@ mod presence_tests {
         };
         let session = Arc::new_cyclic(|session| {
             let actor = Contended { session: Weak::clone(session), groups: Arc::clone(&groups) };
-            SessionHandle::with_mailbox(
-                start,
-                Box::new(actor),
-                Arc::new(Pressure::new(1_000_000)),
-                Arc::default(),
-            )
+            SessionHandle::new(start, Box::new(actor), Arc::new(Pressure::new(1_000_000)), Arc::default())
         });
         session.deliver(presence("a@b/first", "u@b"), OtherReceivers::Broadcast).unwrap();
         session.deliver_occupant(presence("a@b/second", "u@b")).unwrap();

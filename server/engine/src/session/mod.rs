@@ -58,5 +58,3 @@ pub mod stream;
 mod tests;
 pub mod transfer;
 pub mod workload;
-
-pub use crate::compat::session_paths::*;

@@ -165,9 +165,3 @@ async fn close(node: Arc<NodeContext>, losses: u64) {
     }
     join_all(sessions.iter().map(|session| session.end(EndReason::LeaseLost))).await;
 }
-
-/// The former name of [`notify_all`].
-#[deprecated(since = "0.4.0", note = "renamed to `notify_all`")]
-pub fn tell(node: &NodeContext, lost: Lost) {
-    notify_all(node, lost);
-}

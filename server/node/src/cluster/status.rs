@@ -20,19 +20,19 @@ pub(crate) fn source(cluster: &Arc<Cluster>, name: &str) -> StatusSource {
 
 /// PURE: converts the status into the format of the admin socket.
 fn show(view: &ClusterView, own: &str) -> ClusterStatus {
-    let metadata = view.state().metadata();
+    let metadata = &view.state.metadata;
     let mut seated = metadata.seats.clone();
     if seated.is_empty() {
         seated.extend(view.groups.first().into_iter().flat_map(|routes| &routes.voters));
     }
-    let wanted = seats::wanted(view.state(), &seated);
+    let wanted = seats::wanted(&view.state, &seated);
     let remaining = u64::try_from(view.lease_remaining.as_millis()).unwrap_or(u64::MAX);
     ClusterStatus {
         node: NodeStatus {
             id: view.node.to_string(),
             name: own.to_owned(),
             incarnation: view.incarnation.0,
-            standing: view.standing.into(),
+            standing: view.lease_state.into(),
             lease_remaining_ms: Some(remaining),
         },
         groups: view.groups.iter().map(|numbers| group(view, numbers, &wanted)).collect(),
@@ -52,11 +52,11 @@ fn is_connected(view: &ClusterView, node: NodeId) -> bool {
 
 fn group(view: &ClusterView, group: &GroupNumbers, wanted: &BTreeSet<NodeId>) -> GroupStatus {
     let names = |nodes: &mut dyn Iterator<Item = &NodeId>| {
-        let mut names: Vec<String> = nodes.map(|node| view.state().name(*node)).collect();
+        let mut names: Vec<String> = nodes.map(|node| view.state.name(*node)).collect();
         names.sort_by(|left, right| name::compare(left, right));
         names
     };
-    let (name, seats) = (group.name.to_owned(), &view.state().metadata().seats);
+    let (name, seats) = (group.name.to_owned(), &view.state.metadata.seats);
     if group.name == "store"
         && !seats.is_empty()
         && !seats.contains(&view.node)
@@ -65,7 +65,7 @@ fn group(view: &ClusterView, group: &GroupNumbers, wanted: &BTreeSet<NodeId>) ->
         // A log that this node has from an earlier seat is outdated.
         let (voters, learners) = (names(&mut seats.iter()), names(&mut wanted.difference(seats)));
         let leader = group.leader.filter(|leader| seats.contains(leader) && is_connected(view, *leader));
-        let leader = leader.map(|leader| view.state().name(leader));
+        let leader = leader.map(|leader| view.state.name(leader));
         return GroupStatus { name, leader, term: 0, last_log: None, applied: None, voters, learners };
     }
     // Without a majority, Raft keeps the name of the last leader.
@@ -75,7 +75,7 @@ fn group(view: &ClusterView, group: &GroupNumbers, wanted: &BTreeSet<NodeId>) ->
     };
     GroupStatus {
         name,
-        leader: group.leader.filter(is_leading).map(|leader| view.state().name(leader)),
+        leader: group.leader.filter(is_leading).map(|leader| view.state.name(leader)),
         term: group.term,
         last_log: Some(group.last_log),
         applied: Some(group.applied),
@@ -90,7 +90,7 @@ fn member(
     (seated, wanted): (&BTreeSet<NodeId>, &BTreeSet<NodeId>),
 ) -> MemberStatus {
     let connected = is_connected(view, member.id);
-    let role = match (view.state().is_being_removed(member.id), seated.contains(&member.id)) {
+    let role = match (view.state.is_being_removed(member.id), seated.contains(&member.id)) {
         (true, _) => Role::BeingRemoved,
         (false, true) => Role::Replica,
         (false, false) if wanted.contains(&member.id) => Role::Copying,
@@ -102,7 +102,7 @@ fn member(
         address: member.address.clone(),
         state: match member.state {
             // Without a majority, the table of this node no longer changes.
-            Some(NodeState::Up(_)) if !connected && view.standing != LeaseState::Serving => {
+            Some(NodeState::Up(_)) if !connected && view.lease_state != LeaseState::Serving => {
                 MemberState::Unknown
             }
             Some(NodeState::Up(_)) => MemberState::Up,
@@ -112,6 +112,6 @@ fn member(
         connected,
         sessions: member.sessions,
         role: Some(role),
-        stopping: view.state().leave(member.id).is_some(),
+        stopping: view.state.leave(member.id).is_some(),
     }
 }

@@ -16,10 +16,6 @@ use crate::keyspace::{Keyspace, RowContent, hash};
 const COUNTERS: Keyspace = Keyspace::of_ids(0x90, RowContent::Data);
 pub(crate) const ROWS: &[Keyspace] = &[COUNTERS];
 
-/// The first version of the protocol between nodes that has counters per bucket.
-#[deprecated(since = "0.6.0", note = "use `Feature::BucketCounters` of `althing_cluster`")]
-pub const COUNTERS_VERSION: u16 = Feature::BucketCounters.since();
-
 /// The number of buckets of each counter. It is part of the storage format.
 const BUCKETS: u64 = 1_024;
 

@@ -16,10 +16,6 @@ use crate::{Command, LifeCycle, MessageChange, MessageOwner, StoreMessage, keysp
 
 pub(crate) const ROWS: &[Keyspace] = &[];
 
-/// The first version of the protocol between nodes that has the life cycle.
-#[deprecated(since = "0.6.0", note = "use `Feature::LifeCycle` of `althing_cluster`")]
-pub const LIFE_CYCLE_VERSION: u16 = Feature::LifeCycle.since();
-
 fn apply_change(rows: &mut Tx<'_, '_>, user: &BareJid, change: LifeCycle) -> Result<(), Fault> {
     if !rows.has_account(user)? {
         return Ok(());

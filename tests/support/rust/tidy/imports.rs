@@ -86,7 +86,7 @@ fn read_paths<'a>(text: &'a str, mut base: Vec<&'a str>, paths: &mut Vec<String>
 /// At most `max_files` files of the crate in `folder` import each other, directly or indirectly.
 ///
 /// An import counts for the file that its path names, even if that file only re-exports the item. A module's use of its own
-/// submodules does not count, since they are its parts. Nor do its re-exports of `compat`, which only keep old paths alive.
+/// submodules does not count, since they are its parts.
 pub fn cycles(tree: &Tree, folder: &str, max_files: usize, findings: &mut Vec<Finding>) {
     let modules = modules(tree, folder);
     let names = BTreeSet::from_iter(modules.iter().map(|module| module.name.as_str()));
@@ -97,9 +97,7 @@ pub fn cycles(tree: &Tree, folder: &str, max_files: usize, findings: &mut Vec<Fi
             module.imports.iter().filter_map(|(_, path)| names.iter().rfind(|name| is_within(path, name)));
         graph.insert(
             module.name.as_str(),
-            BTreeSet::from_iter(
-                used.copied().filter(|used| !is_within(used, &module.name) && !is_within(used, "compat")),
-            ),
+            BTreeSet::from_iter(used.copied().filter(|used| !is_within(used, &module.name))),
         );
     }
     let reached = BTreeMap::from_iter(names.iter().map(|&name| (name, reachable(&graph, name))));

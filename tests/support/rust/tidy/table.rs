@@ -26,7 +26,6 @@ pub const LAYERS: &[(&str, &[&[&str]])] = &[
         &[
             &[
                 "core",
-                "compat::session_actor",
                 "session::handle",
                 "session::outbox",
                 "session::pressure",
@@ -35,7 +34,7 @@ pub const LAYERS: &[(&str, &[&[&str]])] = &[
                 "session::transfer::handover",
             ],
             &["routing", "auth::policy"],
-            &["session", "compat"],
+            &["session"],
             &["auth"],
             &["assembly"],
         ],
@@ -112,7 +111,7 @@ pub const WORDS: &[WordRule] = &[
     word(
         "openraft",
         CODE,
-        &["cluster/src/raft/", "cluster/src/deprecated.rs", "server/base/src/config/log_filter.rs"],
+        &["cluster/src/raft/", "server/base/src/config/log_filter.rs"],
         "Raft stays behind our own thin wrapper",
     ),
     word("faults::", CODE, FAULT_PLACES, "mistakes on purpose stand in few places, each one line"),
@@ -136,7 +135,6 @@ const ACTIX_PLACES: &[&str] = &[
     "server/engine/src/session/handle.rs",
     "server/base/src/runtime/workers.rs",
     "server/engine/src/session/actor.rs",
-    "server/engine/src/compat/session_actor.rs",
     "server/admin/src/control/",
     "server/node/src/lib.rs",
     "server/src/cli/",

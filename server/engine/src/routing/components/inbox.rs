@@ -224,14 +224,6 @@ impl Inbox {
     }
 }
 
-impl Inbox {
-    /// The former name of [`Inbox::push_notification`].
-    #[deprecated(since = "0.4.0", note = "renamed to `Inbox::push_notification`")]
-    pub fn tell(&self, what: InboxItem) -> bool {
-        self.push_notification(what)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

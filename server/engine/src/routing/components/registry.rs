@@ -332,11 +332,3 @@ impl ComponentRegistry {
         }
     }
 }
-
-impl ComponentRegistry {
-    /// The former name of [`ComponentRegistry::notify_lost`].
-    #[deprecated(since = "0.4.0", note = "renamed to `ComponentRegistry::notify_lost`")]
-    pub fn tell_lost(&self, lost: &Arc<Lost>) {
-        self.notify_lost(lost);
-    }
-}

@@ -329,15 +329,6 @@ impl Reader {
         Ok(self.node.storage.ask(GetInboxSummary { user: self.account.clone() }).await?.messages == 0)
     }
 
-    /// Waits for a slow client, with a timeout, and returns whether it keeps up now. So a client that requests more and more gets
-    /// it only as fast as it reads.
-    #[deprecated(since = "0.5.0", note = "the session paces the requests of its client")]
-    pub async fn keeps_up(&self) -> bool {
-        let Some(own) = self.node.sessions.get(self.bind) else { return false };
-        own.pressure().brake().await;
-        !own.pressure().is_congested()
-    }
-
     /// Sends copies to the client after it has read what was sent before. Returns `false` if the session has ended.
     pub async fn show(&self, copies: Vec<Stanza>) -> bool {
         if copies.is_empty() {
@@ -426,14 +417,6 @@ pub(crate) fn delay_element(domain: &str, stamp: Timestamp) -> Element {
         .set(name!("from"), domain)
         .set(name!("stamp"), stamp.to_xep0082())
         .build()
-}
-
-impl Reader {
-    /// The former name of [`Reader::return_effects`].
-    #[deprecated(since = "0.4.0", note = "renamed to `Reader::return_effects`")]
-    pub async fn tell(&self, effects: Vec<Effect>) {
-        self.return_effects(effects).await;
-    }
 }
 
 #[cfg(test)]

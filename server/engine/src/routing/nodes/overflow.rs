@@ -160,12 +160,6 @@ impl Overflow {
     pub fn send_in_order(&self, node: &Arc<NodeContext>, target: NodeId, task: ClusterTask) {
         self.send(node, target, task.into());
     }
-
-    /// The former name of [`Overflow::send_in_order`].
-    #[deprecated(since = "0.4.0", note = "renamed to `Overflow::send_in_order`")]
-    pub fn tell(&self, node: &Arc<NodeContext>, target: NodeId, task: ClusterTask) {
-        self.send_in_order(node, target, task);
-    }
 }
 
 #[cfg(test)]

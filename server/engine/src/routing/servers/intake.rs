@@ -394,17 +394,3 @@ fn lane_of(node: &NodeContext, stanza: &Stanza) -> u64 {
     let [from, to] = addresses.map(|jid| jid.map(|jid| (jid.node(), jid.domain())));
     node.seen_keys.hash_one((from, to, is_answer))
 }
-
-impl Intake {
-    /// The former name of [`Intake::has_capacity`].
-    #[deprecated(since = "0.4.0", note = "renamed to `Intake::has_capacity`")]
-    pub fn has_room(&self) -> bool {
-        self.has_capacity()
-    }
-
-    /// The former name of [`Intake::wait_for_capacity`].
-    #[deprecated(since = "0.4.0", note = "renamed to `Intake::wait_for_capacity`")]
-    pub async fn room(&self) {
-        self.wait_for_capacity().await;
-    }
-}

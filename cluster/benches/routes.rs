@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use althing_cluster::cluster::{Cluster, ClusterConfig, Hooks};
-use althing_cluster::executor::{TaskExecutor, TaskRefusal, TaskSource};
+use althing_cluster::executor::{Begun, TaskExecutor, TaskRefusal, TaskSource};
 use althing_cluster::lease::LeaseTimes;
 use althing_cluster::link::LinkTls;
 use althing_cluster::link::hello::ClusterId;
@@ -23,7 +23,7 @@ use althing_cluster::raft::{GroupTimes, RouteGroup, RouteStateMachine};
 use althing_cluster::routes::command::{Bind, NodeDown, NodeUp};
 use althing_cluster::routes::{RouteBatch, RouteCommand};
 use althing_cluster::store_log::{Replica, RowReader, RowWriter, Seal};
-use althing_cluster::task::{ClusterTask, TaskReply};
+use althing_cluster::task::ClusterTask;
 use althing_proto::jid::FullJid;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -160,7 +160,7 @@ struct Nothing;
 
 #[async_trait]
 impl TaskExecutor for Nothing {
-    async fn execute(&self, _: TaskSource, _: ClusterTask) -> Result<TaskReply, TaskRefusal> {
+    async fn execute(&self, _: TaskSource, _: ClusterTask) -> Result<Begun, TaskRefusal> {
         Err(TaskRefusal::Suspended)
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::link::frame::Lane;
 use crate::link::hello::Hello;
 use crate::node_id::{Incarnation, NodeId};
-use crate::task::{ClusterTask, Reply, Run, Task, TaskReply};
+use crate::task::{ClusterTask, Reply};
 
 /// The sender of a task, and its state when it sent the task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,30 +48,22 @@ pub enum TaskRefusal {
 }
 
 /// The state of a task when the next one may start.
-pub enum Begun<R = TaskReply> {
+pub enum Begun {
     /// It is done.
-    Done(R),
+    Done(Reply),
     /// The rest of the task does not affect later tasks, and runs in the background.
-    Later(BoxFuture<'static, Result<R, TaskRefusal>>),
+    Later(BoxFuture<'static, Result<Reply, TaskRefusal>>),
 }
 
-impl<R: Send + 'static> Begun<R> {
+impl Begun {
     /// Waits for the rest of the task.
     ///
     /// # Errors
     /// The rest has failed.
-    pub async fn finish(self) -> Result<R, TaskRefusal> {
+    pub async fn finish(self) -> Result<Reply, TaskRefusal> {
         match self {
             Begun::Done(reply) => Ok(reply),
             Begun::Later(rest) => rest.await,
-        }
-    }
-
-    /// Converts the reply.
-    fn convert<T: From<R> + 'static>(self) -> Begun<T> {
-        match self {
-            Begun::Done(reply) => Begun::Done(reply.into()),
-            Begun::Later(rest) => Begun::Later(Box::pin(async { rest.await.map(T::from) })),
         }
     }
 }
@@ -80,35 +72,14 @@ impl<R: Send + 'static> Begun<R> {
 /// call has returned. All other tasks run concurrently.
 #[async_trait]
 pub trait TaskExecutor: Send + Sync + 'static {
-    /// Executes `task` on this node. The task must not be forwarded to another one.
+    /// Executes `task` on this node. The task must not be forwarded to another one. The call may return before the task is
+    /// done if later tasks need not wait for the rest.
     ///
     /// # Errors
     /// [`TaskRefusal`], which the sender gets if it has requested a reply. Without such a request, a refused task is
     /// logged and lost. So the implementation waits for conditions that may still be met, within the time limit of
     /// links.
-    async fn execute(&self, source: TaskSource, task: ClusterTask) -> Result<TaskReply, TaskRefusal>;
-
-    /// As [`execute`](Self::execute), for a task that runs in order. May return before the task is done if later
-    /// tasks need not wait for the rest.
-    ///
-    /// # Errors
-    /// As [`execute`](Self::execute).
-    async fn begin(&self, source: TaskSource, task: ClusterTask) -> Result<Begun, TaskRefusal> {
-        self.execute(source, task).await.map(Begun::Done)
-    }
-
-    /// Starts any task of the table. The links call only this method, so an executor that wraps another one must forward it.
-    ///
-    /// # Errors
-    /// As [`execute`](Self::execute). The default passes a [`ClusterTask`] to the methods above, and refuses other tasks as unknown.
-    async fn dispatch(&self, source: TaskSource, task: Task, run: Run) -> Result<Begun<Reply>, TaskRefusal> {
-        let task = ClusterTask::try_from(task).map_err(|row| TaskRefusal::Unknown(row.tag))?;
-        let begun = match run {
-            Run::InOrder => self.begin(source, task).await?,
-            Run::Aside => Begun::Done(self.execute(source, task).await?),
-        };
-        Ok(begun.convert())
-    }
+    async fn execute(&self, source: TaskSource, task: ClusterTask) -> Result<Begun, TaskRefusal>;
 
     /// Whether this node still has tasks for other nodes that are not in the links yet, or may have lost some. If so,
     /// the other nodes treat its stop as a crash.

@@ -272,7 +272,7 @@ impl Feature {
     }
 }
 
-/// Whether a task, change or query with this first version is newer than release 0.6.0. The public enums of that release are
+/// Whether a change or query with this first version is newer than release 0.6.0. The public enums of that release are
 /// exhaustive and cannot grow, so newer kinds belong in the tables of added kinds.
 pub const fn is_added(since: u16) -> bool {
     since > 7

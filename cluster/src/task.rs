@@ -6,12 +6,11 @@
 //!
 //! A row has the task's number in the encoding, its name and fields, the type of its reply, the protocol version or
 //! [`Feature`](crate::feature::Feature) that introduced it, and how it is [run](Run). Each row becomes a struct, and a variant of
-//! the enums [`Task`] and [`Reply`]. Other programs know these enums as [`ClusterTask`] and [`TaskReply`].
+//! the enums [`ClusterTask`] and [`Reply`]. `task/tests.rs` pins their encodings.
 //!
 //! Nodes of different releases work together, so a number is never reused, and a task's fields and reply never change. Number 10
 //! is reserved for a task that clears a cache.
 
-mod compat;
 mod load;
 mod table;
 mod values;
@@ -25,14 +24,12 @@ use crate::routes::BindIndex;
 use table::task_table;
 
 pub use load::{BalanceObstacle, Balancing, NodeLoad};
-pub use table::Run;
-pub use table::{Request, TaskRow};
+pub use table::{Request, Run, TaskRow};
 pub use values::{
-    Activation, ClockReading, NodeFigure, NodeNumbers, SessionDetails, SessionEnding, SessionFound,
-    SessionInfo, StreamTaken, TaskAudience, UploadCopy, UploadsFound,
+    Activation, ClockReading, DeviceState, NodeFigure, NodeNumbers, Reception, SessionDetails, SessionEnding,
+    SessionFound, SessionInfo, StreamTaken, TaskAudience, UploadCopy, UploadsFound, WatchBatch,
+    WatchDirection, WatchLine,
 };
-pub use values::{DeviceState, Reception};
-pub use values::{WatchBatch, WatchDirection, WatchLine};
 
 task_table! {
     /// Delivers a stanza to one session.
@@ -569,22 +566,11 @@ task_table! {
         events: Bytes,
     } -> (), since 3, InOrder;
 
-    // The rows above are also in the released enums. A new row goes at the end, with an example of the task and of its reply,
-    // from which a test pins their encodings.
-    added:
-
     /// Asks whether the devices of these sessions have received their alerts. The reply has one entry per session.
     200 CheckReception {
         /// The bind indices of the sessions.
         sessions: Vec<BindIndex>,
     } -> Vec<Reception>, since PushPolicy, Aside;
-    example { sessions: vec![BindIndex(7)] } => "00c80107",
-        vec![Reception {
-            state: DeviceState::Silent,
-            unconfirmed: Some(std::time::Duration::from_secs(5)),
-            quiet: None,
-            idle: None,
-        }] => "00c801010105000000";
 
     /// Delivers the result of a trial login to the node at which `althing check sso` is waiting. The reply is whether it still is.
     201 ReportTrialLogin {
@@ -593,76 +579,57 @@ task_table! {
         /// The claims and the steps, in JSON.
         report: String,
     } -> bool, since SignOn, InOrder;
-    example { id: "a".into(), report: "b".into() } => "00c901610162", true => "00c901";
 
     /// Wakes the devices of ended sessions.
     220 WakeDevices {
         /// The addresses of the sessions.
         sessions: Vec<FullJid>,
     } -> (), since HandedShares, Aside;
-    example { sessions: vec![FullJid::new("j@d/r").unwrap()] } => "00dc01056a40642f72", () => "00dc";
 
     /// Deletes expired messages for a limited time. The reply has the encoded numbers of deleted messages.
     221 ExpireMessages {
         /// The encoded accounts, limits and pace.
         share: Bytes,
     } -> Bytes, since HandedShares, Aside;
-    example { share: "a".into() } => "00dd0161", "b".into() => "00dd0162";
 
     /// Starts the senders of stored outboxes.
     222 ResumeOutboxes {
         /// The encoded outboxes.
         share: Bytes,
     } -> (), since HandedShares, Aside;
-    example { share: "a".into() } => "00de0161", () => "00de";
 
     /// Requests the node's records for `althing why`. The reply is in JSON.
     900 RecallRecords {
         /// The subject, the filters and the caller's rights, in JSON.
         query: Bytes,
     } -> Bytes, since Diagnostics, Aside;
-    example { query: "a".into() } => "03840161", "b".into() => "03840162";
 
     /// Removes the node's records of a deleted account.
     901 ForgetRecords {
         /// The account.
         account: BareJid,
     } -> (), since Diagnostics, Aside;
-    example { account: BareJid::new("j@d").unwrap() } => "0385036a4064", () => "0385";
 
     /// Requests the release of the node, such as `0.7.0`.
     240 ReadRelease {} -> String, since 8, Aside;
-    example {} => "00f0", "a".into() => "00f00161";
 
     /// Makes the node reload cached tables from the store. The reply follows when they are in force.
     241 ReloadTables {
         /// The names of the tables. Unknown names are ignored.
         names: Vec<String>,
     } -> Result<(), String>, since CachedTables, Aside;
-    example { names: vec!["a".into()] } => "00f1010161", Ok(()) => "00f100";
 
     /// Requests the node's busiest accounts and rooms, in the server's own encoding.
     920 ReadBusiest {
         /// How many seconds to look back.
         since_s: u64,
     } -> Bytes, since Diagnostics, Aside;
-    example { since_s: 7 } => "039807", "a".into() => "03980161";
 
     /// Requests the node's latest load, and the state of its balancing.
     950 ReportLoad {} -> NodeLoad, since Placement, Aside;
-    example {} => "03b6",
-        NodeLoad {
-            used: 1,
-            idle: 2,
-            sleeping: 3,
-            rooms: 4,
-            work: 5,
-            balancing: Balancing::Blocked(BalanceObstacle::ClientsDoNotResume),
-        } => "03b601020304050301";
 
     /// Requests the node's last hour of the two objectives, for the console. The reply is in the server's own encoding.
     940 ReadObjectives {} -> Bytes, since Diagnostics, Aside;
-    example {} => "03ac", "a".into() => "03ac0161";
 
     /// Makes the node collect the outlines of some connections' elements. The error is the reason why it does not.
     910 StartWatching {
@@ -673,8 +640,6 @@ task_table! {
         /// For how long.
         duration: std::time::Duration,
     } -> Result<(), String>, since Diagnostics, Aside;
-    example { id: 7, target: "j@d".into(), duration: std::time::Duration::from_secs(5) } => "038e07036a40640500",
-        Ok(()) => "038e00";
 
     /// Requests the next lines of a watch. The reply is `None` if the node does not have that watch.
     911 ReadWatchLines {
@@ -683,22 +648,6 @@ task_table! {
         /// The number of the first line that is wanted. The node forgets those before it.
         from: u64,
     } -> Option<WatchBatch>, since Diagnostics, Aside;
-    example { id: 7, from: 3 } => "038f0703",
-        Some(WatchBatch {
-            target: "j@d".into(),
-            time_left: std::time::Duration::from_secs(5),
-            first: 3,
-            has_more: false,
-            lines: vec![WatchLine {
-                time_ms: 1,
-                connection: 2,
-                address: [127, 0, 0, 1].into(),
-                framing: althing_proto::stream::Framing::Tcp,
-                jid: None,
-                direction: WatchDirection::Out,
-                text: "a".into(),
-            }],
-        }) => "038f01036a406405000300010102007f0000010000010161";
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::task::{Task, TaskKind, TaskRow};
+use crate::task::{ClusterTask, TaskRow};
 
 /// The counters of a node, by the number of the kind.
 #[derive(Debug)]
@@ -19,9 +19,9 @@ struct Row {
 /// The counts of one kind of task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TaskCount {
-    /// The kind.
-    pub kind: TaskKind,
-    /// Tasks for other nodes. A task for all of them counts once.
+    /// The name of the kind.
+    pub label: &'static str,
+    /// Tasks for other nodes.
     pub sent: u64,
     /// Tasks executed on this node, for any node.
     pub done: u64,
@@ -29,23 +29,9 @@ pub struct TaskCount {
     pub refused: u64,
 }
 
-/// As [`TaskCount`], for any task of the table.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct LabelledCount {
-    /// The name of the kind.
-    pub label: &'static str,
-    /// See [`TaskCount::sent`].
-    pub sent: u64,
-    /// See [`TaskCount::done`].
-    pub done: u64,
-    /// See [`TaskCount::refused`].
-    pub refused: u64,
-}
-
 impl Default for Counts {
     fn default() -> Self {
-        Counts(Task::ROWS.iter().map(|kind| (kind.tag, Row::default())).collect())
+        Counts(ClusterTask::ROWS.iter().map(|kind| (kind.tag, Row::default())).collect())
     }
 }
 
@@ -64,22 +50,15 @@ impl Counts {
     }
 
     /// The counts of all kinds, in the table's order.
-    pub(crate) fn all(&self) -> impl Iterator<Item = LabelledCount> {
-        Task::ROWS.iter().filter_map(|kind| {
-            self.0.get(&kind.tag).map(|row| LabelledCount {
+    pub(crate) fn all(&self) -> impl Iterator<Item = TaskCount> {
+        ClusterTask::ROWS.iter().filter_map(|kind| {
+            self.0.get(&kind.tag).map(|row| TaskCount {
                 label: kind.label,
                 sent: row.sent.load(Ordering::Relaxed),
                 done: row.done.load(Ordering::Relaxed),
                 refused: row.refused.load(Ordering::Relaxed),
             })
         })
-    }
-
-    pub(crate) fn by_kind(&self) -> Vec<TaskCount> {
-        let counts = TaskKind::ALL.iter().zip(self.all());
-        counts
-            .map(|(&kind, LabelledCount { sent, done, refused, .. })| TaskCount { kind, sent, done, refused })
-            .collect()
     }
 }
 
@@ -90,12 +69,16 @@ mod tests {
     #[test]
     fn each_kind_has_a_row_of_its_own() {
         let counts = Counts::default();
-        for kind in Task::ROWS {
+        for kind in ClusterTask::ROWS {
             counts.sent(*kind);
             counts.ran(*kind, true);
         }
-        for (row, kind) in counts.by_kind().iter().zip(TaskKind::ALL) {
-            assert_eq!(*row, TaskCount { kind: *kind, sent: 1, done: 1, refused: 0 });
-        }
+        let expected = ClusterTask::ROWS.iter().map(|kind| TaskCount {
+            label: kind.label,
+            sent: 1,
+            done: 1,
+            refused: 0,
+        });
+        assert_eq!(Vec::from_iter(counts.all()), Vec::from_iter(expected));
     }
 }

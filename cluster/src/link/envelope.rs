@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::executor::TaskRefusal;
 use crate::link::error::LinkError;
 use crate::node_id::Incarnation;
-use crate::task::Task;
+use crate::task::ClusterTask;
 use crate::wire::{self, WireError};
 
 /// First byte of a reply that contains a result.
@@ -30,7 +30,7 @@ pub(crate) struct ReceivedTask {
     /// The index up to which the sender has applied the log of `routes`.
     pub(crate) applied: u64,
     /// The refusal if the task cannot be decoded.
-    pub(crate) task: Result<Task, TaskRefusal>,
+    pub(crate) task: Result<ClusterTask, TaskRefusal>,
 }
 
 /// Decodes the output of [`task_body`]. A task that cannot be decoded is returned as an error, because it still has a
@@ -42,7 +42,7 @@ pub(crate) fn read_task(body: &[u8]) -> ReceivedTask {
         let task = Err(TaskRefusal::Malformed("too short".to_owned()));
         return ReceivedTask { incarnation: Incarnation(0), applied: 0, task };
     };
-    let task = Task::decode(task).map_err(|error| match error {
+    let task = ClusterTask::decode(task).map_err(|error| match error {
         WireError::UnknownKind(kind) => TaskRefusal::Unknown(kind),
         other => TaskRefusal::Malformed(other.to_string()),
     });
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn tasks_and_replies_come_back() {
-        let task = Task::from(NodeStats {});
+        let task = ClusterTask::from(NodeStats {});
         let body = task_body(Incarnation(3), 7, &task.encode().unwrap());
         assert_eq!(
             read_task(&body),

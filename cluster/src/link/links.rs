@@ -1,7 +1,5 @@
 //! All links of a node. They execute a task on one node, on all other nodes or on all nodes.
 
-mod compat;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,7 +18,7 @@ use tokio::time::timeout;
 use crate::boxed;
 use crate::executor::{LaneService, TaskExecutor, TaskRefusal, TaskSource};
 use crate::feature::Feature;
-use crate::link::counts::LabelledCount;
+use crate::link::counts::TaskCount;
 use crate::link::discovery;
 use crate::link::envelope::{read_task, task_body};
 use crate::link::error::{DiscoveryError, LinkError};
@@ -34,7 +32,7 @@ use crate::link::{Context, LaneRuntimes, LaneStatus, LaneTraffic, LinkLimits, Li
 use crate::machine::BoundListener;
 use crate::node_id::{Incarnation, NodeId};
 use crate::supervisor::Supervisor;
-use crate::task::{ClusterTask, Reply, Request, Run, Task, TaskRow};
+use crate::task::{ClusterTask, Reply, Request, Run, TaskRow};
 use crate::wire::WireError;
 
 /// Interval between two checks for unfinished tasks when the node stops.
@@ -234,7 +232,6 @@ impl Links {
 
     /// Closes all links to a peer that was declared down or has left. Returns the tasks that it has not acknowledged,
     /// in order; it may have executed some of them. Callers that wait for a reply get [`LinkError::PeerDown`].
-    /// Tasks that [`ClusterTask`] cannot represent are only logged.
     pub fn peer_down(&self, node: NodeId) -> Vec<ClusterTask> {
         // Release the lock before closing the links, because a caller that waits for a reply may use the links at
         // once.
@@ -244,14 +241,7 @@ impl Links {
         let Some(line) = peer.line(Lane::Tasks) else { return Vec::new() };
         let left = line.close();
         self.floor.fetch_max(line.next(), Ordering::SeqCst);
-        let mut tasks = Vec::new();
-        for task in left.iter().filter_map(|body| read_task(body).task.ok()) {
-            match ClusterTask::try_from(task) {
-                Ok(task) => tasks.push(task),
-                Err(row) => tracing::debug!(task = row.label, "task dropped: the link is closed"),
-            }
-        }
-        tasks
+        left.iter().filter_map(|body| read_task(body).task.ok()).collect()
     }
 
     /// Closes all links to a peer that was removed from the cluster, and never connects to it again.
@@ -369,7 +359,7 @@ impl Links {
     }
 
     /// The numbers of sent and executed tasks by kind.
-    pub fn all_counts(&self) -> Vec<LabelledCount> {
+    pub fn counts(&self) -> Vec<TaskCount> {
         self.runner.counts.all().collect()
     }
 
@@ -441,7 +431,7 @@ impl Links {
     /// # Errors
     /// [`LinkError::NotMember`], [`LinkError::Full`], [`LinkError::TooLarge`] and [`LinkError::Wire`]: the task will
     /// not be executed.
-    pub fn send(&self, node: NodeId, task: impl Into<Task>) -> Result<(), LinkError> {
+    pub fn send(&self, node: NodeId, task: impl Into<ClusterTask>) -> Result<(), LinkError> {
         let task = task.into();
         if node == self.node {
             return self.own.try_send(self.job(task, None)).map_err(|_| LinkError::Full);
@@ -454,8 +444,8 @@ impl Links {
     ///
     /// # Errors
     /// As [`Links::send`]; [`LinkError::NotMember`] for this node's own ID.
-    pub fn send_to_peer(&self, node: NodeId, task: &Task) -> Result<(), LinkError> {
-        self.line(node, Lane::Tasks)?.post(task.row().since, self.body(task.row(), task.encode())?)
+    pub fn send_to_peer(&self, node: NodeId, task: &ClusterTask) -> Result<(), LinkError> {
+        self.line(node, Lane::Tasks)?.post(task.row().since, self.body(task)?)
     }
 
     /// Executes `task` on `node`, which may be this one, and waits up to `deadline` for its reply.
@@ -473,13 +463,18 @@ impl Links {
         T::reply(reply).ok_or_else(wrong_reply)
     }
 
-    async fn request_task(&self, node: NodeId, task: Task, deadline: Duration) -> Result<Reply, LinkError> {
+    async fn request_task(
+        &self,
+        node: NodeId,
+        task: ClusterTask,
+        deadline: Duration,
+    ) -> Result<Reply, LinkError> {
         if node == self.node {
             return self.ask_self(task, deadline).await;
         }
 
         let line = self.line(node, Lane::Tasks)?;
-        let body = self.body(task.row(), task.encode())?;
+        let body = self.body(&task)?;
         let reply = line.request(task.row().since, body, deadline).await?;
         read_task_reply(task.row(), &reply)
     }
@@ -506,12 +501,12 @@ impl Links {
     pub fn request_then(
         &self,
         node: NodeId,
-        task: &Task,
+        task: &ClusterTask,
         done: impl FnOnce(Result<Reply, LinkError>) + Send + 'static,
     ) -> Result<(), LinkError> {
         let kind = task.row();
         let line = self.line(node, Lane::Tasks)?;
-        let body = self.body(kind, task.encode())?;
+        let body = self.body(task)?;
         let callback =
             Callback::new(move |reply| done(reply.and_then(|reply| read_task_reply(kind, &reply))));
         line.request_then(kind.since, body, callback)
@@ -538,18 +533,18 @@ impl Links {
     }
 
     /// Counts a task as sent, and returns the body of its frame.
-    fn body(&self, kind: TaskRow, task: Result<Bytes, WireError>) -> Result<Bytes, LinkError> {
-        self.runner.counts.sent(kind);
-        Ok(task_body(self.incarnation(), self.applied.load(Ordering::SeqCst), &task?))
+    fn body(&self, task: &ClusterTask) -> Result<Bytes, LinkError> {
+        self.runner.counts.sent(task.row());
+        Ok(task_body(self.incarnation(), self.applied.load(Ordering::SeqCst), &task.encode()?))
     }
 
-    fn job(&self, task: Task, waiter: Option<oneshot::Sender<Result<Reply, TaskRefusal>>>) -> Job {
+    fn job(&self, task: ClusterTask, waiter: Option<oneshot::Sender<Result<Reply, TaskRefusal>>>) -> Job {
         let applied = self.applied.load(Ordering::SeqCst);
         let source = TaskSource { node: self.node, incarnation: self.incarnation(), applied };
         Job { source, task: Ok(task), done: Done::Local(waiter) }
     }
 
-    async fn ask_self(&self, task: Task, deadline: Duration) -> Result<Reply, LinkError> {
+    async fn ask_self(&self, task: ClusterTask, deadline: Duration) -> Result<Reply, LinkError> {
         let run = task.row().run;
         let (waiter, reply) = oneshot::channel();
         let job = self.job(task, Some(waiter));

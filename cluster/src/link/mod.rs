@@ -48,7 +48,6 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
-pub use counts::LabelledCount;
 pub use counts::TaskCount;
 pub use error::{ConnectError, DiscoveryError, LinkError};
 pub use links::Links;

@@ -13,7 +13,7 @@ use crate::link::LaneRuntimes;
 use crate::link::counts::Counts;
 use crate::link::server::Sender;
 use crate::supervisor::Supervisor;
-use crate::task::{Reply, Run, Task, TaskRow};
+use crate::task::{ClusterTask, Reply, TaskRow};
 
 /// Maximum number of tasks of one node that wait to be executed in order. Beyond it, reading from its connection
 /// pauses.
@@ -45,7 +45,7 @@ pub(crate) enum Done {
 /// A task to be executed.
 pub(crate) struct Job {
     pub(crate) source: TaskSource,
-    pub(crate) task: Result<Task, TaskRefusal>,
+    pub(crate) task: Result<ClusterTask, TaskRefusal>,
     pub(crate) done: Done,
 }
 
@@ -89,7 +89,7 @@ impl Runner {
             Err(refusal) => return done.with(Err(refusal)),
         };
         let kind = task.row();
-        let execute = async { self.executor.dispatch(source, task, Run::Aside).await?.finish().await };
+        let execute = async { self.executor.execute(source, task).await?.finish().await };
         let result = self.within(kind, execute).await;
         self.ended(kind, done, result);
     }
@@ -102,7 +102,7 @@ impl Runner {
             Err(refusal) => return done.with(Err(refusal)),
         };
         let kind = task.row();
-        let begin = async { self.executor.dispatch(source, task, Run::InOrder).await };
+        let begin = async { self.executor.execute(source, task).await };
         match self.within(kind, begin).await {
             Ok(Begun::Done(reply)) => self.ended(kind, done, Ok(reply)),
             Ok(Begun::Later(rest)) => {

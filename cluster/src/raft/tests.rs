@@ -26,7 +26,7 @@ use super::{
 };
 use crate::disk::tests::TestDisk;
 use crate::disk::{Gate, SpaceLevel};
-use crate::executor::{LaneService, TaskExecutor, TaskRefusal, TaskSource};
+use crate::executor::{Begun, LaneService, TaskExecutor, TaskRefusal, TaskSource};
 use crate::link::frame::Lane;
 use crate::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
 use crate::link::{LinkLimits, LinkTimes, LinkTls, Links};
@@ -34,7 +34,7 @@ use crate::node_id::{Incarnation, NodeId};
 use crate::routes::command::NodeUp;
 use crate::routes::{RouteBatch, RouteReply, Routes};
 use crate::store_log::{Replica, RowProgress, RowReader, RowWriter, Seal};
-use crate::task::{ClusterTask, TaskReply};
+use crate::task::ClusterTask;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -151,7 +151,7 @@ struct Nothing;
 
 #[async_trait]
 impl TaskExecutor for Nothing {
-    async fn execute(&self, _: TaskSource, _: ClusterTask) -> Result<TaskReply, TaskRefusal> {
+    async fn execute(&self, _: TaskSource, _: ClusterTask) -> Result<Begun, TaskRefusal> {
         Err(TaskRefusal::Suspended)
     }
 }

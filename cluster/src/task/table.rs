@@ -1,6 +1,6 @@
 //! PURE: the macro that turns a table of tasks into types and their encoding.
 
-use super::{Reply, Task};
+use super::{ClusterTask, Reply};
 
 /// How the receiving node executes a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,7 +14,6 @@ pub enum Run {
 
 /// The properties of a kind of task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TaskRow {
     /// The number in the encoding.
     pub tag: u16,
@@ -26,8 +25,8 @@ pub struct TaskRow {
     pub label: &'static str,
 }
 
-/// Something that can be sent as a task: the struct of a row, or a [`Task`].
-pub trait Request: Into<Task> + 'static {
+/// Something that can be sent as a task: the struct of a row, or a [`ClusterTask`].
+pub trait Request: Into<ClusterTask> + 'static {
     /// The type of its reply.
     type Reply;
 
@@ -35,7 +34,7 @@ pub trait Request: Into<Task> + 'static {
     fn reply(reply: Reply) -> Option<Self::Reply>;
 }
 
-impl Request for Task {
+impl Request for ClusterTask {
     type Reply = Reply;
 
     fn reply(reply: Reply) -> Option<Reply> {
@@ -43,54 +42,11 @@ impl Request for Task {
     }
 }
 
-/// The example in a row: a task and its reply, each with its encoding in hexadecimal.
-#[cfg(test)]
-pub(super) struct Example {
-    pub(super) task: Task,
-    pub(super) task_bytes: &'static str,
-    pub(super) reply: Reply,
-    pub(super) reply_bytes: &'static str,
-}
-
-/// Defines a struct for each row, and the enums [`Task`] and [`Reply`]. The rows before `added:` also make up the enums of
-/// `compat.rs`. The later ones are hidden from other programs.
+/// Defines a struct for each row, and the enums [`ClusterTask`] and [`Reply`].
 macro_rules! task_table {
-    (
-        $(
-            $(#[$doc:meta])*
-            $tag:literal $name:ident $fields:tt -> $reply:ty, since $since:tt, $run:ident;
-        )*
-        added:
-        $(
-            $(#[$added_doc:meta])*
-            $added_tag:literal $added:ident $added_fields:tt -> $added_reply:ty, since $added_since:tt, $added_run:ident;
-            example { $($example:tt)* } => $task_bytes:literal, $example_reply:expr => $reply_bytes:literal;
-        )*
-    ) => {
-        table::task_types! {
-            $($(#[$doc])* $tag $name $fields -> $reply, $since, $run;)*
-            $($(#[$added_doc])* $added_tag $added $added_fields -> $added_reply, $added_since, $added_run;)*
-        }
-
-        compat::released_enums! { $($(#[$doc])* $tag $name -> $reply;)* }
-
-        #[cfg(test)]
-        fn examples() -> Vec<table::Example> {
-            vec![$(table::Example {
-                task: Task::$added($added { $($example)* }),
-                task_bytes: $task_bytes,
-                reply: Reply::$added($example_reply),
-                reply_bytes: $reply_bytes,
-            },)*]
-        }
-    };
-}
-
-/// Defines the types for all rows.
-macro_rules! task_types {
     ($(
         $(#[$doc:meta])*
-        $tag:literal $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* } -> $reply:ty, $since:tt, $run:ident;
+        $tag:literal $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* } -> $reply:ty, since $since:tt, $run:ident;
     )*) => {
         $(
             $(#[$doc])*
@@ -100,7 +56,8 @@ macro_rules! task_types {
             }
 
             impl $name {
-                const ROW: TaskRow = TaskRow {
+                /// The properties of this kind of task.
+                pub const ROW: TaskRow = TaskRow {
                     tag: $tag,
                     since: $crate::feature::first_version!($since),
                     run: Run::$run,
@@ -108,9 +65,9 @@ macro_rules! task_types {
                 };
             }
 
-            impl From<$name> for Task {
+            impl From<$name> for ClusterTask {
                 fn from(task: $name) -> Self {
-                    Task::$name(task)
+                    ClusterTask::$name(task)
                 }
             }
 
@@ -128,11 +85,11 @@ macro_rules! task_types {
 
         /// A task for another node.
         #[derive(Debug, Clone, PartialEq, Eq)]
-        pub enum Task {
+        pub enum ClusterTask {
             $($(#[$doc])* $name($name),)*
         }
 
-        impl Task {
+        impl ClusterTask {
             /// The rows of the table, in its order.
             pub(crate) const ROWS: &[TaskRow] = &[$($name::ROW,)*];
         }
@@ -143,7 +100,7 @@ macro_rules! task_types {
             $(#[doc = concat!("Of [`", stringify!($name), "`].")] $name($reply),)*
         }
 
-        table::encoding!(Task: $($tag $name)*);
+        table::encoding!(ClusterTask: $($tag $name)*);
         table::encoding!(Reply: $($tag $name)*);
     };
 }
@@ -181,4 +138,4 @@ macro_rules! encoding {
     };
 }
 
-pub(super) use {encoding, task_table, task_types};
+pub(super) use {encoding, task_table};

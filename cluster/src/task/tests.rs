@@ -1,11 +1,12 @@
 //! Tests of the encoding of tasks and replies.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
+use althing_proto::stream::Framing;
 use althing_proto::time::Timestamp;
 
 use super::*;
-use crate::feature::is_added;
 use crate::wire::WireError;
 
 fn tasks() -> Vec<(&'static str, ClusterTask)> {
@@ -141,10 +142,27 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
         ("006f0707", CheckAnnouncement { owner, first_bind: owner }.into()),
         ("0065043c612f3e", PublishRoomEvents { events: xml() }.into()),
         ("0029056a40642f720702043c612f3e", GiveStream { jid: jid(), owner, sent: 2, session: xml() }.into()),
+        ("00c80107", CheckReception { sessions: vec![BindIndex(7)] }.into()),
+        ("00c901610162", ReportTrialLogin { id: "a".into(), report: "b".into() }.into()),
+        ("00dc01056a40642f72", WakeDevices { sessions: vec![FullJid::new("j@d/r").unwrap()] }.into()),
+        ("00dd0161", ExpireMessages { share: "a".into() }.into()),
+        ("00de0161", ResumeOutboxes { share: "a".into() }.into()),
+        ("03840161", RecallRecords { query: "a".into() }.into()),
+        ("0385036a4064", ForgetRecords { account: BareJid::new("j@d").unwrap() }.into()),
+        ("00f0", ReadRelease {}.into()),
+        ("00f1010161", ReloadTables { names: vec!["a".into()] }.into()),
+        ("039807", ReadBusiest { since_s: 7 }.into()),
+        ("03b6", ReportLoad {}.into()),
+        ("03ac", ReadObjectives {}.into()),
+        (
+            "038e07036a40640500",
+            StartWatching { id: 7, target: "j@d".into(), duration: Duration::from_secs(5) }.into(),
+        ),
+        ("038f0703", ReadWatchLines { id: 7, from: 3 }.into()),
     ]
 }
 
-fn replies() -> Vec<(&'static str, TaskReply)> {
+fn replies() -> Vec<(&'static str, Reply)> {
     let info = SessionInfo {
         owner: BindIndex(7),
         since: Timestamp::from_millis(5),
@@ -162,107 +180,156 @@ fn replies() -> Vec<(&'static str, TaskReply)> {
     };
     let numbers = NodeNumbers { started: Timestamp::from_millis(5), sessions: 6, applied: 7 };
     vec![
-        ("000100", TaskReply::DeliverStanza(SessionFound::Done)),
-        ("00010109", TaskReply::DeliverStanza(SessionFound::NoSession { applied: 9 })),
-        ("000102", TaskReply::DeliverStanza(SessionFound::Slowly)),
-        ("000103", TaskReply::DeliverStanza(SessionFound::Congested)),
-        ("000203", TaskReply::FanOutPresence(3)),
-        ("000303", TaskReply::BroadcastLocal(3)),
-        ("000400", TaskReply::ReplaceSession(SessionFound::Done)),
-        ("000500", TaskReply::DescribeSession(None)),
-        ("000501070501ff01016102", TaskReply::DescribeSession(Some(info))),
-        ("000603", TaskReply::PushRosterItem(3)),
-        ("0007000178", TaskReply::TakeStream(StreamTaken::Taken(Bytes::from_static(b"x")))),
-        ("000701", TaskReply::TakeStream(StreamTaken::Unknown)),
-        ("000702", TaskReply::TakeStream(StreamTaken::Unavailable)),
-        ("0007030504", TaskReply::TakeStream(StreamTaken::TooHigh { handled: 5, sent: 4 })),
-        ("0009050607", TaskReply::NodeStats(numbers)),
-        ("000b0178", TaskReply::ReadStore(Bytes::from_static(b"x"))),
-        ("000c0178", TaskReply::WriteStore(Bytes::from_static(b"x"))),
-        ("000d03", TaskReply::ProbeAccount(3)),
-        ("000e03", TaskReply::DeliverToAccount(3)),
-        ("000f03", TaskReply::ProbeSessions(3)),
-        ("001003", TaskReply::ShowPresence(3)),
-        ("001403", TaskReply::ShowAvatar(3)),
-        ("001503", TaskReply::EndAccount(3)),
-        ("001800", TaskReply::EndSession(SessionFound::Done)),
+        ("000100", Reply::DeliverStanza(SessionFound::Done)),
+        ("00010109", Reply::DeliverStanza(SessionFound::NoSession { applied: 9 })),
+        ("000102", Reply::DeliverStanza(SessionFound::Slowly)),
+        ("000103", Reply::DeliverStanza(SessionFound::Congested)),
+        ("000203", Reply::FanOutPresence(3)),
+        ("000303", Reply::BroadcastLocal(3)),
+        ("000400", Reply::ReplaceSession(SessionFound::Done)),
+        ("000500", Reply::DescribeSession(None)),
+        ("000501070501ff01016102", Reply::DescribeSession(Some(info))),
+        ("000603", Reply::PushRosterItem(3)),
+        ("0007000178", Reply::TakeStream(StreamTaken::Taken(Bytes::from_static(b"x")))),
+        ("000701", Reply::TakeStream(StreamTaken::Unknown)),
+        ("000702", Reply::TakeStream(StreamTaken::Unavailable)),
+        ("0007030504", Reply::TakeStream(StreamTaken::TooHigh { handled: 5, sent: 4 })),
+        ("0009050607", Reply::NodeStats(numbers)),
+        ("000b0178", Reply::ReadStore(Bytes::from_static(b"x"))),
+        ("000c0178", Reply::WriteStore(Bytes::from_static(b"x"))),
+        ("000d03", Reply::ProbeAccount(3)),
+        ("000e03", Reply::DeliverToAccount(3)),
+        ("000f03", Reply::ProbeSessions(3)),
+        ("001003", Reply::ShowPresence(3)),
+        ("001403", Reply::ShowAvatar(3)),
+        ("001503", Reply::EndAccount(3)),
+        ("001800", Reply::EndSession(SessionFound::Done)),
         (
             "00190101610162fb2c01",
-            TaskReply::NodeFigures(vec![NodeFigure { name: "a".into(), units: "b".into(), value: 300 }]),
+            Reply::NodeFigures(vec![NodeFigure { name: "a".into(), units: "b".into(), value: 300 }]),
         ),
-        ("001e03", TaskReply::PushPrivacyChange(3)),
-        ("002803", TaskReply::DrainInbox(3)),
-        ("00bb03", TaskReply::ReadGroups(3)),
-        ("003603", TaskReply::ReadPreferences(3)),
-        ("001f03", TaskReply::CountShown(3)),
-        ("003003", TaskReply::CountFetching(3)),
-        ("003e0107", TaskReply::FindUsed(vec![BindIndex(7)])),
-        ("0046010705010161000100", TaskReply::DescribeSessions(vec![details])),
-        ("004700", TaskReply::EndSessionWithReason(SessionFound::Done)),
-        ("004802", TaskReply::NotifyMessage(SessionFound::Slowly)),
-        ("002300", TaskReply::DeliverCopy(SessionFound::Done)),
-        ("002901", TaskReply::GiveStream(true)),
-        ("005a00", TaskReply::ReadUpload(None)),
-        ("005a010178", TaskReply::ReadUpload(Some(Bytes::from_static(b"x")))),
+        ("001e03", Reply::PushPrivacyChange(3)),
+        ("002803", Reply::DrainInbox(3)),
+        ("00bb03", Reply::ReadGroups(3)),
+        ("003603", Reply::ReadPreferences(3)),
+        ("001f03", Reply::CountShown(3)),
+        ("003003", Reply::CountFetching(3)),
+        ("003e0107", Reply::FindUsed(vec![BindIndex(7)])),
+        ("0046010705010161000100", Reply::DescribeSessions(vec![details])),
+        ("004700", Reply::EndSessionWithReason(SessionFound::Done)),
+        ("004802", Reply::NotifyMessage(SessionFound::Slowly)),
+        ("002300", Reply::DeliverCopy(SessionFound::Done)),
+        ("002901", Reply::GiveStream(true)),
+        ("005a00", Reply::ReadUpload(None)),
+        ("005a010178", Reply::ReadUpload(Some(Bytes::from_static(b"x")))),
         (
             "005b000202020202020202020202020202020202020202020202020202020202020202",
-            TaskReply::CopyUpload(UploadCopy::Stored { digest: [2; 32] }),
+            Reply::CopyUpload(UploadCopy::Stored { digest: [2; 32] }),
         ),
-        ("005b01", TaskReply::CopyUpload(UploadCopy::Pending)),
-        ("005b02", TaskReply::CopyUpload(UploadCopy::NoRoom)),
-        ("005b030178", TaskReply::CopyUpload(UploadCopy::Failed("x".to_owned()))),
-        ("005c02000101", TaskReply::FindUploads(UploadsFound { has: vec![false, true], is_replica: true })),
-        ("005d000178", TaskReply::BeginBackup(Ok("x".to_owned()))),
-        ("005e00010178", TaskReply::ReadBackup(Ok(Some(Bytes::from_static(b"x"))))),
-        ("005e010178", TaskReply::ReadBackup(Err("x".to_owned()))),
-        ("009b00", TaskReply::ActivateBytestream(Activation::Activated)),
-        ("009b01", TaskReply::ActivateBytestream(Activation::Unknown)),
-        ("009b02", TaskReply::ActivateBytestream(Activation::OneParty)),
-        ("009b03", TaskReply::ActivateBytestream(Activation::TooMany)),
-        ("005f", TaskReply::EndBackup(())),
-        ("00640101070178", TaskReply::AskRoom(Some(vec![(7, "x".to_owned())]))),
-        ("006601", TaskReply::SendToServer(true)),
-        ("0067043c612f3e", TaskReply::ListServerLinks(Bytes::from_static(b"<a/>"))),
-        ("03ca", TaskReply::DeleteUpload(())),
-        ("03cb010161010203", TaskReply::CountServerTraffic(vec![("a".to_owned(), [1, 2, 3])])),
-        ("03cc1e", TaskReply::ReadUploadExpiry(30)),
-        ("006a", TaskReply::FlushServerStreams(())),
-        ("006e", TaskReply::ReportReachability(())),
-        ("00870007", TaskReply::ReloadBans(Ok(7))),
-        ("00a5", TaskReply::ReloadWebhooks(())),
-        ("00d700", TaskReply::EndKeySessions(Ok(()))),
-        ("00bf00", TaskReply::ReloadDomains(Ok(()))),
-        ("010e00", TaskReply::ReloadPlugins(Ok(()))),
-        ("010f0161", TaskReply::DescribePlugins(Bytes::from_static(b"a"))),
-        ("00b60161", TaskReply::ReadUsage(Bytes::from_static(b"a"))),
-        ("00b40161", TaskReply::ReadHistory(Bytes::from_static(b"a"))),
-        ("00fa0161", TaskReply::ExchangeHealth(Bytes::from_static(b"a"))),
-        ("00b50000", TaskReply::DrainFor(Ok(None))),
-        ("008c01070101010101010101", TaskReply::FindDeviceSessions(vec![(BindIndex(7), DeviceId([1; 8]))])),
-        ("00d801", TaskReply::EndTokenSession(true)),
-        ("008d00", TaskReply::EndRevokedSession(SessionFound::Done)),
-        ("0091", TaskReply::ForwardBoshRequest(())),
-        ("0092", TaskReply::AnswerBoshRequest(())),
-        ("00e60102", TaskReply::AttachStream(Some(2))),
-        ("00e701", TaskReply::RelayBytes(true)),
-        ("00e8", TaskReply::ConfirmRelay(())),
+        ("005b01", Reply::CopyUpload(UploadCopy::Pending)),
+        ("005b02", Reply::CopyUpload(UploadCopy::NoRoom)),
+        ("005b030178", Reply::CopyUpload(UploadCopy::Failed("x".to_owned()))),
+        ("005c02000101", Reply::FindUploads(UploadsFound { has: vec![false, true], is_replica: true })),
+        ("005d000178", Reply::BeginBackup(Ok("x".to_owned()))),
+        ("005e00010178", Reply::ReadBackup(Ok(Some(Bytes::from_static(b"x"))))),
+        ("005e010178", Reply::ReadBackup(Err("x".to_owned()))),
+        ("009b00", Reply::ActivateBytestream(Activation::Activated)),
+        ("009b01", Reply::ActivateBytestream(Activation::Unknown)),
+        ("009b02", Reply::ActivateBytestream(Activation::OneParty)),
+        ("009b03", Reply::ActivateBytestream(Activation::TooMany)),
+        ("005f", Reply::EndBackup(())),
+        ("00640101070178", Reply::AskRoom(Some(vec![(7, "x".to_owned())]))),
+        ("006601", Reply::SendToServer(true)),
+        ("0067043c612f3e", Reply::ListServerLinks(Bytes::from_static(b"<a/>"))),
+        ("03ca", Reply::DeleteUpload(())),
+        ("03cb010161010203", Reply::CountServerTraffic(vec![("a".to_owned(), [1, 2, 3])])),
+        ("03cc1e", Reply::ReadUploadExpiry(30)),
+        ("006a", Reply::FlushServerStreams(())),
+        ("006e", Reply::ReportReachability(())),
+        ("00870007", Reply::ReloadBans(Ok(7))),
+        ("00a5", Reply::ReloadWebhooks(())),
+        ("00d700", Reply::EndKeySessions(Ok(()))),
+        ("00bf00", Reply::ReloadDomains(Ok(()))),
+        ("010e00", Reply::ReloadPlugins(Ok(()))),
+        ("010f0161", Reply::DescribePlugins(Bytes::from_static(b"a"))),
+        ("00b60161", Reply::ReadUsage(Bytes::from_static(b"a"))),
+        ("00b40161", Reply::ReadHistory(Bytes::from_static(b"a"))),
+        ("00fa0161", Reply::ExchangeHealth(Bytes::from_static(b"a"))),
+        ("00b50000", Reply::DrainFor(Ok(None))),
+        ("008c01070101010101010101", Reply::FindDeviceSessions(vec![(BindIndex(7), DeviceId([1; 8]))])),
+        ("00d801", Reply::EndTokenSession(true)),
+        ("008d00", Reply::EndRevokedSession(SessionFound::Done)),
+        ("0091", Reply::ForwardBoshRequest(())),
+        ("0092", Reply::AnswerBoshRequest(())),
+        ("00e60102", Reply::AttachStream(Some(2))),
+        ("00e701", Reply::RelayBytes(true)),
+        ("00e8", Reply::ConfirmRelay(())),
         (
             "010407080109",
-            TaskReply::ReadClock(ClockReading {
+            Reply::ReadClock(ClockReading {
                 system: Timestamp::from_millis(7),
                 now: Timestamp::from_millis(8),
                 expiry: Some(Timestamp::from_millis(9)),
             }),
         ),
-        ("00ea01", TaskReply::CanTakeSleepers(true)),
-        ("00e9", TaskReply::EndRelay(())),
-        ("0093", TaskReply::AbandonBoshRequest(())),
-        ("00940107", TaskReply::FindBoshSessions(vec![BindIndex(7)])),
-        ("009501070278610173", TaskReply::DescribePresences(vec![(BindIndex(7), "xa".into(), "s".into())])),
-        ("0070010702", TaskReply::CountReceivedMessages(vec![(BindIndex(7), 2)])),
-        ("006f", TaskReply::CheckAnnouncement(())),
-        ("0065", TaskReply::PublishRoomEvents(())),
-        ("0008", TaskReply::AnswerIq(())),
+        ("00ea01", Reply::CanTakeSleepers(true)),
+        ("00e9", Reply::EndRelay(())),
+        ("0093", Reply::AbandonBoshRequest(())),
+        ("00940107", Reply::FindBoshSessions(vec![BindIndex(7)])),
+        ("009501070278610173", Reply::DescribePresences(vec![(BindIndex(7), "xa".into(), "s".into())])),
+        ("0070010702", Reply::CountReceivedMessages(vec![(BindIndex(7), 2)])),
+        ("006f", Reply::CheckAnnouncement(())),
+        ("0065", Reply::PublishRoomEvents(())),
+        ("0008", Reply::AnswerIq(())),
+        (
+            "00c801010105000000",
+            Reply::CheckReception(vec![Reception {
+                state: DeviceState::Silent,
+                unconfirmed: Some(Duration::from_secs(5)),
+                quiet: None,
+                idle: None,
+            }]),
+        ),
+        ("00c901", Reply::ReportTrialLogin(true)),
+        ("00dc", Reply::WakeDevices(())),
+        ("00dd0162", Reply::ExpireMessages("b".into())),
+        ("00de", Reply::ResumeOutboxes(())),
+        ("03840162", Reply::RecallRecords("b".into())),
+        ("0385", Reply::ForgetRecords(())),
+        ("00f00161", Reply::ReadRelease("a".into())),
+        ("00f100", Reply::ReloadTables(Ok(()))),
+        ("03980161", Reply::ReadBusiest("a".into())),
+        (
+            "03b601020304050301",
+            Reply::ReportLoad(NodeLoad {
+                used: 1,
+                idle: 2,
+                sleeping: 3,
+                rooms: 4,
+                work: 5,
+                balancing: Balancing::Blocked(BalanceObstacle::ClientsDoNotResume),
+            }),
+        ),
+        ("03ac0161", Reply::ReadObjectives("a".into())),
+        ("038e00", Reply::StartWatching(Ok(()))),
+        (
+            "038f01036a406405000300010102007f0000010000010161",
+            Reply::ReadWatchLines(Some(WatchBatch {
+                target: "j@d".into(),
+                time_left: Duration::from_secs(5),
+                first: 3,
+                has_more: false,
+                lines: vec![WatchLine {
+                    time_ms: 1,
+                    connection: 2,
+                    address: [127, 0, 0, 1].into(),
+                    framing: Framing::Tcp,
+                    jid: None,
+                    direction: WatchDirection::Out,
+                    text: "a".into(),
+                }],
+            })),
+        ),
     ]
 }
 
@@ -275,59 +342,30 @@ fn hex(bytes: &[u8]) -> String {
 fn golden_bytes() {
     for (golden, task) in tasks() {
         let bytes = task.encode().unwrap();
-        assert_eq!(hex(&bytes), golden, "{}", task.kind().label());
+        assert_eq!(hex(&bytes), golden, "{}", task.row().label);
         assert_eq!(ClusterTask::decode(&bytes).as_ref(), Ok(&task));
-
-        let live = Task::from(task.clone());
-        assert_eq!(Task::decode(&bytes).as_ref(), Ok(&live));
-        assert_eq!(live.encode(), Ok(bytes));
-        assert_eq!(live.try_into(), Ok(task));
     }
 
     for (golden, reply) in replies() {
         let bytes = reply.encode().unwrap();
-        assert_eq!(hex(&bytes), golden, "{}", reply.kind().label());
-        assert_eq!(TaskReply::decode(&bytes).as_ref(), Ok(&reply));
-
-        let live = Reply::from(reply.clone());
-        assert_eq!(Reply::decode(&bytes).as_ref(), Ok(&live));
-        assert_eq!(live.encode(), Ok(bytes));
-        assert_eq!(live.try_into(), Ok(reply));
-    }
-}
-
-#[test]
-fn the_example_of_each_added_row_keeps_its_encoding() {
-    for example in examples() {
-        let row = example.task.row();
-        assert!(is_added(row.since), "{}", row.label);
-
-        let task = example.task.encode().unwrap();
-        assert_eq!(hex(&task), example.task_bytes, "{}", row.label);
-        assert_eq!(Task::decode(&task), Ok(example.task));
-        assert_eq!(ClusterTask::decode(&task), Err(WireError::UnknownKind(row.tag)));
-        assert!(Task::decode(&task[..task.len() - 1]).is_err());
-
-        let reply = example.reply.encode().unwrap();
-        assert_eq!(hex(&reply), example.reply_bytes, "the reply to {}", row.label);
-        assert_eq!(Reply::decode(&reply), Ok(example.reply));
+        assert_eq!(hex(&bytes), golden, "{}", reply.row().label);
+        assert_eq!(Reply::decode(&bytes).as_ref(), Ok(&reply));
     }
 }
 
 #[test]
 fn every_kind_has_golden_bytes_and_a_number_of_its_own() {
-    let all: HashSet<TaskKind> = TaskKind::ALL.iter().copied().collect();
-    assert_eq!(tasks().iter().map(|(_, task)| task.kind()).collect::<HashSet<_>>(), all);
-    assert_eq!(replies().iter().map(|(_, reply)| reply.kind()).collect::<HashSet<_>>(), all);
-    let numbers: HashSet<u16> = Task::ROWS.iter().map(|row| row.tag).collect();
-    assert_eq!(numbers.len(), Task::ROWS.len());
+    let all: HashSet<&str> = ClusterTask::ROWS.iter().map(|row| row.label).collect();
+    assert_eq!(tasks().iter().map(|(_, task)| task.row().label).collect::<HashSet<_>>(), all);
+    assert_eq!(replies().iter().map(|(_, reply)| reply.row().label).collect::<HashSet<_>>(), all);
+    let numbers: HashSet<u16> = ClusterTask::ROWS.iter().map(|row| row.tag).collect();
+    assert_eq!(numbers.len(), ClusterTask::ROWS.len());
 }
 
 #[test]
 fn unknown_and_damaged_tasks_are_refused() {
     assert!(ClusterTask::decode(b"\0").is_err());
     assert_eq!(ClusterTask::decode(&[0xff, 0xff, 0]), Err(WireError::UnknownKind(0xffff)));
-    assert_eq!(Task::decode(&[0xff, 0xff, 0]), Err(WireError::UnknownKind(0xffff)));
     for (_, task) in tasks() {
         let bytes = task.encode().unwrap();
         assert!(ClusterTask::decode(&bytes[..bytes.len() - 1]).is_err());

@@ -12,7 +12,7 @@ use super::support::{Ca, Node, Setup, TIMEOUT, note};
 /// Connects to `b`, and returns the reason why that fails. `b` must not have executed anything.
 async fn refusal(a: &Node, b: &Node, peer: &Peer) -> ConnectError {
     a.links.add_peer(peer);
-    a.links.run_on(peer.node, note("x")).unwrap();
+    a.links.send(peer.node, note("x")).unwrap();
     let give_up = std::time::Instant::now() + TIMEOUT;
     loop {
         let lane = a.links.status(peer.node).into_iter().find(|lane| lane.lane == Lane::Tasks).unwrap();
@@ -122,6 +122,6 @@ async fn garbage_is_closed_and_harms_nobody() {
         let end = stream.read_to_end(&mut rest);
         let _ = tokio::time::timeout(TIMEOUT, end).await.expect("still open");
     }
-    a.links.run_on(b.id, note("x")).unwrap();
+    a.links.send(b.id, note("x")).unwrap();
     b.recorder.count(1).await;
 }

@@ -45,7 +45,7 @@ async fn links_come_up_once_the_cluster_is_known_to_both() {
     let ca = Ca::new();
     let (a, b) = (without_a_cluster(1, &ca).start().await, without_a_cluster(2, &ca).start().await);
     a.dial(&b);
-    a.links.run_on(b.id, note("x")).unwrap();
+    a.links.send(b.id, note("x")).unwrap();
     let no_cluster = Some(ConnectError::NotAccepted(Refusal::NoCluster));
     a.until(&b, |lane| lane.error == no_cluster).await;
     a.links.set_cluster(ClusterId(7));

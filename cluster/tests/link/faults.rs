@@ -48,7 +48,7 @@ async fn a_silent_peer_is_noticed_by_its_missing_heartbeats() {
     let called = a.links.call(b.id, Lane::Routes, "x".into(), TIMEOUT).await;
     assert_eq!(called, Err(LinkError::NotConnected));
 
-    a.links.run_on(b.id, note("kept")).unwrap();
+    a.links.send(b.id, note("kept")).unwrap();
     proxy.freeze(false, false);
     b.recorder.count(1).await;
     assert_eq!(b.recorder.texts(), ["kept"]);
@@ -64,7 +64,7 @@ async fn a_long_task_gets_heartbeats_on_its_lane_while_an_idle_lane_stays_quiet(
     }
     let writes = |lane: Lane| b.links.traffic().iter().find(|sent| sent.lane == lane).unwrap().writes;
     let [tasks, store, snapshot] = [Lane::Tasks, Lane::Store, Lane::Snapshot].map(writes);
-    a.links.run_on(b.id, note("wait")).unwrap();
+    a.links.send(b.id, note("wait")).unwrap();
     let beats =
         until("heartbeats", async || writes(Lane::Tasks) >= tasks + 8 && writes(Lane::Store) >= store + 8);
     tokio::select! {
@@ -82,12 +82,12 @@ async fn c9_a_peer_that_runs_nothing_takes_bounded_memory_and_then_refuses() {
     setup.limits.tasks = limits;
     let (a, b) = (setup.start().await, Node::start(2, &ca).await);
     a.dial(&b);
-    a.links.run_on(b.id, note("wait")).unwrap();
+    a.links.send(b.id, note("wait")).unwrap();
     b.recorder.count(1).await;
     let body = "x".repeat(4000);
     let mut taken = 0;
     loop {
-        match a.links.run_on(b.id, note(format!("{taken} {body}"))) {
+        match a.links.send(b.id, note(format!("{taken} {body}"))) {
             Ok(()) => taken += 1,
             Err(error) => {
                 assert_eq!(error, LinkError::Full);
@@ -98,11 +98,11 @@ async fn c9_a_peer_that_runs_nothing_takes_bounded_memory_and_then_refuses() {
         assert!(lane.waiting <= limits.entries && lane.waiting_bytes <= limits.bytes);
     }
     assert!(taken > 200, "refused after {taken}");
-    let asked = a.links.ask(b.id, note(body.clone()), TIMEOUT).await;
+    let asked = a.links.request(b.id, note(body.clone()), TIMEOUT).await;
     assert_eq!(asked, Err(LinkError::Full));
     b.recorder.open_gate();
     a.until(&b, |lane| lane.waiting == 0).await;
-    a.links.run_on(b.id, note("after")).unwrap();
+    a.links.send(b.id, note("after")).unwrap();
     b.recorder.count(taken + 2).await;
     let ran = b.recorder.texts();
     let first = |text: &String| text.split(' ').next().unwrap().to_owned();
@@ -117,9 +117,9 @@ async fn a_peer_that_restarts_gets_what_its_last_process_did_not_run() {
     let (a, b) = (Node::start(1, &ca).await, Node::start(2, &ca).await);
     let peer = b.at(b.address);
     a.links.add_peer(&peer);
-    a.links.run_on(b.id, note("wait")).unwrap();
+    a.links.send(b.id, note("wait")).unwrap();
     b.recorder.count(1).await;
-    a.links.run_on(b.id, note("later")).unwrap();
+    a.links.send(b.id, note("later")).unwrap();
     let address = b.address;
     drop(b);
     let b = Setup::new(2, &ca).start_at(address).await;
@@ -141,9 +141,9 @@ async fn who_has_asked_a_process_that_is_gone_is_told_and_its_successor_is_not_a
         setup.hello.incarnation = Incarnation(2);
         setup.start_at(address).await
     };
-    let (asked, b) = tokio::join!(a.links.ask(id, note("wait"), TIMEOUT), restarted);
+    let (asked, b) = tokio::join!(a.links.request(id, note("wait"), TIMEOUT), restarted);
     assert_eq!(asked, Err(LinkError::Refused(TaskRefusal::ReplyLost)));
-    assert!(a.links.ask(id, note("next"), TIMEOUT).await.is_ok());
+    assert!(a.links.request(id, note("next"), TIMEOUT).await.is_ok());
     assert_eq!(b.recorder.texts(), ["next"]);
 }
 
@@ -169,7 +169,7 @@ async fn a_process_that_is_gone_is_known_to_be_dead_and_one_that_fell_silent_is_
         a.until_lane(&b, lane, |lane| lane.ended == Some(ConnectError::Silent)).await;
     }
     drop(proxy);
-    a.links.run_on(c.id, note("x")).unwrap();
+    a.links.send(c.id, note("x")).unwrap();
     drop(c);
     for (id, peer) in [(b.id, &silent), (gone.node, &gone)] {
         until("refused attempts", async || a.links.status(id).iter().all(refused)).await;

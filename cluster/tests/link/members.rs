@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use althing_cluster::executor::{LaneService, TaskExecutor, TaskRefusal, TaskSource};
+use althing_cluster::executor::{Begun, LaneService, TaskExecutor, TaskRefusal, TaskSource};
 use althing_cluster::link::Links;
 use althing_cluster::link::frame::Lane;
 use althing_cluster::link::hello::{ClusterId, Hello};
@@ -17,7 +17,7 @@ use althing_cluster::members::{
 };
 use althing_cluster::node_id::NodeId;
 use althing_cluster::raft::Member;
-use althing_cluster::task::{ClusterTask, TaskReply};
+use althing_cluster::task::ClusterTask;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -119,7 +119,7 @@ struct Idle;
 
 #[async_trait]
 impl TaskExecutor for Idle {
-    async fn execute(&self, _: TaskSource, _: ClusterTask) -> Result<TaskReply, TaskRefusal> {
+    async fn execute(&self, _: TaskSource, _: ClusterTask) -> Result<Begun, TaskRefusal> {
         Err(TaskRefusal::Suspended)
     }
 }

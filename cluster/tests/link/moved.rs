@@ -45,7 +45,7 @@ async fn a_peer_that_calls_is_reached_although_its_old_address_refuses() {
     let (a, b) = (start_without_retries(&ca).await, Node::start(2, &ca).await);
     a.links.add_peer(&b.at(outdated(&b)));
     a.until(&b, |lane| matches!(lane.error, Some(ConnectError::Io { .. }))).await;
-    a.links.run_on(b.id, note("waited")).unwrap();
+    a.links.send(b.id, note("waited")).unwrap();
     b.dial(&a);
     b.recorder.count(1).await;
     assert_eq!(b.recorder.texts(), ["waited"]);
@@ -74,7 +74,7 @@ async fn a_wrong_guess_does_no_harm() {
     let (peer, address) = (b.at(b.address), b.address);
     drop(b);
     a.links.add_peer(&peer);
-    a.links.run_on(peer.node, note("for b")).unwrap();
+    a.links.send(peer.node, note("for b")).unwrap();
     until("failed attempts", async || a.links.status(peer.node).iter().all(|lane| lane.error.is_some()))
         .await;
     let b = Setup::new(2, &ca).start_at(address).await;

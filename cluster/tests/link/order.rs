@@ -33,7 +33,7 @@ async fn c6_tasks_run_once_and_in_order_over_twenty_cuts() {
                 let (a, id) = (a.clone(), b.id);
                 let (posted, wait) = tokio::sync::oneshot::channel();
                 asked.spawn(async move {
-                    let ask = a.links.ask(id, note(number), TIMEOUT);
+                    let ask = a.links.request(id, note(number), TIMEOUT);
                     tokio::pin!(ask);
                     // The first poll puts the request into the outbox.
                     let first = futures_util::poll!(&mut ask);
@@ -46,7 +46,7 @@ async fn c6_tasks_run_once_and_in_order_over_twenty_cuts() {
                 });
                 wait.await.unwrap();
             } else {
-                a.links.run_on(b.id, note(number)).unwrap();
+                a.links.send(b.id, note(number)).unwrap();
             }
         }
         b.recorder.count(if deaf { (cut + 1) * EACH } else { cut * EACH + EACH / 2 }).await;
@@ -85,7 +85,7 @@ async fn a_reply_lost_on_the_way_is_given_again_without_a_second_run() {
         proxy.freeze(false, false);
     };
     let (in_order, aside, ()) =
-        tokio::join!(a.links.ask(b.id, note(7), TIMEOUT), a.links.ask(b.id, read("x"), TIMEOUT), cut);
+        tokio::join!(a.links.request(b.id, note(7), TIMEOUT), a.links.request(b.id, read("x"), TIMEOUT), cut);
     assert!(is_note(&in_order.unwrap(), 7));
     assert!(aside.is_ok());
     let mut ran = b.recorder.texts();
@@ -102,11 +102,11 @@ async fn what_was_posted_before_the_first_connection_comes_first() {
     proxy.freeze(true, true);
     a.links.add_peer(&b.at(proxy.address));
     for number in 0..100 {
-        a.links.run_on(b.id, note(number)).unwrap();
+        a.links.send(b.id, note(number)).unwrap();
     }
     proxy.freeze(false, false);
     for number in 100..200 {
-        a.links.run_on(b.id, note(number)).unwrap();
+        a.links.send(b.id, note(number)).unwrap();
     }
     b.recorder.count(200).await;
     assert_eq!(b.recorder.texts(), numbers(200));
@@ -117,26 +117,26 @@ async fn c7_what_a_peer_that_is_down_did_not_acknowledge_comes_back_in_order() {
     let ca = Ca::new();
     let (a, b) = (Node::start(1, &ca).await, Node::start(2, &ca).await);
     a.dial(&b);
-    a.links.run_on(b.id, note("done")).unwrap();
+    a.links.send(b.id, note("done")).unwrap();
     a.until(&b, |lane| lane.waiting == 0 && lane.version.is_some()).await;
     let tasks = [note("wait"), note("later"), note("last")];
     for task in &tasks {
-        a.links.run_on(b.id, task.clone()).unwrap();
+        a.links.send(b.id, task.clone()).unwrap();
     }
     b.recorder.count(2).await;
     let down = async {
         a.until(&b, |lane| lane.waiting == 4).await;
         a.links.peer_down(b.id)
     };
-    let (asked, left) = tokio::join!(a.links.ask(b.id, note(1), TIMEOUT), down);
+    let (asked, left) = tokio::join!(a.links.request(b.id, note(1), TIMEOUT), down);
     assert_eq!(asked, Err(LinkError::PeerDown));
     assert_eq!(left, tasks);
-    assert_eq!(a.links.run_on(b.id, note(1)), Err(LinkError::NotMember(b.id)));
+    assert_eq!(a.links.send(b.id, note(1)), Err(LinkError::NotMember(b.id)));
 
     // The process was alive. When it is a peer again, it must not take new tasks for repeated ones.
     b.recorder.open_gate();
     a.dial(&b);
-    a.links.run_on(b.id, note("new")).unwrap();
+    a.links.send(b.id, note("new")).unwrap();
     a.until(&b, |lane| lane.waiting == 0 && lane.version.is_some()).await;
     assert_eq!(b.recorder.texts().last().unwrap(), "new");
 }
@@ -155,7 +155,7 @@ async fn a_new_start_of_the_sender_begins_anew_and_an_older_one_is_refused() {
     for incarnation in [3, 4] {
         let a = start(incarnation).await;
         a.links.set_applied(70 + incarnation);
-        a.links.run_on(b.id, note("x")).unwrap();
+        a.links.send(b.id, note("x")).unwrap();
         a.until(&b, |lane| lane.version.is_some() && lane.waiting == 0).await;
     }
     let sources: Vec<(u64, u64)> =

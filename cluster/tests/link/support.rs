@@ -5,14 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use althing_cluster::executor::{LaneService, TaskExecutor, TaskRefusal, TaskSource};
+use althing_cluster::executor::{Begun, LaneService, TaskExecutor, TaskRefusal, TaskSource};
 use althing_cluster::link::frame::Lane;
 use althing_cluster::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
 use althing_cluster::link::{LaneStatus, LinkLimits, LinkTimes, LinkTls, Links, Peer};
 use althing_cluster::node_id::{Incarnation, NodeId};
-use althing_cluster::task::{
-    BroadcastLocal, ClusterTask, NodeNumbers, ReadStore, SessionFound, TaskKind, TaskReply,
-};
+use althing_cluster::task::{BroadcastLocal, ClusterTask, NodeNumbers, ReadStore, Reply, SessionFound};
 use althing_proto::time::Timestamp;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -129,27 +127,27 @@ impl Recorder {
 
 #[async_trait]
 impl TaskExecutor for Recorder {
-    async fn execute(&self, source: TaskSource, task: ClusterTask) -> Result<TaskReply, TaskRefusal> {
+    async fn execute(&self, source: TaskSource, task: ClusterTask) -> Result<Begun, TaskRefusal> {
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let number = |text: &str| text.parse().unwrap_or(0);
-        match task {
+        let reply = match task {
             ClusterTask::BroadcastLocal(task) => {
                 let text = text(&task.xml);
-                let reply = TaskReply::BroadcastLocal(number(&text));
+                let reply = Reply::BroadcastLocal(number(&text));
                 self.note(source, text).await;
-                Ok(reply)
+                reply
             }
             ClusterTask::ReadStore(task) => {
                 self.note(source, text(&task.query)).await;
-                Ok(TaskReply::ReadStore(task.query))
+                Reply::ReadStore(task.query)
             }
             ClusterTask::NodeStats(_) => {
-                let numbers = NodeNumbers { started: Timestamp::from_millis(1), sessions: 2, applied: 3 };
-                Ok(TaskReply::NodeStats(numbers))
+                Reply::NodeStats(NodeNumbers { started: Timestamp::from_millis(1), sessions: 2, applied: 3 })
             }
-            ClusterTask::ReplaceSession(_) => Ok(TaskReply::DeliverStanza(SessionFound::Done)),
-            other => Err(TaskRefusal::Failed(format!("{} is not in this test", other.kind().label()))),
-        }
+            ClusterTask::ReplaceSession(_) => Reply::DeliverStanza(SessionFound::Done),
+            other => return Err(TaskRefusal::Failed(format!("{} is not in this test", other.row().label))),
+        };
+        Ok(Begun::Done(reply))
     }
 }
 
@@ -276,8 +274,8 @@ pub(crate) fn read(text: &str) -> ClusterTask {
     ReadStore { query: text.to_owned().into() }.into()
 }
 
-pub(crate) fn is_note(reply: &TaskReply, number: u64) -> bool {
-    reply.kind() == TaskKind::BroadcastLocal && *reply == TaskReply::BroadcastLocal(number)
+pub(crate) fn is_note(reply: &Reply, number: u64) -> bool {
+    *reply == Reply::BroadcastLocal(number)
 }
 
 /// A proxy between two nodes.

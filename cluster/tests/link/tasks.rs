@@ -31,8 +31,8 @@ async fn three() -> [Node; 3] {
 async fn c7_a_node_that_is_no_member_is_a_typed_error() {
     let [a, ..] = three().await;
     let absent = NodeId::new(99);
-    assert_eq!(a.links.run_on(absent, note(1)), Err(LinkError::NotMember(absent)));
-    assert_eq!(a.links.ask(absent, note(1), TIMEOUT).await, Err(LinkError::NotMember(absent)));
+    assert_eq!(a.links.send(absent, note(1)), Err(LinkError::NotMember(absent)));
+    assert_eq!(a.links.request(absent, note(1), TIMEOUT).await, Err(LinkError::NotMember(absent)));
     assert!(a.links.status(absent).is_empty());
     assert!(a.links.peer_down(absent).is_empty());
 }
@@ -40,13 +40,16 @@ async fn c7_a_node_that_is_no_member_is_a_typed_error() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn c8_all_but_self_get_a_task_once() {
     let [a, b, c] = three().await;
-    assert_eq!(a.links.run_on_all_but_self(&note("x")), [(b.id, Ok(())), (c.id, Ok(()))]);
+    assert_eq!(a.links.peers(), [b.id, c.id]);
+    for peer in a.links.peers() {
+        a.links.send_to_peer(peer, &note("x")).unwrap();
+    }
     for other in [&b, &c] {
         a.until(other, |lane| lane.version.is_some() && lane.waiting == 0).await;
         assert_eq!(other.recorder.texts(), ["x"]);
     }
     // The node's own tasks run in order, so an earlier one would come first.
-    a.links.run_on(a.id, note("own")).unwrap();
+    a.links.send(a.id, note("own")).unwrap();
     a.recorder.count(1).await;
     assert_eq!(a.recorder.texts(), ["own"]);
 }
@@ -55,10 +58,10 @@ async fn c8_all_but_self_get_a_task_once() {
 async fn c8_a_node_that_is_not_clustered_has_nobody_else() {
     let [a, ..] = three().await;
     let links = Links::alone(NodeId::new(1), Default::default(), a.recorder.clone());
-    assert!(links.run_on_all_but_self(&note("x")).is_empty());
+    assert_eq!(links.send_to_peer(links.node(), &note("x")), Err(LinkError::NotMember(links.node())));
     assert!(links.add_peer(&a.at(a.address)).is_empty());
     assert!(links.peers().is_empty());
-    let all = links.ask_each([NodeId::new(1)], &note(5), TIMEOUT).await;
+    let all = links.request_each([NodeId::new(1)], &note(5), TIMEOUT).await;
     assert!(all.len() == 1 && is_note(all[0].1.as_ref().unwrap(), 5));
     assert_eq!(a.recorder.texts(), ["5"]);
 }
@@ -67,16 +70,16 @@ async fn c8_a_node_that_is_not_clustered_has_nobody_else() {
 async fn c9_all_are_asked_at_once_and_one_that_hangs_costs_only_its_own_reply() {
     let [a, b, c] = three().await;
     let nodes = [a.id, b.id, c.id];
-    let all = a.links.ask_each(nodes, &note(5), TIMEOUT).await;
+    let all = a.links.request_each(nodes, &note(5), TIMEOUT).await;
     assert_eq!(all.iter().map(|(node, _)| *node).collect::<Vec<_>>(), nodes);
     assert!(all.iter().all(|(_, reply)| is_note(reply.as_ref().unwrap(), 5)));
 
-    a.links.run_on(c.id, note("wait")).unwrap();
+    a.links.send(c.id, note("wait")).unwrap();
     c.recorder.count(2).await;
     // On a busy machine, the others may need more time than the first deadline.
     for deadline in (0..10).map(|doubled| SHORT * (1 << doubled)) {
         let started = std::time::Instant::now();
-        let all = a.links.ask_each(nodes, &note(6), deadline).await;
+        let all = a.links.request_each(nodes, &note(6), deadline).await;
         assert_eq!(all[2].1, Err(LinkError::Deadline));
         assert!((deadline..TIMEOUT).contains(&started.elapsed()));
         if all[0].1.is_ok() && all[1].1.is_ok() {
@@ -89,12 +92,12 @@ async fn c9_all_are_asked_at_once_and_one_that_hangs_costs_only_its_own_reply() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_runs_aside_waits_for_nothing_in_order() {
     let [a, b, _] = three().await;
-    a.links.run_on(b.id, note("wait")).unwrap();
-    assert!(a.links.ask(b.id, read("x"), TIMEOUT).await.is_ok());
-    assert!(a.links.ask(b.id, NodeStats {}.into(), TIMEOUT).await.is_ok());
-    assert_eq!(a.links.ask(b.id, note(1), SHORT).await, Err(LinkError::Deadline));
+    a.links.send(b.id, note("wait")).unwrap();
+    assert!(a.links.request(b.id, read("x"), TIMEOUT).await.is_ok());
+    assert!(a.links.request(b.id, NodeStats {}, TIMEOUT).await.is_ok());
+    assert_eq!(a.links.request(b.id, note(1), SHORT).await, Err(LinkError::Deadline));
     b.recorder.open_gate();
-    assert!(a.links.ask(b.id, note(2), TIMEOUT).await.is_ok());
+    assert!(a.links.request(b.id, note(2), TIMEOUT).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
@@ -102,7 +105,7 @@ async fn what_nobody_waits_for_any_more_is_not_run_later() {
     let ca = Ca::new();
     let (a, b) = (Node::start(1, &ca).await, Node::start(2, &ca).await);
     a.links.add_peer(&b.at(reserve_address()));
-    assert_eq!(a.links.ask(b.id, note(1), SHORT).await, Err(LinkError::Deadline));
+    assert_eq!(a.links.request(b.id, note(1), SHORT).await, Err(LinkError::Deadline));
     assert_eq!(a.lane(&b, Lane::Tasks).waiting, 0);
 }
 
@@ -114,11 +117,11 @@ async fn an_executor_that_fails_panics_or_lies_is_a_typed_error_and_ends_nothing
     for node in [b.id, a.id] {
         let describe = DescribeSession { jid: jid.clone() };
         let expected = failed("DescribeSession is not in this test");
-        assert_eq!(a.links.ask(node, describe.into(), TIMEOUT).await, expected);
-        assert_eq!(a.links.ask(node, note("panic"), TIMEOUT).await, failed("it panicked"));
-        let lied = a.links.ask(node, ReplaceSession { jid: jid.clone(), owner, by }.into(), TIMEOUT).await;
+        assert_eq!(a.links.request(node, describe, TIMEOUT).await, expected);
+        assert_eq!(a.links.request(node, note("panic"), TIMEOUT).await, failed("it panicked"));
+        let lied = a.links.request(node, ReplaceSession { jid: jid.clone(), owner, by }, TIMEOUT).await;
         assert_eq!(lied, failed("ReplaceSession was answered as DeliverStanza"));
-        assert!(is_note(&a.links.ask(node, note(3), TIMEOUT).await.unwrap(), 3));
+        assert!(is_note(&a.links.request(node, note(3), TIMEOUT).await.unwrap(), 3));
     }
 }
 
@@ -129,9 +132,9 @@ async fn a_task_that_hangs_is_given_up_and_the_next_runs() {
     setup.times.run = Duration::from_millis(200);
     let (a, b) = (Arc::new(Node::start(1, &ca).await), setup.start().await);
     a.dial(&b);
-    let hung = a.links.ask(b.id, note("wait"), TIMEOUT).await;
+    let hung = a.links.request(b.id, note("wait"), TIMEOUT).await;
     assert_eq!(hung, Err(LinkError::Refused(TaskRefusal::Failed("it timed out".to_owned()))));
-    assert!(is_note(&a.links.ask(b.id, note(3), TIMEOUT).await.unwrap(), 3));
+    assert!(is_note(&a.links.request(b.id, note(3), TIMEOUT).await.unwrap(), 3));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -163,7 +166,7 @@ async fn a_call_gets_the_reply_or_the_peers_end_and_may_ask_for_more() {
             assert!(links.links.status(id).len() <= 4);
             told.send(reply).unwrap();
         };
-        a.links.ask_then(id, &note(text), done)
+        a.links.request_then(id, &note(text), done)
     };
     assert_eq!(call("0"), Err(LinkError::NotMember(id)), "not taken, and not called");
     a.dial(&b);
@@ -188,8 +191,8 @@ async fn who_leaves_knows_when_all_is_run() {
     a.dial(&gone);
     drop(gone);
     a.until(&b, |lane| lane.version.is_some()).await;
-    a.links.run_on(NodeId::new(3), note("never")).unwrap();
-    a.links.run_on(b.id, note("wait")).unwrap();
+    a.links.send(NodeId::new(3), note("never")).unwrap();
+    a.links.send(b.id, note("wait")).unwrap();
     let settled = a.links.settled();
     tokio::pin!(settled);
     let early = tokio::time::timeout(Duration::from_millis(100), &mut settled).await;

@@ -9,12 +9,12 @@ use tokio::sync::Semaphore;
 
 use althing_base::config::Config;
 use althing_base::metrics::{NodeMetrics, Waiting};
-use althing_cluster::executor::{TaskExecutor, TaskRefusal, TaskSource};
+use althing_cluster::executor::{Begun, TaskExecutor, TaskRefusal, TaskSource};
 use althing_cluster::lease::Lease;
 use althing_cluster::link::Links;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::LocalRoutes;
-use althing_cluster::task::{ClusterTask, TaskReply};
+use althing_cluster::task::ClusterTask;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::{Credentials, ScramKeys};
 use althing_proto::time::Timestamp;
@@ -57,7 +57,7 @@ pub struct NoTasks;
 
 #[async_trait]
 impl TaskExecutor for NoTasks {
-    async fn execute(&self, _: TaskSource, _: ClusterTask) -> Result<TaskReply, TaskRefusal> {
+    async fn execute(&self, _: TaskSource, _: ClusterTask) -> Result<Begun, TaskRefusal> {
         Err(TaskRefusal::Failed("this node executes no tasks".to_owned()))
     }
 }

@@ -22,7 +22,7 @@ use althing_cluster::executor::TaskSource;
 use althing_cluster::link::{LinkError, LinkTimes};
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::NodeState;
-use althing_cluster::task::{ConfirmRelay, EndRelay, RelayBytes, Reply, Task};
+use althing_cluster::task::{ClusterTask, ConfirmRelay, EndRelay, RelayBytes, Reply};
 use althing_engine::core::context::NodeContext;
 use althing_engine::session::transfer::resume::is_linked;
 
@@ -292,7 +292,7 @@ impl Tunnel {
     }
 
     /// Queues a task with `bytes` of data as soon as the budget and the link have space. Tunnels take turns.
-    async fn send(&self, task: Task, bytes: usize) -> io::Result<()> {
+    async fn send(&self, task: ClusterTask, bytes: usize) -> io::Result<()> {
         let cost = u32::try_from(bytes.max(MIN_TASK_BYTES)).map_err(io::Error::other)?;
         loop {
             let permit = Arc::clone(&self.budget).acquire_many_owned(cost).await.map_err(io::Error::other)?;
@@ -319,7 +319,8 @@ impl Drop for Tunnel {
             peer.tunnels.remove(&self.id);
         }
         // After any other error the node is down, which ends its tunnels too.
-        let (node, peer, task) = (Arc::clone(&self.node), self.peer.0, Task::from(EndRelay { id: self.id }));
+        let (node, peer, task) =
+            (Arc::clone(&self.node), self.peer.0, ClusterTask::from(EndRelay { id: self.id }));
         let post = move || node.links.send_to_peer(peer, &task);
         if !self.has_sent_end.load(Ordering::Relaxed) && post() == Err(LinkError::Full) {
             self.node.runtime.spawn(async move {

@@ -7,8 +7,6 @@
 //! Tasks run on the thread `tasks`, apart from Raft and leases. It has no actix arbiter. They send messages to the sessions, and
 //! spawn whatever has to wait.
 
-mod compat;
-
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -29,8 +27,8 @@ use althing_cluster::routes::{BindIndex, NodeState};
 use althing_cluster::task::{
     BroadcastLocal, ClusterTask, DeliverCopy, DeliverStanza, DeliverToAccount, DescribeSession, DrainInbox,
     EndAccount, EndSessionWithReason, FanOutPresence, NodeNumbers, NotifyMessage, ProbeAccount,
-    PushPrivacyChange, PushRosterItem, ReadGroups, ReadPreferences, ReplaceSession, Reply, Run, SessionFound,
-    SessionInfo, ShowAvatar, ShowPresence, Task, TaskAudience, TaskReply,
+    PushPrivacyChange, PushRosterItem, ReadGroups, ReadPreferences, ReplaceSession, Reply, SessionFound,
+    SessionInfo, ShowAvatar, ShowPresence, TaskAudience,
 };
 use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
@@ -175,42 +173,25 @@ impl TaskExecutor for NodeExecutor {
     }
 
     althing_engine::async_method!(
-        fn dispatch<'a>(
-            &'a self,
-            source: TaskSource,
-            task: Task,
-            _run: Run,
-        ) -> Result<Begun<Reply>, TaskRefusal> {
+        fn execute<'a>(&'a self, source: TaskSource, task: ClusterTask) -> Result<Begun, TaskRefusal> {
             self.begin_task(source, task)
-        }
-    );
-
-    althing_engine::async_method!(
-        fn execute<'a>(&'a self, source: TaskSource, task: ClusterTask) -> Result<TaskReply, TaskRefusal> {
-            compat::execute(self.begin_task(source, task.into()))
-        }
-    );
-
-    althing_engine::async_method!(
-        fn begin<'a>(&'a self, source: TaskSource, task: ClusterTask) -> Result<Begun, TaskRefusal> {
-            compat::begin(self.begin_task(source, task.into()))
         }
     );
 }
 
 impl NodeExecutor {
     /// Waits until the task may run, and runs it until the next one may start.
-    fn begin_task(&self, source: TaskSource, task: Task) -> BoxFuture<'_, Result<Begun<Reply>, TaskRefusal>> {
+    fn begin_task(&self, source: TaskSource, task: ClusterTask) -> BoxFuture<'_, Result<Begun, TaskRefusal>> {
         Box::pin(async move {
             let node = self.node.get().and_then(Weak::upgrade).ok_or(TaskRefusal::Suspended)?;
             debug!(stop = "task_executor", task = task.row().label, member = node.links.name(source.node));
 
             // Health matters most when there is no quorum, and the task touches no session.
-            if !matches!(task, Task::ExchangeHealth(_)) {
+            if !matches!(task, ClusterTask::ExchangeHealth(_)) {
                 self.admit(&node, source, bind_of(&task)).await?;
             }
             // The room or session may belong to an added domain.
-            let is_for_domain = matches!(task, Task::AskRoom(_) | Task::GiveStream(_));
+            let is_for_domain = matches!(task, ClusterTask::AskRoom(_) | ClusterTask::GiveStream(_));
             if is_for_domain && !althing_services::domains::are_known_soon(&node).await {
                 return Err(TaskRefusal::Suspended);
             }
@@ -252,23 +233,23 @@ impl NodeExecutor {
         &self,
         node: &Arc<NodeContext>,
         source: TaskSource,
-        task: Task,
-    ) -> Result<Begun<Reply>, TaskRefusal> {
+        task: ClusterTask,
+    ) -> Result<Begun, TaskRefusal> {
         Ok(Begun::Done(match task {
-            Task::DeliverStanza(task) => {
+            ClusterTask::DeliverStanza(task) => {
                 return deliver(node, task, OtherReceivers::Alone, Reply::DeliverStanza).await;
             }
-            Task::DeliverCopy(DeliverCopy { to, owner, xml, number, here }) => {
+            ClusterTask::DeliverCopy(DeliverCopy { to, owner, xml, number, here }) => {
                 let share = OtherReceivers::Copy(
                     node.routing().remote_copies.lock().find_or_add(source, number, here),
                 );
                 let task = DeliverStanza { to, owner, xml };
                 return deliver(node, task, share, Reply::DeliverCopy).await;
             }
-            Task::NotifyMessage(task) => {
+            ClusterTask::NotifyMessage(task) => {
                 Reply::NotifyMessage(notifications::notify_local_sessions(node, &Arc::new(entry(task)?)))
             }
-            Task::AskRoom(task) => {
+            ClusterTask::AskRoom(task) => {
                 let malformed = |error| TaskRefusal::Malformed(format!("requests to a room: {error}"));
                 let handled = rooms::submit(node, wire::decode(&task.requests).map_err(malformed)?);
                 // A room waits out a database failover. After this timeout, the sender is already retrying.
@@ -276,17 +257,17 @@ impl NodeExecutor {
                     Ok(Reply::AskRoom(timeout(ATTEMPT_TIMEOUT, handled).await.ok().flatten()))
                 })));
             }
-            Task::SendToServer(task) => {
+            ClusterTask::SendToServer(task) => {
                 let malformed =
                     |error| TaskRefusal::Malformed(format!("stanzas for another server: {error}"));
                 let taken = senders::submit(node, wire::decode(&task.batch).map_err(malformed)?);
                 return Ok(Begun::Later(Box::pin(async move { Ok(Reply::SendToServer(taken.await)) })));
             }
-            Task::ReadHistory(_) => {
+            ClusterTask::ReadHistory(_) => {
                 let samples = wire::encode(&althing_services::history::of_node(node));
                 Reply::ReadHistory(samples.map_err(|error| TaskRefusal::Failed(error.to_string()))?.into())
             }
-            Task::ReadBusiest(task) => {
+            ClusterTask::ReadBusiest(task) => {
                 let node = Arc::clone(node);
                 return Ok(Begun::Later(Box::pin(async move {
                     let report = busiest::report(&node, Duration::from_secs(task.since_s)).await;
@@ -296,80 +277,86 @@ impl NodeExecutor {
                     Ok(Reply::ReadBusiest(encoded.into()))
                 })));
             }
-            Task::ReadUsage(_) => {
+            ClusterTask::ReadUsage(_) => {
                 let usage = wire::encode(&althing_services::history::usage(node));
                 Reply::ReadUsage(usage.map_err(|error| TaskRefusal::Failed(error.to_string()))?.into())
             }
-            Task::ReadObjectives(_) => {
+            ClusterTask::ReadObjectives(_) => {
                 let last_hour = wire::encode(&althing_services::objectives::of_node(node));
                 Reply::ReadObjectives(
                     last_hour.map_err(|error| TaskRefusal::Failed(error.to_string()))?.into(),
                 )
             }
-            Task::ExchangeHealth(task) => {
+            ClusterTask::ExchangeHealth(task) => {
                 let reply = althing_admin::health::respond(node, &task);
                 Reply::ExchangeHealth(reply.map_err(|error| TaskRefusal::Failed(error.to_string()))?)
             }
-            Task::DrainFor(task) => {
+            ClusterTask::DrainFor(task) => {
                 Reply::DrainFor(Box::pin(althing_admin::operations::server::drain_for(node, task)).await)
             }
-            Task::ListServerLinks(_) => {
+            ClusterTask::ListServerLinks(_) => {
                 let links = wire::encode(&althing_admin::control::servers::NodeLinks::of(node));
                 Reply::ListServerLinks(links.map_err(|error| TaskRefusal::Failed(error.to_string()))?.into())
             }
-            Task::CountServerTraffic(_) => Reply::CountServerTraffic(node.state::<Traffic>().list()),
-            Task::PublishRoomEvents(task) => {
+            ClusterTask::CountServerTraffic(_) => Reply::CountServerTraffic(node.state::<Traffic>().list()),
+            ClusterTask::PublishRoomEvents(task) => {
                 let malformed = |error| TaskRefusal::Malformed(format!("events of a room: {error}"));
                 listeners::notify_sessions(node, wire::decode(&task.events).map_err(malformed)?);
                 Reply::PublishRoomEvents(())
             }
-            Task::ReadUpload(piece) => {
+            ClusterTask::ReadUpload(piece) => {
                 let node = Arc::clone(node);
                 return Ok(Begun::Later(Box::pin(async move {
                     let read = upload::read_here(&node, &piece).await;
                     read.map(Reply::ReadUpload).map_err(|error| TaskRefusal::Failed(error.to_string()))
                 })));
             }
-            Task::CopyUpload(task) => Reply::CopyUpload(upload::copy_here(node, source.node, &task).await),
-            Task::ActivateBytestream(task) => Reply::ActivateBytestream(proxy65::activate_here(node, &task)),
-            Task::DeleteUpload(task) => {
+            ClusterTask::CopyUpload(task) => {
+                Reply::CopyUpload(upload::copy_here(node, source.node, &task).await)
+            }
+            ClusterTask::ActivateBytestream(task) => {
+                Reply::ActivateBytestream(proxy65::activate_here(node, &task))
+            }
+            ClusterTask::DeleteUpload(task) => {
                 upload::delete_here(node, task.id).await;
                 Reply::DeleteUpload(())
             }
-            Task::ReadUploadExpiry(_) => Reply::ReadUploadExpiry(upload::expiry_days_here(node)),
-            Task::FindUploads(task) => Reply::FindUploads(upload::find_here(node, task).await),
-            Task::BeginBackup(task) => Reply::BeginBackup(
+            ClusterTask::ReadUploadExpiry(_) => Reply::ReadUploadExpiry(upload::expiry_days_here(node)),
+            ClusterTask::FindUploads(task) => Reply::FindUploads(upload::find_here(node, task).await),
+            ClusterTask::BeginBackup(task) => Reply::BeginBackup(
                 Box::pin(althing_services::backup::source::begin_here(node, task.id)).await,
             ),
-            Task::ReadBackup(task) => Reply::ReadBackup(node.state::<CurrentBackup>().next(task.id).await),
-            Task::EndBackup(task) => {
+            ClusterTask::ReadBackup(task) => {
+                Reply::ReadBackup(node.state::<CurrentBackup>().next(task.id).await)
+            }
+            ClusterTask::EndBackup(task) => {
                 node.state::<CurrentBackup>().end(task.id);
                 Reply::EndBackup(())
             }
-            Task::FanOutPresence(FanOutPresence { recipients, xml }) => {
+            ClusterTask::FanOutPresence(FanOutPresence { recipients, xml }) => {
                 Reply::FanOutPresence(broadcast::to_sessions(node, stanza(&xml)?, &recipients))
             }
-            Task::BroadcastLocal(task) => Reply::BroadcastLocal(broadcast(node, &task)?),
-            Task::ReplaceSession(task) => {
+            ClusterTask::BroadcastLocal(task) => Reply::BroadcastLocal(broadcast(node, &task)?),
+            ClusterTask::ReplaceSession(task) => {
                 let node = Arc::clone(node);
                 let replaced = async move { Ok(Reply::ReplaceSession(replace(&node, &task).await)) };
                 return Ok(Begun::Later(Box::pin(replaced)));
             }
-            Task::EndSession(task) => {
+            ClusterTask::EndSession(task) => {
                 let error = ending::error(task.ending);
                 Reply::EndSession(end(node, &task.jid, task.owner, error).await)
             }
-            Task::EndSessionWithReason(EndSessionWithReason { jid, owner, reason }) => {
+            ClusterTask::EndSessionWithReason(EndSessionWithReason { jid, owner, reason }) => {
                 let error = ending::with_reason(reason);
                 Reply::EndSessionWithReason(end(node, &jid, owner, error).await)
             }
-            Task::FindDeviceSessions(task) => Reply::FindDeviceSessions(
+            ClusterTask::FindDeviceSessions(task) => Reply::FindDeviceSessions(
                 Box::pin(althing_engine::auth::devices::sessions_here(node, &task.account)).await,
             ),
-            Task::EndRevokedSession(task) => {
+            ClusterTask::EndRevokedSession(task) => {
                 Reply::EndRevokedSession(end(node, &task.jid, task.owner, ending::revoked()).await)
             }
-            Task::EndTokenSession(task) => {
+            ClusterTask::EndTokenSession(task) => {
                 let has_token =
                     session(node, &task.jid, task.owner).is_some_and(|it| it.rights.is_of_token());
                 Reply::EndTokenSession(
@@ -377,57 +364,57 @@ impl NodeExecutor {
                         && end(node, &task.jid, task.owner, ending::revoked()).await == SessionFound::Done,
                 )
             }
-            Task::TakeStream(task) => {
+            ClusterTask::TakeStream(task) => {
                 let to = (source.node, source.incarnation);
                 Reply::TakeStream(hand_over(node, to, &task).await)
             }
-            Task::AttachStream(task) => {
+            ClusterTask::AttachStream(task) => {
                 let malformed = |error| TaskRefusal::Malformed(format!("a relayed connection: {error}"));
                 let handled = attach::accept_relayed(node, source, task).map_err(malformed)?;
                 let reply = async move { Ok(Reply::AttachStream(handled.await.map(|count| count.0))) };
                 return Ok(Begun::Later(Box::pin(reply)));
             }
-            Task::RelayBytes(task) => Reply::RelayBytes(node.state::<Relays>().receive(source, &task)),
-            Task::ConfirmRelay(task) => {
+            ClusterTask::RelayBytes(task) => Reply::RelayBytes(node.state::<Relays>().receive(source, &task)),
+            ClusterTask::ConfirmRelay(task) => {
                 node.state::<Relays>().confirm(source, &task);
                 Reply::ConfirmRelay(())
             }
-            Task::EndRelay(task) => {
+            ClusterTask::EndRelay(task) => {
                 node.state::<Relays>().end(source, &task);
                 Reply::EndRelay(())
             }
-            Task::ReadClock(_) => Reply::ReadClock(althing_services::clock::reading(node)),
-            Task::ReportLoad(_) => Reply::ReportLoad(node.latest_load()),
-            Task::CanTakeSleepers(_) => Reply::CanTakeSleepers(handoff::can_take_sleepers(node).await),
-            Task::GiveStream(task) => Reply::GiveStream(handoff::take(node, task).await),
-            Task::DescribeSession(task) => Reply::DescribeSession(describe(node, &task).await),
-            Task::DescribeSessions(task) => {
+            ClusterTask::ReadClock(_) => Reply::ReadClock(althing_services::clock::reading(node)),
+            ClusterTask::ReportLoad(_) => Reply::ReportLoad(node.latest_load()),
+            ClusterTask::CanTakeSleepers(_) => Reply::CanTakeSleepers(handoff::can_take_sleepers(node).await),
+            ClusterTask::GiveStream(task) => Reply::GiveStream(handoff::take(node, task).await),
+            ClusterTask::DescribeSession(task) => Reply::DescribeSession(describe(node, &task).await),
+            ClusterTask::DescribeSessions(task) => {
                 Reply::DescribeSessions(overview::describe_settled(node, &task.sessions).await)
             }
-            Task::PushRosterItem(PushRosterItem { account: owner, item }) => {
+            ClusterTask::PushRosterItem(PushRosterItem { account: owner, item }) => {
                 let malformed = |error| TaskRefusal::Malformed(format!("roster item: {error}"));
                 let event = UserEvent::Roster(account_events::decode(&item).map_err(malformed)?);
                 Reply::PushRosterItem(deliver::notify_account(node, &owner, &event))
             }
-            Task::NodeFigures(_) => Reply::NodeFigures(figures_of_node(node).await),
-            Task::NodeStats(_) => Reply::NodeStats(NodeNumbers {
+            ClusterTask::NodeFigures(_) => Reply::NodeFigures(figures_of_node(node).await),
+            ClusterTask::NodeStats(_) => Reply::NodeStats(NodeNumbers {
                 started: node.started,
                 sessions: node.sessions.len() as u64,
                 applied: node.routes.applied(),
             }),
-            Task::ReadStore(task) => {
+            ClusterTask::ReadStore(task) => {
                 let answer = self.store()?.read(task.query).await;
                 Reply::ReadStore(answer.map_err(TaskRefusal::Failed)?)
             }
-            Task::WriteStore(task) => {
+            ClusterTask::WriteStore(task) => {
                 let answer = self.store()?.write(task.command).await;
                 Reply::WriteStore(answer.map_err(TaskRefusal::Failed)?)
             }
-            Task::ProbeAccount(ProbeAccount { account, from }) => {
+            ClusterTask::ProbeAccount(ProbeAccount { account, from }) => {
                 let event = UserEvent::Probe { from };
                 Reply::ProbeAccount(deliver::notify_account(node, &account, &event))
             }
-            Task::FlushServerStreams(task) => {
+            ClusterTask::FlushServerStreams(task) => {
                 let (node, pair) =
                     (Arc::clone(node), althing_engine::routing::servers::Pair::of(&task.local, &task.remote));
                 return Ok(Begun::Later(Box::pin(async move {
@@ -435,88 +422,94 @@ impl NodeExecutor {
                     Ok(Reply::FlushServerStreams(()))
                 })));
             }
-            Task::ReportReachability(task) => {
+            ClusterTask::ReportReachability(task) => {
                 althing_engine::routing::servers::reachability::report_here(node, &task);
                 Reply::ReportReachability(())
             }
-            Task::CheckAnnouncement(task) => {
+            ClusterTask::CheckAnnouncement(task) => {
                 althing_engine::session::announcements::check(node, &task);
                 Reply::CheckAnnouncement(())
             }
-            Task::ForwardBoshRequest(task) => {
+            ClusterTask::ForwardBoshRequest(task) => {
                 dispatch::receive_request(node, source.node, task);
                 Reply::ForwardBoshRequest(())
             }
-            Task::AnswerBoshRequest(task) => {
+            ClusterTask::AnswerBoshRequest(task) => {
                 dispatch::receive_answer(node, task);
                 Reply::AnswerBoshRequest(())
             }
-            Task::AbandonBoshRequest(task) => {
+            ClusterTask::AbandonBoshRequest(task) => {
                 dispatch::receive_abandonment(node, source.node, &task);
                 Reply::AbandonBoshRequest(())
             }
-            Task::FindBoshSessions(task) => {
+            ClusterTask::FindBoshSessions(task) => {
                 Reply::FindBoshSessions(overview::find_bosh_here(node, task.sessions))
             }
-            Task::CountReceivedMessages(task) => {
+            ClusterTask::CountReceivedMessages(task) => {
                 Reply::CountReceivedMessages(Box::pin(overview::count_received_here(node, task)).await)
             }
-            Task::DescribePresences(task) => {
+            ClusterTask::DescribePresences(task) => {
                 Reply::DescribePresences(overview::presences_here(node, &task.sessions))
             }
-            Task::EndKeySessions(_) => {
+            ClusterTask::EndKeySessions(_) => {
                 let ended = Box::pin(althing_engine::auth::key_sessions::end_here(node)).await;
                 Reply::EndKeySessions(ended.map_err(|error| error.to_string()))
             }
-            Task::ReloadBans(_) => {
+            ClusterTask::ReloadBans(_) => {
                 let ended = Box::pin(althing_engine::session::bans::reload(node)).await;
                 Reply::ReloadBans(ended.map_err(|error| error.to_string()))
             }
-            Task::ReloadDomains(_) => {
+            ClusterTask::ReloadDomains(_) => {
                 Reply::ReloadDomains(reload_tables(node, &[althing_services::domains::TABLE.name]).await)
             }
-            Task::ReloadPlugins(_) => {
+            ClusterTask::ReloadPlugins(_) => {
                 Reply::ReloadPlugins(reload_tables(node, &[althing_plugins::TABLE.name]).await)
             }
-            Task::DescribePlugins(task) => {
+            ClusterTask::DescribePlugins(task) => {
                 let reports = althing_plugins::encode_reports(node, task.log_of.as_deref());
                 Reply::DescribePlugins(reports.map_err(|error| TaskRefusal::Failed(error.to_string()))?)
             }
-            Task::ReloadWebhooks(_) => {
+            ClusterTask::ReloadWebhooks(_) => {
                 althing_services::webhooks::reload_here(node);
                 Reply::ReloadWebhooks(())
             }
-            Task::ProbeSessions(task) => Reply::ProbeSessions(probes::answer(node, source.node, &task)),
-            Task::CountShown(task) => Reply::CountShown(probes::count_shown(node, &task.sessions, &task.to)),
-            Task::CountFetching(task) => Reply::CountFetching(inbox::count_fetching(node, &task.sessions)),
-            Task::FindUsed(task) => Reply::FindUsed(usage::used_here(node, &task.sessions)),
-            Task::AnswerIq(task) => {
+            ClusterTask::ProbeSessions(task) => {
+                Reply::ProbeSessions(probes::answer(node, source.node, &task))
+            }
+            ClusterTask::CountShown(task) => {
+                Reply::CountShown(probes::count_shown(node, &task.sessions, &task.to))
+            }
+            ClusterTask::CountFetching(task) => {
+                Reply::CountFetching(inbox::count_fetching(node, &task.sessions))
+            }
+            ClusterTask::FindUsed(task) => Reply::FindUsed(usage::used_here(node, &task.sessions)),
+            ClusterTask::AnswerIq(task) => {
                 node.requests.answered(&stanza(&task.xml)?);
                 Reply::AnswerIq(())
             }
-            Task::ShowPresence(task) => Reply::ShowPresence(show(node, task)?),
-            Task::ShowAvatar(ShowAvatar { account, revision, hash }) => {
+            ClusterTask::ShowPresence(task) => Reply::ShowPresence(show(node, task)?),
+            ClusterTask::ShowAvatar(ShowAvatar { account, revision, hash }) => {
                 let event = UserEvent::Avatar(Avatar { revision, hash });
                 Reply::ShowAvatar(deliver::notify_account(node, &account, &event))
             }
-            Task::EndAccount(EndAccount { account }) => {
+            ClusterTask::EndAccount(EndAccount { account }) => {
                 Reply::EndAccount(deliver::notify_account(node, &account, &UserEvent::Removed))
             }
-            Task::DrainInbox(DrainInbox { account }) => {
+            ClusterTask::DrainInbox(DrainInbox { account }) => {
                 Reply::DrainInbox(deliver::notify_account(node, &account, &UserEvent::Drain))
             }
-            Task::ReadGroups(ReadGroups { account }) => {
+            ClusterTask::ReadGroups(ReadGroups { account }) => {
                 Reply::ReadGroups(deliver::notify_account(node, &account, &UserEvent::Groups))
             }
-            Task::ReadPreferences(ReadPreferences { account }) => {
+            ClusterTask::ReadPreferences(ReadPreferences { account }) => {
                 Reply::ReadPreferences(deliver::notify_account(node, &account, &UserEvent::Archive))
             }
-            Task::PushPrivacyChange(PushPrivacyChange { account, change }) => {
+            ClusterTask::PushPrivacyChange(PushPrivacyChange { account, change }) => {
                 let malformed = |error| TaskRefusal::Malformed(format!("privacy lists: {error}"));
                 let event = UserEvent::Privacy(Arc::new(wire::decode(&change).map_err(malformed)?));
                 Reply::PushPrivacyChange(deliver::notify_account(node, &account, &event))
             }
-            Task::DeliverToAccount(DeliverToAccount { account, audience, xml }) => {
+            ClusterTask::DeliverToAccount(DeliverToAccount { account, audience, xml }) => {
                 let audience = match audience {
                     TaskAudience::Available => Audience::Available,
                     TaskAudience::Interested => Audience::Interested,
@@ -524,40 +517,42 @@ impl NodeExecutor {
                 let event = UserEvent::Stanza { stanza: stanza(&xml)?, audience };
                 Reply::DeliverToAccount(deliver::notify_account(node, &account, &event))
             }
-            Task::WakeDevices(task) => {
+            ClusterTask::WakeDevices(task) => {
                 check_started(node).await?;
                 Box::pin(sleepers::wake_devices(node, task)).await.map_err(failed)?;
                 Reply::WakeDevices(())
             }
-            Task::ExpireMessages(task) => {
+            ClusterTask::ExpireMessages(task) => {
                 let share: retention::ExpiryShare = wire::decode(&task.share).map_err(failed)?;
                 let swept = Box::pin(retention::expire_share(node, &share)).await.map_err(failed)?;
                 Reply::ExpireMessages(wire::encode(&swept).map_err(failed)?.into())
             }
-            Task::ResumeOutboxes(task) => {
+            ClusterTask::ResumeOutboxes(task) => {
                 check_started(node).await?;
                 let share: senders::OutboxShare = wire::decode(&task.share).map_err(failed)?;
                 senders::resume_outboxes(node, &share);
                 Reply::ResumeOutboxes(())
             }
-            Task::ReloadTables(task) => {
+            ClusterTask::ReloadTables(task) => {
                 let names: Vec<&str> = task.names.iter().map(String::as_str).collect();
                 Reply::ReloadTables(reload_tables(node, &names).await)
             }
-            Task::RecallRecords(task) => Reply::RecallRecords(
+            ClusterTask::RecallRecords(task) => Reply::RecallRecords(
                 althing_admin::operations::why::respond(node, &task.query).map_err(failed)?,
             ),
-            Task::ForgetRecords(task) => {
+            ClusterTask::ForgetRecords(task) => {
                 forgetting::forget_here(node, &task.account);
                 Reply::ForgetRecords(())
             }
-            Task::StartWatching(task) => Reply::StartWatching(watch::start(node, &task)),
-            Task::ReadWatchLines(task) => Reply::ReadWatchLines(watch::read(node, &task)),
-            Task::ReadRelease(_) => Reply::ReadRelease(env!("CARGO_PKG_VERSION").to_owned()),
-            Task::ReportTrialLogin(task) => {
+            ClusterTask::StartWatching(task) => Reply::StartWatching(watch::start(node, &task)),
+            ClusterTask::ReadWatchLines(task) => Reply::ReadWatchLines(watch::read(node, &task)),
+            ClusterTask::ReadRelease(_) => Reply::ReadRelease(env!("CARGO_PKG_VERSION").to_owned()),
+            ClusterTask::ReportTrialLogin(task) => {
                 Reply::ReportTrialLogin(check_sign_on::receive_result(node, &task))
             }
-            Task::CheckReception(task) => Reply::CheckReception(reception::check_here(node, &task.sessions)),
+            ClusterTask::CheckReception(task) => {
+                Reply::CheckReception(reception::check_here(node, &task.sessions))
+            }
         }))
     }
 }
@@ -576,20 +571,20 @@ fn failed(error: impl std::fmt::Display) -> TaskRefusal {
 }
 
 /// The latest bind that a task refers to. This node's route table must contain it before the task runs.
-fn bind_of(task: &Task) -> BindIndex {
+fn bind_of(task: &ClusterTask) -> BindIndex {
     match task {
-        Task::DeliverStanza(task) => task.owner,
-        Task::DeliverCopy(task) => task.owner,
-        Task::ReplaceSession(task) => task.by,
-        Task::EndSession(task) => task.owner,
-        Task::EndSessionWithReason(task) => task.owner,
-        Task::EndRevokedSession(task) => task.owner,
-        Task::EndTokenSession(task) => task.owner,
-        Task::TakeStream(task) => task.owner,
-        Task::AttachStream(task) => task.owner,
-        Task::GiveStream(task) => task.owner,
-        Task::NotifyMessage(task) => task.owed.iter().copied().max().unwrap_or(BindIndex(0)),
-        Task::CheckReception(task) => task.sessions.iter().copied().max().unwrap_or(BindIndex(0)),
+        ClusterTask::DeliverStanza(task) => task.owner,
+        ClusterTask::DeliverCopy(task) => task.owner,
+        ClusterTask::ReplaceSession(task) => task.by,
+        ClusterTask::EndSession(task) => task.owner,
+        ClusterTask::EndSessionWithReason(task) => task.owner,
+        ClusterTask::EndRevokedSession(task) => task.owner,
+        ClusterTask::EndTokenSession(task) => task.owner,
+        ClusterTask::TakeStream(task) => task.owner,
+        ClusterTask::AttachStream(task) => task.owner,
+        ClusterTask::GiveStream(task) => task.owner,
+        ClusterTask::NotifyMessage(task) => task.owed.iter().copied().max().unwrap_or(BindIndex(0)),
+        ClusterTask::CheckReception(task) => task.sessions.iter().copied().max().unwrap_or(BindIndex(0)),
         _ => BindIndex(0),
     }
 }
@@ -610,12 +605,12 @@ impl Presences {
 }
 
 /// The stanzas of a task that may be presence, for one session or for several.
-fn presence_of(task: &Task) -> Option<Presences> {
+fn presence_of(task: &ClusterTask) -> Option<Presences> {
     match task {
-        Task::DeliverStanza(task) => Some(Presences::One(task.xml.clone())),
-        Task::DeliverCopy(task) => Some(Presences::One(task.xml.clone())),
-        Task::FanOutPresence(task) => Some(Presences::One(task.xml.clone())),
-        Task::ShowPresence(task) => Some(Presences::Many(task.presences.clone())),
+        ClusterTask::DeliverStanza(task) => Some(Presences::One(task.xml.clone())),
+        ClusterTask::DeliverCopy(task) => Some(Presences::One(task.xml.clone())),
+        ClusterTask::FanOutPresence(task) => Some(Presences::One(task.xml.clone())),
+        ClusterTask::ShowPresence(task) => Some(Presences::Many(task.presences.clone())),
         _ => None,
     }
 }
@@ -643,7 +638,7 @@ async fn deliver(
     task: DeliverStanza,
     share: OtherReceivers,
     reply: fn(SessionFound) -> Reply,
-) -> Result<Begun<Reply>, TaskRefusal> {
+) -> Result<Begun, TaskRefusal> {
     let stanza = stanza(&task.xml)?;
     if lane_named(&task.to).is_some() {
         return Ok(Begun::Done(reply(to_component::deliver_task(node, &task, &stanza).await)));

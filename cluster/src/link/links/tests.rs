@@ -1,4 +1,4 @@
-//! Tests of how tasks travel between nodes and executors of different releases.
+//! Tests of how tasks travel between nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use crate::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
 use crate::link::{LinkError, LinkLimits, LinkTimes, Links, Peer};
 use crate::node_id::{Incarnation, NodeId};
 use crate::raft::tests::Ca;
-use crate::task::{BroadcastLocal, ClusterTask, Reply, ReportTrialLogin, Run, Task, TaskReply};
+use crate::task::{BroadcastLocal, ClusterTask, Reply, ReportTrialLogin};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A task that is newer than release 0.6.0, and runs in order.
+/// A task that needs protocol version 8, and runs in order.
 fn report(text: &str) -> ReportTrialLogin {
     ReportTrialLogin { id: String::new(), report: text.to_owned() }
 }
@@ -28,30 +28,16 @@ struct Recorder(Mutex<Vec<String>>);
 
 #[async_trait]
 impl TaskExecutor for Recorder {
-    async fn execute(&self, _: TaskSource, task: ClusterTask) -> Result<TaskReply, TaskRefusal> {
-        panic!("the links have not dispatched {task:?}")
-    }
-
-    async fn dispatch(&self, _: TaskSource, task: Task, _: Run) -> Result<Begun<Reply>, TaskRefusal> {
+    async fn execute(&self, _: TaskSource, task: ClusterTask) -> Result<Begun, TaskRefusal> {
         let (text, reply) = match task {
-            Task::BroadcastLocal(task) => {
+            ClusterTask::BroadcastLocal(task) => {
                 (String::from_utf8_lossy(&task.xml).into_owned(), Reply::BroadcastLocal(1))
             }
-            Task::ReportTrialLogin(task) => (task.report, Reply::ReportTrialLogin(true)),
+            ClusterTask::ReportTrialLogin(task) => (task.report, Reply::ReportTrialLogin(true)),
             other => panic!("{other:?}"),
         };
         self.0.lock().push(text.clone());
         Ok(if text == "later" { Begun::Later(Box::pin(async { Ok(reply) })) } else { Begun::Done(reply) })
-    }
-}
-
-/// The executor of a program that was written against release 0.6.0.
-struct Released;
-
-#[async_trait]
-impl TaskExecutor for Released {
-    async fn execute(&self, _: TaskSource, _: ClusterTask) -> Result<TaskReply, TaskRefusal> {
-        Ok(TaskReply::BroadcastLocal(7))
     }
 }
 
@@ -77,7 +63,7 @@ async fn connect(version: u16, executor: Arc<dyn TaskExecutor>) -> (Links, Links
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_and_added_tasks_share_one_order_and_are_counted() {
+async fn tasks_of_different_kinds_share_one_order_and_are_counted() {
     let recorder = Arc::new(Recorder::default());
     let (sender, receiver) = connect(VERSION_MAX, recorder.clone()).await;
     let (target, broadcast) = (receiver.node(), |text| BroadcastLocal { xml: Bytes::from_static(text) });
@@ -90,9 +76,8 @@ async fn released_and_added_tasks_share_one_order_and_are_counted() {
     assert_eq!(third.await, Ok(Ok(Reply::ReportTrialLogin(true))));
     assert_eq!(*recorder.0.lock(), ["first", "second", "third", "fourth", "later"]);
 
-    let count = |links: &Links| {
-        links.all_counts().into_iter().find(|count| count.label == "ReportTrialLogin").unwrap()
-    };
+    let count =
+        |links: &Links| links.counts().into_iter().find(|count| count.label == "ReportTrialLogin").unwrap();
     assert_eq!((count(&sender).sent, count(&receiver).done), (3, 3));
     assert_eq!(sender.request(sender.node(), report("own"), TIMEOUT).await, Ok(true));
 }
@@ -106,14 +91,6 @@ async fn a_node_of_an_earlier_release_does_not_get_the_task() {
     assert_eq!(refused, Err(LinkError::TooOld { needed: 8, spoken: 7 }));
     assert_eq!(sender.request(receiver.node(), BroadcastLocal { xml: "known".into() }, TIMEOUT).await, Ok(1));
     assert_eq!(*recorder.0.lock(), ["known"]);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_executor_of_an_earlier_release_runs_only_the_tasks_that_it_knows() {
-    let (sender, receiver) = connect(VERSION_MAX, Arc::new(Released)).await;
-    let refused = sender.request(receiver.node(), report("text"), TIMEOUT).await;
-    assert_eq!(refused, Err(LinkError::Refused(TaskRefusal::Unknown(201))));
-    assert_eq!(sender.request(receiver.node(), BroadcastLocal { xml: "known".into() }, TIMEOUT).await, Ok(7));
 }
 
 /// On this runtime, the connection cannot run between a `send` and the next `await`.

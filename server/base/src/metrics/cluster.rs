@@ -240,7 +240,7 @@ impl ClusterCollector {
         }
         series.sent.reset();
         series.ran.reset();
-        for count in cluster.links().all_counts() {
+        for count in cluster.links().counts() {
             let kind = count.label;
             series.sent.with_label_values(&[kind]).inc_by(count.sent);
             series.ran.with_label_values(&[kind, "done"]).inc_by(count.done);

@@ -15,7 +15,8 @@ use tracing::warn;
 use althing_cluster::link::LinkError;
 use althing_cluster::routes::{BindIndex, Route};
 use althing_cluster::task::{
-    DescribeSessions, EndRevokedSession, EndTokenSession, FindDeviceSessions, Reply, SessionFound, Task,
+    ClusterTask, DescribeSessions, EndRevokedSession, EndTokenSession, FindDeviceSessions, Reply,
+    SessionFound,
 };
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::sasl::DeviceId;
@@ -247,7 +248,7 @@ pub(super) async fn end_sessions(
         let (jid, owner) = (session.jid.clone(), session.route.index);
         let task = match session.device {
             Some(_) => EndRevokedSession { jid, owner }.into(),
-            None => Task::from(EndTokenSession { jid, owner }),
+            None => ClusterTask::from(EndTokenSession { jid, owner }),
         };
         node.links.request(session.route.node, task, ANSWER_TIMEOUT)
     });

@@ -15,7 +15,7 @@ use tracing::{debug, warn};
 
 use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
-use althing_cluster::task::{ClusterTask, ReloadTables, Reply, Task};
+use althing_cluster::task::{ClusterTask, ReloadTables, Reply};
 use althing_storage::StorageError;
 
 use super::context::NodeContext;
@@ -282,7 +282,7 @@ impl Registry<'_> {
                 && let Reply::ReloadBans(Err(error))
                 | Reply::ReloadDomains(Err(error))
                 | Reply::ReloadPlugins(Err(error)) =
-                    node.links.request(member, Task::from(task()), LOAD_TIMEOUT).await?
+                    node.links.request(member, task(), LOAD_TIMEOUT).await?
             {
                 anyhow::bail!(error);
             }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use althing_cluster::lease::LeaseState;
 use althing_cluster::routes::Route;
-use althing_cluster::task::{EndSession, EndSessionWithReason, Reply, SessionFound, Task};
+use althing_cluster::task::{ClusterTask, EndSession, EndSessionWithReason, Reply, SessionFound};
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 
@@ -93,7 +93,7 @@ async fn end(
     let task = match reason {
         None => EndSession { jid: jid.clone(), owner, ending }.into(),
         Some(reason) => {
-            Task::from(EndSessionWithReason { jid: jid.clone(), owner, reason: reason.to_owned() })
+            ClusterTask::from(EndSessionWithReason { jid: jid.clone(), owner, reason: reason.to_owned() })
         }
     };
     let reply = node.links.request(route.node, task, ANSWER_TIMEOUT).await;

@@ -20,7 +20,7 @@ use althing_base::runtime::web_body::{NODE_SEND_BYTES, SendBudget};
 use althing_cluster::link::error::LinkError;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::NodeState;
-use althing_cluster::task::{AbandonBoshRequest, AnswerBoshRequest, ForwardBoshRequest, Task};
+use althing_cluster::task::{AbandonBoshRequest, AnswerBoshRequest, ClusterTask, ForwardBoshRequest};
 use althing_engine::core::context::NodeContext;
 use althing_proto::bosh::{Answer, Condition, Head, MAX_WAIT, Refusal};
 
@@ -261,7 +261,8 @@ pub(super) fn reply(node: &NodeContext, to: Requester, answer: Answer) {
     if to.node == node.node_id {
         return node.state::<Bosh>().complete(to.id, answer);
     }
-    let task = |Answer { status, body }: Answer| Task::from(AnswerBoshRequest { id: to.id, status, body });
+    let task =
+        |Answer { status, body }: Answer| ClusterTask::from(AnswerBoshRequest { id: to.id, status, body });
     let bytes = answer.body.len();
     // If the other node refuses the task, the client repeats its request there or elsewhere.
     let substitute = match send(node, to.node, &task(answer), bytes, drop) {
@@ -278,7 +279,7 @@ pub(super) fn reply(node: &NodeContext, to: Requester, answer: Answer) {
 fn send(
     node: &NodeContext,
     to: NodeId,
-    task: &Task,
+    task: &ClusterTask,
     bytes: usize,
     failed: impl FnOnce(LinkError) + Send + 'static,
 ) -> Result<(), LinkError> {
@@ -294,7 +295,7 @@ fn send(
 }
 
 /// Sends a small task. If it is lost, a timeout does its work.
-fn post(node: &NodeContext, to: NodeId, task: &Task) {
+fn post(node: &NodeContext, to: NodeId, task: &ClusterTask) {
     if let Err(error) = node.links.send_to_peer(to, task) {
         debug!(
             member = node.links.name(to),

@@ -32,8 +32,9 @@ use althing_cluster::link::LinkError;
 use althing_cluster::node_id::Incarnation;
 use althing_cluster::routes::command::NodeDown;
 use althing_cluster::task::{
-    BroadcastLocal, DescribeSession, NodeStats, ProbeAccount, ReadStore, ReplaceSession, SessionFound,
-    TaskKind, TaskReply,
+    BroadcastLocal, ClusterTask, DeliverCopy, DescribeSession, FanOutPresence, NodeStats, NotifyMessage,
+    ProbeAccount, ProbeSessions, PushRosterItem, ReadStore, ReplaceSession, Reply, SessionFound,
+    ShowPresence,
 };
 use althing_engine::core::effect::{Effect, RosterChanged, SessionChange, UserEvent};
 use althing_engine::routing::deliver;
@@ -66,7 +67,7 @@ async fn messages_arrive_both_ways_once_and_in_order() {
         client.until("<body>", COUNT).await;
         assert_eq!(client.ids(), (0..COUNT).collect::<Vec<_>>());
     }
-    let tasks = nodes.iter().map(|node| node.tasks.count(TaskKind::NotifyMessage)).sum::<usize>();
+    let tasks = nodes.iter().map(|node| node.tasks.count(NotifyMessage::ROW)).sum::<usize>();
     assert_eq!(tasks, 2 * COUNT, "one task a message");
 }
 
@@ -100,10 +101,10 @@ async fn a_receiver_that_has_moved_gets_all_in_order() {
         a.send(&message("b@localhost/r", "normal", number)).await;
     }
     // The first notifications go to the old node, where the session has ended. None go to the new node yet.
-    while nodes[1].tasks.count(TaskKind::NotifyMessage) == 0 {
+    while nodes[1].tasks.count(NotifyMessage::ROW) == 0 {
         tokio::task::yield_now().await;
     }
-    assert_eq!(nodes[2].tasks.count(TaskKind::NotifyMessage), 0);
+    assert_eq!(nodes[2].tasks.count(NotifyMessage::ROW), 0);
     nodes[0].view.lag(false);
     for number in 20..40 {
         a.send(&message("b@localhost/r", "normal", number)).await;
@@ -223,7 +224,7 @@ async fn copies_are_not_repeated_elsewhere_and_not_lost() {
             other.until(&format!("id='n{COUNT}'"), 1).await;
             assert_eq!(other.ids(), (0..=COUNT).collect::<Vec<_>>());
         }
-        assert_eq!(nodes[1].tasks.count(TaskKind::DeliverCopy), 2 * COUNT);
+        assert_eq!(nodes[1].tasks.count(DeliverCopy::ROW), 2 * COUNT);
     }
 }
 
@@ -237,7 +238,7 @@ async fn a_bind_on_another_node_ends_the_first_session_before_it_is_answered() {
     assert_eq!(nodes[1].context.sessions.len(), 0);
     old.until("<conflict ", 1).await;
     assert!(new.outbox.is_open());
-    assert_eq!(nodes[1].tasks.count(TaskKind::ReplaceSession), 1);
+    assert_eq!(nodes[1].tasks.count(ReplaceSession::ROW), 1);
 }
 
 #[actix_rt::test]
@@ -276,7 +277,7 @@ async fn presence_to_many_is_one_task_a_node() {
         let to = format!("<presence to='{}' from='a@localhost/r'>", client.session.jid.to_bare());
         assert!(client.read.contains(&to), "{}", client.read);
     }
-    let tasks = nodes.iter().map(|node| node.tasks.count(TaskKind::FanOutPresence));
+    let tasks = nodes.iter().map(|node| node.tasks.count(FanOutPresence::ROW));
     assert_eq!(tasks.collect::<Vec<_>>(), [0, 1, 1]);
 }
 
@@ -300,7 +301,7 @@ async fn roster_pushes_reach_interested_sessions_everywhere() {
         client.until("jabber:iq:roster", 1).await;
         assert!(client.read.contains(&format!("to='{}'", client.session.jid)), "{}", client.read);
     }
-    assert_eq!(nodes[1].tasks.count(TaskKind::PushRosterItem), 1);
+    assert_eq!(nodes[1].tasks.count(PushRosterItem::ROW), 1);
 }
 
 /// Two resources of an account on different nodes see each other, by broadcasts, probes and their answers. Then the node of one
@@ -313,8 +314,8 @@ async fn resources_on_two_nodes_see_each_other_and_the_loss_of_one_once() {
     there.send("<presence />").await;
     here.until("from='b@localhost/there'", 1).await;
     there.until("from='b@localhost/here'", 1).await;
-    assert_eq!(nodes[0].tasks.count(TaskKind::ProbeSessions), 1);
-    assert_eq!(nodes[1].tasks.count(TaskKind::ShowPresence), 1);
+    assert_eq!(nodes[0].tasks.count(ProbeSessions::ROW), 1);
+    assert_eq!(nodes[1].tasks.count(ShowPresence::ROW), 1);
 
     nodes[1].stop();
     let lost = nodes[1].context.node_id;
@@ -337,28 +338,24 @@ async fn who_asks_about_a_node_and_its_sessions_is_answered() {
     let mut b = nodes[1].bind("b", "r").await;
     let links = &nodes[0].context.links;
     let target = nodes[1].context.node_id;
-    let ask = async |task| links.ask(target, task, LONG).await;
-    let Ok(TaskReply::NodeStats(numbers)) = ask(NodeStats {}.into()).await else { panic!("no numbers") };
+    let ask = async |task: ClusterTask| links.request(target, task, LONG).await;
+    let Ok(Reply::NodeStats(numbers)) = ask(NodeStats {}.into()).await else { panic!("no numbers") };
     assert_eq!((numbers.sessions, numbers.applied), (1, nodes[1].context.routes.applied()));
     let describe = DescribeSession { jid: b.session.jid.clone() };
-    let Ok(TaskReply::DescribeSession(Some(info))) = ask(describe.into()).await else { panic!("no session") };
+    let Ok(Reply::DescribeSession(Some(info))) = ask(describe.into()).await else { panic!("no session") };
     assert_eq!((info.owner, info.priority), (b.session.index, None));
     let xml =
         Bytes::from_static(b"<message xmlns='jabber:client' from='localhost'><body>all</body></message>");
-    assert_eq!(ask(BroadcastLocal { xml }.into()).await, Ok(TaskReply::BroadcastLocal(1)));
+    assert_eq!(ask(BroadcastLocal { xml }.into()).await, Ok(Reply::BroadcastLocal(1)));
     b.until("<body>all</body>", 1).await;
     let xml =
         Bytes::from_static(b"<message xmlns='jabber:client' from='b.example'><body>ours</body></message>");
-    assert_eq!(
-        ask(BroadcastLocal { xml }.into()).await,
-        Ok(TaskReply::BroadcastLocal(0)),
-        "of another domain"
-    );
+    assert_eq!(ask(BroadcastLocal { xml }.into()).await, Ok(Reply::BroadcastLocal(0)), "of another domain");
     let refused = ask(ReadStore { query: Bytes::new() }.into()).await;
     assert!(matches!(refused, Err(LinkError::Refused(TaskRefusal::Failed(_)))), "{refused:?}");
     let (jid, by) = (b.session.jid.clone(), b.session.index);
     let stale = ReplaceSession { jid, owner: althing_cluster::routes::BindIndex(1), by };
-    let Ok(TaskReply::ReplaceSession(SessionFound::NoSession { applied })) = ask(stale.into()).await else {
+    let Ok(Reply::ReplaceSession(SessionFound::NoSession { applied })) = ask(stale.into()).await else {
         panic!("an old owner was found");
     };
     assert_eq!(applied, nodes[1].context.routes.applied());
@@ -369,7 +366,7 @@ async fn who_asks_about_a_node_and_its_sessions_is_answered() {
 #[actix_rt::test]
 async fn tasks_of_a_node_that_is_declared_down_are_refused() {
     let (log, nodes) = cluster(2).await;
-    let ask = async || nodes[0].context.links.ask(nodes[1].context.node_id, NodeStats {}.into(), LONG).await;
+    let ask = async || nodes[0].context.links.request(nodes[1].context.node_id, NodeStats {}, LONG).await;
     assert!(ask().await.is_ok());
     nodes[0].view.lag(true);
     log.append(None, NodeDown { node: nodes[0].context.node_id, incarnation: Incarnation(1) });
@@ -425,7 +422,7 @@ async fn presence_for_a_full_link_waits_until_its_node_is_down() {
     let (account, from) = (BareJid::new("b@localhost").unwrap(), a.session.jid.clone());
     let mut told = 0;
     while !overflow.holds(target) {
-        overflow.send_in_order(
+        overflow.send(
             &context,
             target,
             ProbeAccount { account: account.clone(), from: from.clone().into() }.into(),

@@ -17,9 +17,9 @@ use althing_base::rules::own_xml;
 use althing_base::rules::published_presence::Avatar;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::{
-    BroadcastLocal, DeliverStanza, DeliverToAccount, DescribeSession, DrainInbox, EndAccount, ProbeAccount,
-    PushPrivacyChange, PushRosterItem, ReadGroups, ReadPreferences, Reply, SessionFound, ShowAvatar, Task,
-    TaskAudience,
+    BroadcastLocal, ClusterTask, DeliverStanza, DeliverToAccount, DescribeSession, DrainInbox, EndAccount,
+    ProbeAccount, PushPrivacyChange, PushRosterItem, ReadGroups, ReadPreferences, Reply, SessionFound,
+    ShowAvatar, TaskAudience,
 };
 use althing_cluster::wire;
 use althing_cluster::wire::WireError;
@@ -86,7 +86,7 @@ fn notify_components(node: &Arc<NodeContext>, account: &BareJid, event: &UserEve
     }
 }
 
-async fn send_and_wait(node: &Arc<NodeContext>, target: NodeId, task: Task, sessions: Vec<FullJid>) {
+async fn send_and_wait(node: &Arc<NodeContext>, target: NodeId, task: ClusterTask, sessions: Vec<FullJid>) {
     if node.links.request(target, task.clone(), scaled(ANSWER_TIMEOUT)).await.is_err() {
         // The node may have handled the first task. Handling an event twice does no harm.
         node.routing().overflow.send(node, target, task);
@@ -121,7 +121,7 @@ pub async fn notify_session(node: &Arc<NodeContext>, jid: &FullJid, event: &User
 }
 
 /// The task that notifies the sessions of another node.
-fn to_task(account: &BareJid, event: &UserEvent) -> Result<Task, WireError> {
+fn to_task(account: &BareJid, event: &UserEvent) -> Result<ClusterTask, WireError> {
     let account = account.clone();
     Ok(match event {
         UserEvent::Roster(change) => PushRosterItem { account, item: encode(change)? }.into(),
@@ -215,7 +215,8 @@ impl Announced {
 /// Sends a headline to every session of `domain`, each once.
 pub async fn to_domain(node: &NodeContext, domain: &DomainRef, text: &str) -> Announced {
     // Each node delivers the task to its own sessions and never forwards it, so there can be no loop.
-    let task = Task::from(BroadcastLocal { xml: Bytes::from(headline(domain, None, text).to_standalone()) });
+    let task =
+        ClusterTask::from(BroadcastLocal { xml: Bytes::from(headline(domain, None, text).to_standalone()) });
     let mut announced = Announced::default();
     for (member, reply) in node.links.request_each(node.nodes_up(), &task, ANNOUNCEMENT_TIMEOUT).await {
         announced.count(&node.links.name(member), reply);
@@ -230,7 +231,7 @@ pub async fn to_account(node: &NodeContext, account: &BareJid, text: &str) -> An
     let sent = sessions.into_iter().map(async |(to, route)| {
         let stanza = headline(account.domain(), Some(to.clone().into()), text);
         let task = DeliverStanza { to, owner: route.index, xml: Bytes::from(stanza.to_standalone()) };
-        (route.node, node.links.request(route.node, Task::from(task), ANNOUNCEMENT_TIMEOUT).await)
+        (route.node, node.links.request(route.node, ClusterTask::from(task), ANNOUNCEMENT_TIMEOUT).await)
     });
     let mut announced = Announced::default();
     for (member, reply) in join_all(sent).await {

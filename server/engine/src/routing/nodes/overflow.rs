@@ -19,7 +19,7 @@ use tracing::{error, warn};
 use althing_base::metrics::Dropped;
 use althing_cluster::link::LinkError;
 use althing_cluster::node_id::NodeId;
-use althing_cluster::task::{ClusterTask, Task};
+use althing_cluster::task::ClusterTask;
 
 use crate::core::context::NodeContext;
 
@@ -43,12 +43,12 @@ pub struct Overflow {
 #[derive(Debug, Default)]
 struct Queue {
     /// Each task with its size in bytes.
-    tasks: VecDeque<(Task, usize)>,
+    tasks: VecDeque<(ClusterTask, usize)>,
     bytes: usize,
 }
 
 impl Queue {
-    fn push(&mut self, task: Task) -> bool {
+    fn push(&mut self, task: ClusterTask) -> bool {
         // The link encodes the task again. This extra work happens only while a link is full. A task that cannot be encoded is
         // not sent.
         let Ok(encoded) = task.encode() else { return false };
@@ -70,7 +70,7 @@ impl Overflow {
 
     /// Sends a task that needs no reply to `target`, after all tasks that wait for it. Normally none waits, and no lock is
     /// needed. This keeps the order: a caller that sends two tasks has seen the first one queued before it sends the second.
-    pub fn send(&self, node: &Arc<NodeContext>, target: NodeId, task: Task) {
+    pub fn send(&self, node: &Arc<NodeContext>, target: NodeId, task: ClusterTask) {
         if !self.holds(target) && !Self::is_full(node, target, &task) {
             return;
         }
@@ -93,7 +93,7 @@ impl Overflow {
     }
 
     /// Gives a task to the link. Returns whether the link has no space for it.
-    fn is_full(node: &NodeContext, target: NodeId, task: &Task) -> bool {
+    fn is_full(node: &NodeContext, target: NodeId, task: &ClusterTask) -> bool {
         match node.links.send_to_peer(target, task) {
             Ok(()) => {}
             Err(LinkError::Full) => return true,
@@ -152,13 +152,6 @@ impl Overflow {
 async fn drain(node: Arc<NodeContext>, target: NodeId) {
     while node.routing().overflow.send_waiting(&node, target) {
         tokio::time::sleep(RETRY_INTERVAL).await;
-    }
-}
-
-impl Overflow {
-    /// Sends a task that needs no reply to `target`, after all tasks that wait for it.
-    pub fn send_in_order(&self, node: &Arc<NodeContext>, target: NodeId, task: ClusterTask) {
-        self.send(node, target, task.into());
     }
 }
 

@@ -22,7 +22,7 @@ use althing_cluster::backoff::Backoff;
 use althing_cluster::executor::TaskRefusal;
 use althing_cluster::link::LinkError;
 use althing_cluster::routes::{BindIndex, NodeState, Route};
-use althing_cluster::task::{DeliverCopy, DeliverStanza, Reply, SessionFound, Task};
+use althing_cluster::task::{ClusterTask, DeliverCopy, DeliverStanza, Reply, SessionFound};
 use althing_proto::jid::FullJid;
 use althing_proto::stanza::{Kind, Stanza};
 
@@ -85,7 +85,7 @@ impl InFlightStanza {
         InFlightStanza { ack_guard: ack_guard.cloned(), ..self }
     }
 
-    fn task(&self, to: &FullJid, owner: BindIndex, is_retry: bool) -> Task {
+    fn task(&self, to: &FullJid, owner: BindIndex, is_retry: bool) -> ClusterTask {
         let (to, xml) = (to.clone(), Bytes::from(self.stanza.to_standalone()));
         let OtherReceivers::Copy(copies) = &self.share else {
             return DeliverStanza { to, owner, xml }.into();

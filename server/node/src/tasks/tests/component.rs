@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use althing_cluster::node_id::Incarnation;
 use althing_cluster::routes::command::NodeDown;
-use althing_cluster::task::TaskKind;
+use althing_cluster::task::DeliverStanza;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::pipeline::Effects;
 use althing_engine::routing::components::host::start;
@@ -88,7 +88,7 @@ async fn t6_t8_a_component_on_another_node_gets_all_in_order() {
     let mut gateway = Attached::to(&nodes[1], 10_000).await;
     send(&a, 0..COUNT).await;
     assert_eq!(gateway.ids(COUNT).await, (0..COUNT).collect::<Vec<_>>());
-    assert_eq!(nodes[1].tasks.count(TaskKind::DeliverStanza), COUNT, "one task a stanza");
+    assert_eq!(nodes[1].tasks.count(DeliverStanza::ROW), COUNT, "one task a stanza");
     let to_one = message("y@gw.localhost/nick", "normal", 1);
     a.send(&to_one).await;
     assert_eq!(gateway.next().await.to().map(Jid::as_str), Some("y@gw.localhost/nick"));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use althing_cluster::task::TaskKind;
+use althing_cluster::task::{FanOutPresence, ProbeSessions, ShowPresence};
 use althing_engine::routing::presence::broadcast;
 use althing_engine::session::handle::EndReason;
 use althing_proto::jid::BareJid;
@@ -79,9 +79,9 @@ async fn p9_a_login_costs_a_delivery_a_contact_and_a_few_tasks_a_node() {
         for node in &nodes[1..] {
             let ran = |kind| node.tasks.count(kind);
             // One probe, one available presence, one unavailable presence.
-            assert_eq!((ran(TaskKind::ProbeSessions), ran(TaskKind::FanOutPresence)), (login, 2 * login));
+            assert_eq!((ran(ProbeSessions::ROW), ran(FanOutPresence::ROW)), (login, 2 * login));
         }
-        let shown = nodes[0].tasks.count(TaskKind::ShowPresence);
+        let shown = nodes[0].tasks.count(ShowPresence::ROW);
         assert_eq!(shown, 2 * login, "one answer of each other node");
         let (logins, rosters) = nodes[0].store.reads();
         assert_eq!((logins - before.0, rosters - before.1), (login, 0), "its roster, once");
@@ -127,7 +127,7 @@ async fn each_hears_once(size: u64, seed: u64) {
         let xml =
             format!("<presence xmlns='jabber:client' from='{from}'><status>{round}</status></presence>");
         let stanza = Stanza::parse(xml.parse().unwrap()).unwrap();
-        let ran = |node: &Node| node.tasks.count(TaskKind::FanOutPresence);
+        let ran = |node: &Node| node.tasks.count(FanOutPresence::ROW);
         let before: Vec<usize> = nodes.iter().map(ran).collect();
         broadcast::to_accounts(&node.context, stanza, &accounts, None);
         let mut reached: BTreeMap<_, usize> = BTreeMap::new();

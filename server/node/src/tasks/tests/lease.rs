@@ -14,7 +14,7 @@ use althing_cluster::lease::{Lease, LeaseState, LeaseTimes, boot_time};
 use althing_cluster::link::LinkError;
 use althing_cluster::node_id::Incarnation;
 use althing_cluster::routes::command::{NodeDown, NodeUp};
-use althing_cluster::task::{NodeStats, TaskKind};
+use althing_cluster::task::{DeliverStanza, NodeStats, NotifyMessage};
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::deliver::Receiver;
 use althing_engine::routing::nodes::transit;
@@ -55,7 +55,7 @@ async fn until(lease: &Lease, standing: LeaseState) {
 }
 
 async fn was_asked_to_deliver(node: &Node) {
-    wait_until("a stanza that another node has sent", || node.tasks.count(TaskKind::DeliverStanza) > 0).await;
+    wait_until("a stanza that another node has sent", || node.tasks.count(DeliverStanza::ROW) > 0).await;
 }
 
 /// Grants the lease again. The other nodes see a new incarnation of the node.
@@ -95,11 +95,11 @@ async fn while_a_node_is_suspended_nothing_moves_and_then_it_goes_on() {
     let bind = second.bind("c", "r");
     tokio::pin!(bind);
     // The task has arrived, but does not run. The client's stanza is not processed, and no resource is bound.
-    while second.tasks.count(TaskKind::NotifyMessage) == 0 {
+    while second.tasks.count(NotifyMessage::ROW) == 0 {
         assert!(tokio::time::timeout(Duration::from_millis(5), &mut sending).await.is_err());
         assert!(tokio::time::timeout(Duration::from_millis(5), &mut bind).await.is_err());
     }
-    assert_eq!(first.tasks.count(TaskKind::NotifyMessage), 0);
+    assert_eq!(first.tasks.count(NotifyMessage::ROW), 0);
     assert_eq!((second.context.sessions.len(), second.context.routes.sessions()), (1, 2));
 
     lease.grant(boot_time(), LONG);
@@ -128,7 +128,7 @@ async fn a_lost_lease_closes_the_sessions_and_nothing_else() {
     here.until("id='n1'", 1).await;
     assert!(!here.read.contains("unavailable"), "{}", here.read);
 
-    let ask = first.context.links.ask(second.context.node_id, NodeStats {}.into(), LONG).await;
+    let ask = first.context.links.request(second.context.node_id, NodeStats {}, LONG).await;
     assert_eq!(ask, Err(LinkError::Refused(TaskRefusal::Suspended)));
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use althing_cluster::node_id::Incarnation;
 use althing_cluster::routes::BindIndex;
 use althing_cluster::routes::command::{NodeDown, NodeLeft, NodeUp};
-use althing_cluster::task::{NodeStats, TaskKind};
+use althing_cluster::task::{NodeStats, NotifyMessage};
 use althing_engine::session::handle::EndReason;
 use althing_engine::session::transfer::handoff::Handoff;
 use althing_proto::jid::BareJid;
@@ -50,7 +50,7 @@ pub(super) fn lose(log: &Log, node: &mut Node) {
 /// Takes longer than anything that does not wait for other events: the node sends many requests to itself.
 async fn busy(node: &Node) {
     for _ in 0..50 {
-        let asked = node.context.links.ask(node.context.node_id, NodeStats {}.into(), TEST_TIMEOUT);
+        let asked = node.context.links.request(node.context.node_id, NodeStats {}, TEST_TIMEOUT);
         asked.await.unwrap();
     }
 }
@@ -103,9 +103,9 @@ async fn r21_what_a_lost_node_had_kept_comes_before_what_is_written_later() {
     // The sessions of the first node are not notified of the loss yet, so a new message has to wait.
     let own = &nodes[0].context;
     assert!(!own.announced_losses().is_all(own));
-    let before = nodes[0].tasks.count(TaskKind::NotifyMessage);
+    let before = nodes[0].tasks.count(NotifyMessage::ROW);
     bob.send(&message("a@localhost/r", "chat", 2)).await;
-    while nodes[0].tasks.count(TaskKind::NotifyMessage) == before {
+    while nodes[0].tasks.count(NotifyMessage::ROW) == before {
         tokio::task::yield_now().await;
     }
     busy(&nodes[2]).await;

@@ -24,7 +24,7 @@ async fn some_time(nodes: &[Node]) {
             let asked: ClusterTask =
                 DescribeSession { jid: FullJid::new("nobody@localhost/r").unwrap() }.into();
             let target = nodes[to].context.node_id;
-            nodes[from].context.links.ask(target, asked, Duration::from_secs(5)).await.unwrap();
+            nodes[from].context.links.request(target, asked, Duration::from_secs(5)).await.unwrap();
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The publish-subscribe service on several nodes.
 
 use althing_base::rules::published_presence::Interests;
-use althing_cluster::task::TaskKind;
+use althing_cluster::task::{DeliverStanza, FanOutPresence};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::pubsub::SubscriptionState;
 use althing_storage::ChangeSubscriptions;
@@ -51,8 +51,8 @@ async fn a_publication_to_a_thousand_subscribers_is_one_task_a_node() {
         client.until("<item id='x'>", 1).await;
     }
     let ran = |kind| nodes.iter().map(|node| node.tasks.count(kind)).collect::<Vec<_>>();
-    assert_eq!(ran(TaskKind::FanOutPresence), [0, 1, 1]);
-    assert_eq!(ran(TaskKind::DeliverStanza), [0, 0, 0]);
+    assert_eq!(ran(FanOutPresence::ROW), [0, 1, 1]);
+    assert_eq!(ran(DeliverStanza::ROW), [0, 0, 0]);
 }
 
 /// The same for what an account publishes to its contacts (XEP-0163). Only clients that ask for it get it.
@@ -72,7 +72,7 @@ async fn a_publication_to_a_thousand_contacts_is_one_task_a_node() {
         contacts.push(client);
     }
     let mut publisher = nodes[0].bind("a", "r").await;
-    let before: Vec<_> = nodes.iter().map(|node| node.tasks.count(TaskKind::FanOutPresence)).collect();
+    let before: Vec<_> = nodes.iter().map(|node| node.tasks.count(FanOutPresence::ROW)).collect();
     let item = "<publish node='urn:tune'><item id='x'><a xmlns='urn:a'/></item></publish>";
     let pubsub = format!("<pubsub xmlns='http://jabber.org/protocol/pubsub'>{item}</pubsub>");
     publisher.send(&format!("<iq type='set' id='1'>{pubsub}</iq>")).await;
@@ -81,10 +81,9 @@ async fn a_publication_to_a_thousand_contacts_is_one_task_a_node() {
         client.until("<item id='x'>", 1).await;
     }
     assert!(!contacts[0].read_now().contains("urn:tune"), "it does not ask for this node");
-    let ran =
-        nodes.iter().zip(before).map(|(node, before)| node.tasks.count(TaskKind::FanOutPresence) - before);
+    let ran = nodes.iter().zip(before).map(|(node, before)| node.tasks.count(FanOutPresence::ROW) - before);
     assert_eq!(ran.collect::<Vec<_>>(), [0, 1, 1]);
-    assert!(nodes.iter().all(|node| node.tasks.count(TaskKind::DeliverStanza) == 0));
+    assert!(nodes.iter().all(|node| node.tasks.count(DeliverStanza::ROW) == 0));
 }
 
 /// Sends a request to the nodes of the account `a`, and waits for its result.

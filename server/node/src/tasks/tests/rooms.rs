@@ -4,7 +4,7 @@ use althing_base::config::{Creators, Rooms};
 use althing_base::rules::room_events::{Event, Notice, Publication};
 use althing_cluster::node_id::Incarnation;
 use althing_cluster::routes::command::{NodeDown, NodeUp};
-use althing_cluster::task::TaskKind;
+use althing_cluster::task::{DeliverStanza, PublishRoomEvents};
 use althing_engine::routing::rooms::host_of;
 use althing_engine::routing::rooms::listeners::notify_sessions;
 use althing_engine::routing::rooms::requests;
@@ -84,15 +84,15 @@ async fn a_message_to_a_large_room_is_one_task_a_node_and_joins_cost_the_same_ea
         client.until("<subject", 1).await;
     }
     let tasks = |kind| nodes.iter().map(|node| node.tasks.count(kind)).collect::<Vec<_>>();
-    let before = tasks(TaskKind::PublishRoomEvents);
+    let before = tasks(PublishRoomEvents::ROW);
 
     clients[0].send(&message(&room, "groupchat", 1)).await;
     for client in &mut clients {
         client.until("id='n1'", 1).await;
         assert!(client.read.matches("<presence ").count() <= SHOWN + 1, "{}", client.read);
     }
-    assert_eq!(tasks(TaskKind::PublishRoomEvents), [0, before[1] + 1, before[2] + 1]);
-    assert_eq!(tasks(TaskKind::DeliverStanza), [0, 0, 0]);
+    assert_eq!(tasks(PublishRoomEvents::ROW), [0, before[1] + 1, before[2] + 1]);
+    assert_eq!(tasks(DeliverStanza::ROW), [0, 0, 0]);
     assert!(nodes.iter().all(|node| node.context.metrics.rooms.catch_ups.get() == 0));
     assert_refused(&mut nodes[1].bind("late", "r").await, &room, "the room is full").await;
 }
@@ -156,7 +156,7 @@ async fn a_join_succeeds_if_its_node_gets_the_reply_of_the_dying_room_but_not_it
     let room = room_on(&nodes[2]);
     let mut first = occupant(&nodes[0], "a", &room).await;
     let mut second = nodes[1].bind("b", "r").await;
-    nodes[1].tasks.lose_next(TaskKind::PublishRoomEvents);
+    nodes[1].tasks.lose_next(PublishRoomEvents::ROW);
     ask_to_enter(&second, &room).await;
     // This waits for the reply of the room.
     second.send("<iq type='get' id='p' to='localhost'><ping xmlns='urn:xmpp:ping'/></iq>").await;
@@ -205,7 +205,7 @@ async fn events_whose_task_is_lost_are_read_from_the_store() {
     let room = room_on(&nodes[0]);
     let (sender, mut receiver) =
         (occupant(&nodes[0], "a", &room).await, occupant(&nodes[1], "b", &room).await);
-    nodes[1].tasks.lose_next(TaskKind::PublishRoomEvents);
+    nodes[1].tasks.lose_next(PublishRoomEvents::ROW);
     sender.send(&message(&room, "groupchat", 1)).await;
     nodes[1].tasks.wait_until_lost().await;
     sender.send(&message(&room, "groupchat", 2)).await;

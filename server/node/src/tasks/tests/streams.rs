@@ -328,7 +328,7 @@ async fn what_comes_while_a_session_moves_goes_after_it_in_order() {
         // Longer than several attempts that are refused.
         for _ in 0..50 {
             let asked = NodeStats {}.into();
-            let answer = nodes[2].context.links.ask(NodeId::new(1), asked, Duration::from_secs(5)).await;
+            let answer = nodes[2].context.links.request(NodeId::new(1), asked, Duration::from_secs(5)).await;
             answer.unwrap();
         }
         nodes[0].view.hold_moves(false);

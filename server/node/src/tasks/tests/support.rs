@@ -19,7 +19,7 @@ use althing_cluster::link::{LinkLimits, LinkTimes, LinkTls, Links, Peer};
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::command::NodeUp;
 use althing_cluster::routes::{BindIndex, Routes};
-use althing_cluster::task::{ClusterTask, Reply, Run, Task, TaskKind, TaskReply};
+use althing_cluster::task::{ClusterTask, TaskRow};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::core::own_requests::Requests;
@@ -46,20 +46,20 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// Executes tasks and records their kinds.
 pub(crate) struct Counting {
     inner: Arc<NodeExecutor>,
-    ran: Mutex<Vec<TaskKind>>,
+    ran: Mutex<Vec<TaskRow>>,
     /// Stanzas from this node are delayed.
     held: watch::Sender<Option<NodeId>>,
     /// The next task of this kind is not executed.
-    to_lose: watch::Sender<Option<TaskKind>>,
+    to_lose: watch::Sender<Option<TaskRow>>,
 }
 
 impl Counting {
-    pub(crate) fn count(&self, kind: TaskKind) -> usize {
+    pub(crate) fn count(&self, kind: TaskRow) -> usize {
         self.ran.lock().iter().filter(|ran| **ran == kind).count()
     }
 
     /// Refuses the next task of this kind.
-    pub(crate) fn lose_next(&self, kind: TaskKind) {
+    pub(crate) fn lose_next(&self, kind: TaskRow) {
         self.to_lose.send_replace(Some(kind));
     }
 
@@ -76,27 +76,18 @@ impl Counting {
 
 #[async_trait]
 impl TaskExecutor for Counting {
-    async fn execute(&self, source: TaskSource, task: ClusterTask) -> Result<TaskReply, TaskRefusal> {
-        self.ran.lock().push(task.kind());
-        self.inner.execute(source, task).await
-    }
-
-    async fn dispatch(&self, source: TaskSource, task: Task, run: Run) -> Result<Begun<Reply>, TaskRefusal> {
-        let Some(&kind) = TaskKind::ALL.iter().find(|kind| kind.tag() == task.row().tag) else {
-            return self.inner.dispatch(source, task, run).await;
-        };
+    async fn execute(&self, source: TaskSource, task: ClusterTask) -> Result<Begun, TaskRefusal> {
+        let kind = task.row();
         self.ran.lock().push(kind);
 
-        if run == Run::InOrder {
-            if self.to_lose.send_if_modified(|lost| lost.take_if(|lost| *lost == kind).is_some()) {
-                return Err(TaskRefusal::StaleSender);
-            }
-            if kind == TaskKind::DeliverStanza {
-                let held = |node: &Option<NodeId>| *node != Some(source.node);
-                self.held.subscribe().wait_for(held).await.expect("it lives as long as this");
-            }
+        if self.to_lose.send_if_modified(|lost| lost.take_if(|lost| *lost == kind).is_some()) {
+            return Err(TaskRefusal::StaleSender);
         }
-        self.inner.dispatch(source, task, run).await
+        if matches!(task, ClusterTask::DeliverStanza(_)) {
+            let held = |node: &Option<NodeId>| *node != Some(source.node);
+            self.held.subscribe().wait_for(held).await.expect("it lives as long as this");
+        }
+        self.inner.execute(source, task).await
     }
 }
 

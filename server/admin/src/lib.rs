@@ -3,7 +3,6 @@
 pub mod admins;
 pub mod api;
 pub mod cached_tables;
-mod compat;
 pub mod control;
 pub mod drain;
 pub mod health;

@@ -7,9 +7,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use althing_admin::operations::AnyScope;
-use althing_admin::operations::keys::RevokeKey;
-use althing_admin::operations::keys::create::CreateKey;
-use althing_admin::operations::keys::list::{Key, ListKeys};
+use althing_admin::operations::keys::{CreateKey, Key, ListKeys, RevokeKey};
 use althing_admin::operations::values::{Limit, Time};
 use althing_base::runtime::clock;
 

@@ -5,7 +5,7 @@ use clap::Args;
 use serde::Serialize;
 
 use althing_admin::control::protocol::{Answer, Request};
-use althing_admin::operations::users::list_devices::is_device_password;
+use althing_admin::operations::users::is_device_password;
 use althing_engine::auth::devices::{ListedDevice, Revoked};
 use althing_proto::sasl::DeviceId;
 

@@ -10,8 +10,7 @@ use serde_json::json;
 use althing_admin::operations::directories::{
     AdoptAccount, Directory, DirectoryRound, LinkByExternalId, ListDirectories, ResetBinding, SyncDirectory,
 };
-use althing_admin::operations::users::get::GetUser;
-use althing_admin::operations::users::list::ListUsers;
+use althing_admin::operations::users::{GetUser, ListUsers};
 
 use super::CommonOptions;
 use super::backup::note;

@@ -7,10 +7,9 @@ use clap::{Args, Subcommand};
 use qrcode::render::unicode::Dense1x2;
 use qrcode::{EcLevel, QrCode};
 
-use althing_admin::operations::invitations::Invitation;
-use althing_admin::operations::invitations::create::{CreateInvitation, NewInvitation};
-use althing_admin::operations::invitations::list::ListInvitations;
-use althing_admin::operations::invitations::revoke::RevokeInvitation;
+use althing_admin::operations::invitations::{
+    CreateInvitation, Invitation, ListInvitations, NewInvitation, RevokeInvitation,
+};
 use althing_admin::operations::values::Limit;
 use althing_modules::invitations::{Token, id_of};
 

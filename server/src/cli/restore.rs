@@ -21,7 +21,7 @@ use serde::Serialize;
 
 use althing_admin::control::AdminClient;
 use althing_admin::control::restore::check_fit;
-use althing_admin::operations::keys::list::ListKeys;
+use althing_admin::operations::keys::ListKeys;
 use althing_admin::operations::plugins::ListPlugins;
 use althing_admin::operations::values::Limit;
 use althing_base::config::{Config, read_text};

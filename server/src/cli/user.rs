@@ -11,9 +11,9 @@ use serde_json::json;
 
 use althing_admin::control::protocol::{DataUsage, Reached, Request, USERS};
 use althing_admin::control::users::UserDetails;
-use althing_admin::operations::users::get::{GetUser, User};
-use althing_admin::operations::users::list::{ListUsers, ListedUser};
-use althing_admin::operations::users::{BoundPerson, LinkState, ReleaseName, UserBinding, UserHold};
+use althing_admin::operations::users::{
+    BoundPerson, GetUser, LinkState, ListUsers, ListedUser, ReleaseName, User, UserBinding, UserHold,
+};
 use althing_admin::operations::values::Limit;
 use althing_base::config::decode_text;
 use althing_base::rules::passwords;

@@ -29,8 +29,7 @@ use super::protocol::{Answer, ListedDetails, ListedSession, Reached, Request, SE
 use super::{certificates, domain_check, moving, restore, setup};
 use crate::operations::audit::Outcome::{Begun, Done, Pending, Step};
 use crate::operations::sessions::{Announce, EndSessions, ListSessions, Session, SessionTransport};
-use crate::operations::users::put::PutUser;
-use crate::operations::users::{self, UserAction};
+use crate::operations::users::{self, PutUser, UserAction};
 use crate::operations::values::{Limit, Password, Progress};
 use crate::operations::{Error, groups, if_found, invitations, parse_address, server};
 use crate::telemetry::LogFilter;
@@ -399,7 +398,10 @@ async fn group(gate: &Gate<'_>, request: GroupRequest) -> Result<GroupAnswer, Er
 
 async fn invitation(gate: &Gate<'_>, request: InvitationRequest) -> Result<InvitationAnswer, Error> {
     Ok(match request {
-        InvitationRequest::Create(create) => InvitationAnswer::Created(gate.run(create).await?),
+        InvitationRequest::Create(create) => {
+            let create = invitations::CreateInvitation { admin_contact: Some(false), ..create };
+            InvitationAnswer::Created(gate.run(create).await?)
+        }
         InvitationRequest::List { after } => {
             let after = after.as_ref().map(invitations::cursor_of);
             let list = invitations::ListInvitations { domain: None, after, limit: Limit(Limit::MAX) };

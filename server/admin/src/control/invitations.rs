@@ -4,16 +4,14 @@ use serde::{Deserialize, Serialize};
 
 use althing_storage::InvitationHash;
 
-pub use crate::operations::invitations::{
-    CreateInvitation as InvitationOptions, ListedInvitation, NewInvitation,
-};
+use crate::operations::invitations::{CreateInvitation, Invitation, NewInvitation};
 
 /// A request about invitations.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum InvitationRequest {
     /// Creates an invitation: [`InvitationAnswer::Created`].
-    Create(InvitationOptions),
+    Create(CreateInvitation),
     /// Returns a page of all invitations: [`InvitationAnswer::Page`].
     List {
         /// The value of `next` in the previous answer.
@@ -35,10 +33,10 @@ pub enum InvitationAnswer {
     /// Some invitations.
     Page {
         /// The invitations.
-        invitations: Vec<ListedInvitation>,
+        invitations: Vec<Invitation>,
         /// Where the next page begins, if there is one.
         next: Option<InvitationHash>,
     },
     /// The invitation that was deleted.
-    Revoked(ListedInvitation),
+    Revoked(Invitation),
 }

@@ -1,9 +1,8 @@
 //! Invitations, and the link and QR code of a new one.
 
-use althing_admin::operations::invitations::Invitation;
-use althing_admin::operations::invitations::create::CreateInvitation;
-use althing_admin::operations::invitations::list::ListInvitations;
-use althing_admin::operations::invitations::revoke::RevokeInvitation;
+use althing_admin::operations::invitations::{
+    CreateInvitation, Invitation, ListInvitations, RevokeInvitation,
+};
 use althing_modules::invitations::{is_enabled, standing};
 
 use super::parts::{

@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use althing_admin::operations::AnyScope;
-use althing_admin::operations::keys::RevokeKey;
-use althing_admin::operations::keys::create::CreateKey;
-use althing_admin::operations::keys::list::ListKeys;
+use althing_admin::operations::keys::{CreateKey, ListKeys, RevokeKey};
 use althing_admin::operations::values::Time;
 
 use super::parts::{hint, listing, more, post_form, secret, shown_once, time, unknown_action, words};

@@ -1,8 +1,7 @@
 //! One room: its occupants, members and options, and its moderation.
 
-use althing_admin::operations::rooms::get::GetRoom;
 use althing_admin::operations::rooms::{
-    DestroyRoom, KickOccupant, ListOccupants, ListRoomMembers, Occupant, PurgeRoomMessages, PutRoom,
+    DestroyRoom, GetRoom, KickOccupant, ListOccupants, ListRoomMembers, Occupant, PurgeRoomMessages, PutRoom,
     PutRoomMember, RemoveRoomMember, RoomAffiliation, RoomMember,
 };
 use althing_proto::jid;

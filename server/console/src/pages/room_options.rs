@@ -1,7 +1,6 @@
 //! The options of a room: their form, the operator's edits, and the consequences that need confirmation.
 
-use althing_admin::operations::rooms::get::Room;
-use althing_admin::operations::rooms::{RoomOptionChanges, RoomOptions};
+use althing_admin::operations::rooms::{Room, RoomOptionChanges, RoomOptions};
 
 use super::parts::{choice, word};
 use crate::confirmation::Consequence;

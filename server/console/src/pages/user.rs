@@ -6,12 +6,10 @@ use althing_admin::operations::Operations;
 use althing_admin::operations::contacts::{Contact, ContactSubscription, ListBlocks, ListContacts};
 use althing_admin::operations::rooms::ListUserRooms;
 use althing_admin::operations::sessions::{Availability, EndSessions, ListSessions, Session};
-use althing_admin::operations::users::get::{GetUser, User};
-use althing_admin::operations::users::list_devices::ListDevices;
-use althing_admin::operations::users::put::PutUser;
 use althing_admin::operations::users::{
-    CreateResetLink, DeleteUser, GetDelivery, GetOwnership, OwnedItem, PushTestOutcome, PushTestResult,
-    RemovePush, RevokeDevices, TestPush, TransferOwnership, UserAction, UserDelivery, UserHold,
+    CreateResetLink, DeleteUser, GetDelivery, GetOwnership, GetUser, ListDevices, OwnedItem, PushTestOutcome,
+    PushTestResult, PutUser, RemovePush, RevokeDevices, TestPush, TransferOwnership, User, UserAction,
+    UserDelivery, UserHold,
 };
 use althing_admin::operations::values::Time;
 use althing_admin::operations::why::ListFindings;

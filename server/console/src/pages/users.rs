@@ -2,8 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use althing_admin::operations::users::list::{ListUsers, ListedUser};
-use althing_admin::operations::users::put::{PutUser, UserAction};
+use althing_admin::operations::users::{ListUsers, ListedUser, PutUser, UserAction};
 use althing_admin::operations::values::{Page, Password};
 use althing_base::rules::passwords;
 use althing_proto::sasl::Secret;

@@ -10,8 +10,7 @@ use super::arguments::Arguments;
 use super::{Answer, Context, PAGE, if_found, unfinished};
 use crate::operations::server::{GetCluster, GetStatistics, Link, ListServers};
 use crate::operations::sessions::{EndSessions, GetPresence, ListSessions, Session, SessionTransport};
-use crate::operations::users::ListAddresses;
-use crate::operations::users::get::{GetUser, User};
+use crate::operations::users::{GetUser, ListAddresses, User};
 use crate::operations::values::Time;
 use crate::operations::{Error, Scope};
 

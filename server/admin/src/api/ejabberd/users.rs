@@ -8,9 +8,7 @@ use althing_proto::sasl::Secret;
 use super::arguments::{Arguments, address};
 use super::{Answer, Context, NO, PAGE, Refusal, YES, coded, unfinished};
 use crate::operations::sessions::EndSessions;
-use crate::operations::users::get::GetUser;
-use crate::operations::users::put::PutUser;
-use crate::operations::users::{CheckPassword, DeleteUser, ListAddresses, UserAction};
+use crate::operations::users::{CheckPassword, DeleteUser, GetUser, ListAddresses, PutUser, UserAction};
 use crate::operations::values::Password;
 use crate::operations::{Error, ErrorKind, Scope};
 

@@ -7,7 +7,7 @@ use althing_proto::sasl::Secret;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 
 use super::{Call, Step, account, account_field, form, not_acceptable, run};
-use crate::operations::users::put::{PutUser, UserAction};
+use crate::operations::users::{PutUser, UserAction};
 use crate::operations::values::Password;
 
 pub(super) const COMMAND: SimpleCommand = SimpleCommand {

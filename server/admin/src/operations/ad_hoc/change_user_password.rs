@@ -5,7 +5,7 @@ use althing_proto::form::{Answers, Field, Form};
 use althing_proto::sasl::Secret;
 
 use super::{Call, Step, account, account_field, form, run};
-use crate::operations::users::put::{PutUser, UserAction};
+use crate::operations::users::{PutUser, UserAction};
 use crate::operations::values::Password;
 
 pub(super) const COMMAND: SimpleCommand = SimpleCommand {

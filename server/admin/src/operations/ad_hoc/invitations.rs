@@ -13,7 +13,7 @@ use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_storage::InvitationPurpose;
 
 use crate::operations::Operation;
-use crate::operations::invitations::create::CreateInvitation;
+use crate::operations::invitations::CreateInvitation;
 
 /// §5.1: invites a contact, who can also create an account if the configuration permits it.
 pub(super) struct Invite;

@@ -15,7 +15,7 @@ use super::invitations::SharedLink;
 use super::{caller, run};
 use crate::operations::Error;
 use crate::operations::groups::{CreateGroup, DeleteGroup};
-use crate::operations::invitations::create::CreateInvitation;
+use crate::operations::invitations::CreateInvitation;
 
 /// Maximum number of rooms that the form offers.
 const MAX_OFFERED_ROOMS: usize = 100;

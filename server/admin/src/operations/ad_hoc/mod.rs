@@ -50,9 +50,9 @@ use althing_storage::{Account, GetAccount};
 
 use super::audit::{Outcome, Record};
 use super::users::ListAddresses;
-use super::users::put::{PutUser, UserAction};
 use super::values::{Limit, Page};
 use super::{Caller, Error, ErrorKind, Operation, Operations};
+use crate::operations::users::{PutUser, UserAction};
 
 /// All modules of a node, in the order in which each stage of the pipeline calls them: those of the crate of modules, this one,
 /// that for privileged components, and last that for plug-ins.

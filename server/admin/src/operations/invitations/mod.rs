@@ -1,8 +1,8 @@
 //! Invitations: links with which people create accounts (XEP-0401).
 
-pub mod create;
-pub mod list;
-pub mod revoke;
+mod create;
+mod list;
+mod revoke;
 
 use althing_modules::invitations::id_of;
 use althing_proto::jid::BareJid;
@@ -12,17 +12,13 @@ use althing_storage::{InvitationPurpose, InvitationRefusal, InvitationTeam};
 use super::groups::names_of;
 use crate::operations::prelude::*;
 
+pub use create::{CreateInvitation, NewInvitation};
+pub use list::ListInvitations;
 pub(crate) use list::{cursor_of, parse_cursor};
+pub use revoke::RevokeInvitation;
 
-pub use crate::compat::invitations::{
-    CreateInvitation, ListInvitations, ListedInvitation, NewInvitation, RevokeInvitation,
-};
-
-pub(super) const TABLE: &[Entry] = &[
-    Entry::of::<create::CreateInvitation>(),
-    Entry::of::<list::ListInvitations>(),
-    Entry::of::<revoke::RevokeInvitation>(),
-];
+pub(super) const TABLE: &[Entry] =
+    &[Entry::of::<CreateInvitation>(), Entry::of::<ListInvitations>(), Entry::of::<RevokeInvitation>()];
 
 /// An invitation without its links.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,7 +1,7 @@
 //! The keys of the HTTP API.
 
-pub mod create;
-pub mod list;
+mod create;
+mod list;
 mod revoke;
 pub(crate) mod secret;
 
@@ -9,13 +9,12 @@ use althing_storage::ApiKey;
 
 use crate::operations::prelude::*;
 
-pub use create::NewKey;
+pub use create::{CreateKey, NewKey};
+pub use list::{Key, ListKeys};
 pub use revoke::RevokeKey;
 
-pub use crate::compat::keys::{CreateKey, Key, ListKeys, ScopedKey};
-
 pub(super) const TABLE: &[Entry] =
-    &[Entry::of::<create::CreateKey>(), Entry::of::<list::ListKeys>(), Entry::of::<RevokeKey>()];
+    &[Entry::of::<CreateKey>(), Entry::of::<ListKeys>(), Entry::of::<RevokeKey>()];
 
 /// The scopes of a key that a [`Caller`](super::Caller) carries. Its `need_scope` checks the added ones.
 pub(crate) fn scopes_of(key: &ApiKey) -> Vec<Scope> {

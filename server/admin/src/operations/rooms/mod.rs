@@ -2,7 +2,7 @@
 
 mod destroy;
 mod form;
-pub mod get;
+mod get;
 mod kick;
 mod list;
 mod list_members;
@@ -35,6 +35,7 @@ use crate::operations::prelude::*;
 
 pub use destroy::DestroyRoom;
 pub(crate) use form::{GetRoomFields, PutRoomFields};
+pub use get::{GetRoom, Room, RoomRules};
 pub use kick::KickOccupant;
 pub use list::ListRooms;
 pub use list_members::ListRoomMembers;
@@ -47,11 +48,9 @@ pub use put_member::{PutRoomMember, StoredRoomMember};
 pub use remove_member::RemoveRoomMember;
 pub use remove_message::RemoveRoomMessage;
 
-pub use crate::compat::rooms::{GetRoom, Room};
-
 pub(super) const TABLE: &[Entry] = &[
     Entry::of::<PutRoom>(),
-    Entry::of::<get::GetRoom>(),
+    Entry::of::<GetRoom>(),
     Entry::of::<ListRooms>(),
     Entry::of::<DestroyRoom>(),
     Entry::of::<PutRoomMember>(),

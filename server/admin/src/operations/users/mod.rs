@@ -9,15 +9,15 @@ mod create_token;
 mod delete;
 mod erase;
 mod export;
-pub mod get;
+mod get;
 mod get_delivery;
 mod get_usage;
 mod holds;
-pub mod list;
-pub mod list_devices;
+mod list;
+mod list_devices;
 mod ownership;
 mod purge_messages;
-pub mod put;
+mod put;
 mod release_name;
 mod remove_message;
 mod remove_push;
@@ -40,30 +40,26 @@ pub use delete::{DeleteUser, UserDeletion};
 pub use erase::PreviewErasure;
 pub use erase::{EraseUser, UserErasure};
 pub use export::{ExportUser, UserExport};
+pub use get::{GetUser, User};
 pub use get_delivery::{GetDelivery, PushRegistration, UserDelivery, WaitingMessage};
 pub use get_usage::{GetUsage, StoredData, UserUsage};
 pub use holds::{ClearedHolds, LinkState, UserHold};
-pub use list::display_names;
-pub use list_devices::DeviceConnection;
+pub use list::{ListUsers, ListedUser, display_names};
+pub use list_devices::{Device, DeviceConnection, ListDevices, UserDevices, is_device_password};
 pub use ownership::{GetOwnership, OwnedItem, Ownership, TransferOwnership};
 pub use purge_messages::{PurgePendingMessages, PurgedMessages};
-pub use put::UserAction;
 pub(super) use put::permit;
+pub use put::{PutUser, UserAction, UserChange};
 pub use release_name::{NameRelease, ReleaseName};
 pub use remove_message::RemoveUserMessage;
 pub use remove_push::{RemovePush, RemovedPush};
 pub use revoke_devices::{RevokeDevices, RevokedDevices};
 pub use test_push::{PushTest, PushTestOutcome, PushTestResult, TestPush};
 
-pub use crate::compat::users::{
-    BoundUser, DescribeUser, DescribedUser, Device, FoundUser, GetBoundUser, GetUser, HeldUserChange,
-    ListDevices, ListUsers, ListedUser, MarkedDevice, PutHeldUser, PutUser, User, UserChange, UserDevices,
-};
-
 pub(super) const TABLE: &[Entry] = &[
-    Entry::of::<put::PutUser>(),
-    Entry::of::<list::ListUsers>(),
-    Entry::of::<get::GetUser>(),
+    Entry::of::<PutUser>(),
+    Entry::of::<ListUsers>(),
+    Entry::of::<GetUser>(),
     Entry::of::<DeleteUser>(),
     Entry::of::<ReleaseName>(),
     Entry::of::<EraseUser>(),
@@ -74,7 +70,7 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<CreateLoginToken>(),
     Entry::of::<CreateResetLink>(),
     Entry::of::<CheckPassword>(),
-    Entry::of::<list_devices::ListDevices>(),
+    Entry::of::<ListDevices>(),
     Entry::of::<RevokeDevices>(),
     Entry::of::<GetDelivery>(),
     Entry::of::<AddPush>(),

@@ -13,8 +13,7 @@ use althing_storage::{CheckPeer, InboxEntry, InboxQuota, ListInbox, LoadPrivacy,
 
 use super::timeline::describe_time;
 use crate::operations::prelude::*;
-use crate::operations::users::get::{GetUser, User};
-use crate::operations::users::{GetDelivery, UserDelivery};
+use crate::operations::users::{GetDelivery, GetUser, User, UserDelivery};
 
 /// Maximum number of pages of the inbox that are searched for a peer's messages.
 const MAX_INBOX_PAGES: usize = 20;

@@ -44,7 +44,6 @@ use crate::routes::{NodeState, Routes};
 use crate::store_log::{Replica, StoreLog};
 use crate::upkeep::first_links::FirstLinks;
 
-pub use crate::raft::GroupNumbers;
 pub use external::ExternalStore;
 pub use recovery::{RecoveryError, RecoverySurvey, Remains, SurveyedMember, is_recovering};
 pub use view::{ClusterView, MemberView};

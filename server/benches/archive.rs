@@ -15,9 +15,9 @@ use althing_proto::jid::{BareJid, Jid};
 use althing_proto::sasl::Credentials;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
-use althing_server::node::backup::file::{Head, Reader, Writer};
-use althing_server::storage::embedded::backup::FORMAT;
-use althing_server::storage::{
+use althing_services::backup::file::{Head, Reader, Writer};
+use althing_storage::embedded::backup::FORMAT;
+use althing_storage::{
     Account, ArchiveDefault, ArchivePage, ArchiveQuery, BeginRestore, CreateAccount, EmbeddedOptions,
     FinishRestore, MessageOwner, ReadArchive, RestoreRows, Storage, StorageEngine, StoreMessage,
 };

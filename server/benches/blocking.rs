@@ -12,14 +12,14 @@ use std::hint::black_box;
 use std::sync::Arc;
 use std::time::Instant;
 
+use althing_base::rules::privacy_rules::{Decision, Rules};
 use althing_cluster::routes::BindIndex;
+use althing_engine::session::state::{LoadedPrivacy, SessionState};
 use althing_proto::jid::{FullJid, Jid};
 use althing_proto::privacy::{Entry, Kinds, List, Lists};
 use althing_proto::stanza::Stanza;
 use althing_proto::xml::limits::Limits;
 use althing_proto::xml::reader::{StreamReader, XmlEvent};
-use althing_server::rules::privacy_rules::{Decision, Rules};
-use althing_server::session::state::{LoadedPrivacy, SessionState};
 
 const HEADER: &[u8] =
     b"<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>";

@@ -14,7 +14,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::sasl::Credentials;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
-use althing_server::storage::{
+use althing_storage::{
     Account, ArchiveDefault, CreateAccount, EmbeddedOptions, MessageName, MessageOwner, Storage,
     StoreMessage, SweepRules,
 };

@@ -12,7 +12,7 @@ use althing_proto::jid::{BareJid, Jid};
 use althing_proto::sasl::Credentials;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
-use althing_server::storage::{
+use althing_storage::{
     Account, AcknowledgeMessages, ArchiveDefault, ArchiveQuery, CreateAccount, DeliverySession,
     EmbeddedOptions, InboxAck, InboxDelivery, InboxQuota, MessageOwner, ReadArchive, Storage, StorageEngine,
     StoreMessage,

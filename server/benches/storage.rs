@@ -11,7 +11,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::roster::RosterChange;
 use althing_proto::sasl::Credentials;
 use althing_proto::time::Timestamp;
-use althing_server::storage::{
+use althing_storage::{
     Account, ChangeRoster, CreateAccount, EmbeddedOptions, GetAccount, LoadRoster, RosterLimits, Storage,
     StorageEngine,
 };

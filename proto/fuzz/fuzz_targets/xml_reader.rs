@@ -5,8 +5,9 @@
 
 use althing_proto::ns;
 use althing_proto::xml::Element;
+use althing_proto::xml::error::XmlError;
 use althing_proto::xml::limits::Limits;
-use althing_proto::xml::reader::{StreamReader, XmlError, XmlEvent};
+use althing_proto::xml::reader::{StreamReader, XmlEvent};
 use althing_proto::xml::writer::to_string;
 use libfuzzer_sys::fuzz_target;
 use rxml::Parse;

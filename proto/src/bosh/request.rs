@@ -6,8 +6,9 @@ use super::answer::{Condition, Refusal};
 use crate::ns;
 use crate::stanza::skipped;
 use crate::xml::build::ElementExt as _;
+use crate::xml::error::LimitExceeded;
 use crate::xml::limits::Limits;
-use crate::xml::reader::{LimitExceeded, StreamReader, XmlEvent};
+use crate::xml::reader::{StreamReader, XmlEvent};
 use crate::xml::writer::write_element;
 
 /// §14.1.

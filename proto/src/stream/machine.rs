@@ -22,8 +22,9 @@ use crate::sasl::{Mechanism, TlsInfo};
 use crate::stanza::skipped;
 use crate::time::Timestamp;
 use crate::xml::build::ElementExt as _;
+use crate::xml::error::XmlError;
 use crate::xml::limits::Limits;
-use crate::xml::reader::{StreamHeader, StreamReader, XmlError, XmlEvent};
+use crate::xml::reader::{StreamHeader, StreamReader, XmlEvent};
 
 /// Maximum number of bytes that are buffered while the machine waits for an answer. More bytes end the stream with
 /// `policy-violation`. The connection should therefore pause reading while [`wants_bytes`](StreamMachine::wants_bytes)

@@ -63,5 +63,3 @@ pub use input::{
     Transport,
 };
 pub use machine::{MAX_WAITING_BYTES, StreamMachine};
-
-pub use crate::sasl::TlsInfo;

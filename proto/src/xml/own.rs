@@ -8,8 +8,9 @@ use minidom::Element;
 use super::boundary::Boundary;
 use super::error::not_well_formed;
 use super::limits::TOKEN_BYTES;
-use super::reader::{LimitExceeded, StreamReader, XmlError, XmlEvent};
+use super::reader::{StreamReader, XmlEvent};
 use super::written;
+use crate::xml::error::{LimitExceeded, XmlError};
 
 /// Parses one element, as the [`writer`](super::writer) writes it for a client stream: the default namespace is
 /// `jabber:client`, and the prefix `stream` is declared. Input from the network must not be read with this function.

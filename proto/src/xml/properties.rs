@@ -6,11 +6,12 @@ use proptest::test_runner::RngSeed;
 use rxml::{Namespace, NcName};
 
 use super::limits::Limits;
-use super::reader::{LimitExceeded, StreamReader, XmlError, XmlEvent};
+use super::reader::{StreamReader, XmlEvent};
 use super::writer::{to_string, write_element};
 use super::{own, written};
 use crate::ns;
 use crate::stanza::Stanza;
+use crate::xml::error::{LimitExceeded, XmlError};
 
 const HEADER: &str = "<?xml version='1.0'?><stream:stream xmlns='jabber:client' \
      xmlns:stream='http://etherx.jabber.org/streams' xmlns:p='urn:p' to='example.net' version='1.0'>";

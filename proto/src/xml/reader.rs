@@ -7,8 +7,7 @@ use rxml::error::EndOrError;
 use rxml::{AttrMap, Namespace, NcName, Options, Parse, RawEvent, RawParser, WithOptions};
 
 use super::boundary::Boundary;
-use super::error::not_well_formed;
-pub use super::error::{LimitExceeded, XmlError};
+use super::error::{LimitExceeded, XmlError, not_well_formed};
 use super::limits::{Limits, SKIPPED_FACTOR, SKIPPING_ROOT_BYTES, TOKEN_BYTES};
 use super::namespaces::bare_element;
 use super::scope::Scope;

@@ -3,8 +3,9 @@
 use minidom::Element;
 
 use super::limits::{BINDINGS, Limits, NAMESPACE_BYTES, TOKEN_BYTES};
-use super::reader::{LimitExceeded, StreamReader, XmlError, XmlEvent};
+use super::reader::{StreamReader, XmlEvent};
 use crate::stream::error::StreamCondition as C;
+use crate::xml::error::{LimitExceeded, XmlError};
 
 const HEADER: &str = "<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>";
 const SMALL: Limits = Limits { stanza_bytes: 300, depth: 3, attributes: 4, children: 5 };

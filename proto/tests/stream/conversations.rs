@@ -240,7 +240,7 @@ fn without_tls_nobody_logs_in() {
 
 #[test]
 fn without_binding_data_no_plus_is_offered() {
-    let mut shell = Shell::new(config(), Transport::DirectTls(althing_proto::stream::TlsInfo::default()));
+    let mut shell = Shell::new(config(), Transport::DirectTls(althing_proto::sasl::TlsInfo::default()));
     let features = shell.feed(HEADER);
     assert!(features.contains("SCRAM-SHA-1<") && !features.contains("-PLUS"), "{features}");
     assert!(!features.contains("sasl-channel-binding"));

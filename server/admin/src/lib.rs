@@ -14,8 +14,6 @@ pub mod telemetry;
 
 use althing_engine::core::context::NodeContext;
 
-pub use reload::Reloader;
-
 /// Adds the runtime state of this crate, the services and the transports to a node.
 ///
 /// # Errors

@@ -6,5 +6,3 @@ pub mod metrics;
 pub mod rules;
 pub mod runtime;
 pub mod tls;
-
-pub use althing_storage::signature_checks;

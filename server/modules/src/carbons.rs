@@ -11,13 +11,12 @@
 use std::hash::BuildHasher;
 
 use althing_base::metrics::Dropped;
+use althing_base::rules::delivery_rules::is_of_account;
 use althing_base::rules::privacy_rules::Decision;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, SessionChange};
 use althing_engine::core::message_entry::{CopyDirection, copied, copies, is_eligible};
-use althing_engine::core::pipeline::{
-    At, Effects, Interest, Outcome, Packet, Pass, Verdict, View, is_of_account,
-};
+use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, Pass, Verdict, View};
 use althing_engine::routing::messages::stored_messages::is_stored;
 use althing_engine::session::state::SessionState;
 use althing_proto::jid::Jid;

@@ -1,11 +1,10 @@
 //! XEP-0012: Last Activity. Answers when a user was last connected, and how long the server has been running. A client
 //! answers itself how long it has been idle, if the asking user may see its presence.
 
+use althing_base::rules::delivery_rules::is_of_account;
 use althing_base::rules::own_xml;
 use althing_engine::core::effect::Effect;
-use althing_engine::core::pipeline::{
-    At, Effects, Interest, Outcome, Packet, Pass, View, is_of_account, refusal,
-};
+use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, Pass, View, refusal};
 use althing_engine::routing::presence::probes;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;

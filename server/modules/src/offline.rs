@@ -18,7 +18,7 @@ use althing_engine::core::effect::Effect;
 use althing_engine::core::module::Stage;
 use althing_engine::core::pipeline::{At, Packet, Pass, Verdict, View};
 use althing_engine::core::why::{Event, Reason};
-use althing_engine::routing::messages::stored_messages::is_stored_offline;
+use althing_engine::routing::messages::waiting_messages::is_stored_offline;
 use althing_engine::routing::rooms::subscription_requests::as_invitation;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;

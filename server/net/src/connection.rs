@@ -45,12 +45,11 @@ use althing_engine::session::transfer::{handover, resume};
 use althing_engine::session::workload::{LOGIN_WORK, Pace};
 use althing_modules as modules;
 use althing_proto::jid::BareJid;
-use althing_proto::sasl::{SaslCondition, Secret};
+use althing_proto::sasl::{SaslCondition, Secret, TlsInfo};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::stream::management::Count;
 use althing_proto::stream::{
-    Action, CredentialsReply, Input, PasswordVerdict, ResumeError, Resumption, StreamMachine, TlsInfo,
-    Transport,
+    Action, CredentialsReply, Input, PasswordVerdict, ResumeError, Resumption, StreamMachine, Transport,
 };
 use althing_proto::time::Timestamp;
 use althing_storage::GetAccount;

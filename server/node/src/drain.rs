@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-pub use althing_admin::drain::{Drain, DrainStage};
+use althing_admin::drain::{Drain, DrainStage};
 use althing_cluster::cluster::Cluster;
 use althing_cluster::controller::{MemberReply, MemberRequest, MembershipState};
 use althing_engine::core::context::NodeContext;

@@ -9,7 +9,6 @@ pub mod drain;
 mod memory_limit;
 pub mod offline;
 mod parts;
-mod paths;
 pub mod probes;
 mod recovery;
 mod rejoin;
@@ -31,7 +30,12 @@ use prometheus::Registry as MetricsRegistry;
 use tracing::info;
 
 use althing_admin::cached_tables::TABLES;
-use althing_admin::reload::warn_about_settings;
+use althing_admin::control::members::Members;
+use althing_admin::control::port::AdminPort;
+use althing_admin::control::{AdminBackend, AdminSocket, NodeAdmin, status};
+use althing_admin::drain::{Drain, DrainStage};
+use althing_admin::operations::Operations;
+use althing_admin::reload::{Reloader, Source, warn_about_settings};
 use althing_base::config::{Backend, Config};
 use althing_base::metrics::{DatabaseCollector, Listener, NodeMetrics};
 use althing_base::runtime::workers::Workers;
@@ -47,23 +51,19 @@ use althing_engine::session::stream::records;
 use althing_engine::session::transfer::handoff;
 use althing_engine::session::{last_logins, node_loss};
 use althing_net::listener;
+use althing_services::acme;
 use althing_services::backup::{awaited, stopping};
 use althing_services::certificates::renewal;
 use althing_services::clock::{self, Clock};
+use althing_services::database::Database;
+use althing_services::health::Health;
+use althing_services::identity::Identity;
 use althing_storage::StorageError;
 
-use admin::http::ProbeServer;
-use admin::members::Members;
-use admin::port::AdminPort;
-use admin::{AdminBackend, AdminSocket, Health, NodeAdmin, status};
 use background::TaskGroup;
 pub use builder::NodeBuilder;
-use database::Database;
-use drain::{Drain, DrainStage};
-use identity::Identity;
-use operations::Operations;
 use parts::{CoreServices, load_tls};
-pub use paths::*;
+use probes::ProbeServer;
 
 /// How long the start of a node waits for the secret of message ids. A node whose cluster has no majority starts all the same.
 const MAX_SECRET_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
@@ -141,7 +141,7 @@ impl Node {
         let http_listener = TcpListener::bind(config.listen.http)
             .with_context(|| format!("listen.http: cannot listen on {}", config.listen.http))?;
         let metrics_registry = registry.clone();
-        let http = admin::serve(http_listener, &config, registry, Arc::clone(&health))?;
+        let http = probes::serve(http_listener, &config, registry, Arc::clone(&health))?;
 
         warn_about_settings(&config);
         althing_services::sites::check(&config, source.as_ref().map(|source| source.file.as_path()))?;
@@ -560,13 +560,13 @@ fn operations_of(context: &Arc<NodeContext>, members: Members) -> Operations {
 fn open_admin(
     operations: &Operations,
     reloader: Option<Arc<Reloader>>,
-    tls: Option<cluster::AdminTls>,
+    tls: Option<althing_services::certificates::AdminTls>,
 ) -> anyhow::Result<Option<AdminListeners>> {
     let Operations { node: context, status, members } = operations.clone();
     if context.config().storage.backend == Backend::Memory {
         return Ok(None);
     }
-    admin::recovery::record(operations);
+    althing_admin::control::recovery::record(operations);
     let backend = NodeAdmin::new(Arc::clone(&context), status, reloader).with_members(members);
     let (backend, config): (Arc<dyn AdminBackend>, _) = (Arc::new(backend), context.config());
     let socket = AdminSocket::open_supervised(

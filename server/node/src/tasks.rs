@@ -295,7 +295,7 @@ impl NodeExecutor {
                 Reply::DrainFor(Box::pin(althing_admin::operations::server::drain_for(node, task)).await)
             }
             ClusterTask::ListServerLinks(_) => {
-                let links = wire::encode(&althing_admin::control::servers::NodeLinks::of(node));
+                let links = wire::encode(&althing_admin::operations::server::NodeLinks::of(node));
                 Reply::ListServerLinks(links.map_err(|error| TaskRefusal::Failed(error.to_string()))?.into())
             }
             ClusterTask::CountServerTraffic(_) => Reply::CountServerTraffic(node.state::<Traffic>().list()),
@@ -416,7 +416,7 @@ impl NodeExecutor {
             }
             ClusterTask::FlushServerStreams(task) => {
                 let (node, pair) =
-                    (Arc::clone(node), althing_engine::routing::servers::Pair::of(&task.local, &task.remote));
+                    (Arc::clone(node), althing_proto::stream::server::Pair::of(&task.local, &task.remote));
                 return Ok(Begun::Later(Box::pin(async move {
                     althing_engine::routing::servers::incoming::flush_here(&node, &pair).await;
                     Ok(Reply::FlushServerStreams(()))

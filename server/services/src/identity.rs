@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use ring::rand::{SecureRandom, SystemRandom};
 
 use althing_base::config::{Backend, Config};
-pub use althing_cluster::members::identity::replace as write;
+use althing_cluster::members::identity::replace;
 use althing_cluster::members::{ClusterIdentity, IdentityFile};
 
 const FILE: &str = "identity";
@@ -65,7 +65,7 @@ impl Identity {
             },
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 let bytes = random()?;
-                write(&path, &bytes).with_context(|| format!("{}: cannot be written", path.display()))?;
+                replace(&path, &bytes).with_context(|| format!("{}: cannot be written", path.display()))?;
                 Ok(Identity::from_bytes(&bytes))
             }
             Err(error) => Err(error).with_context(|| format!("{}: cannot be read", path.display())),
@@ -79,7 +79,7 @@ impl Identity {
     pub fn renew(config: &Config) -> anyhow::Result<()> {
         let (mut bytes, path) = (random()?, config.node.data_dir.join(FILE));
         bytes[8..].copy_from_slice(&Identity::load_or_create(config)?.decoy_secret);
-        write(&path, &bytes).with_context(|| format!("{}: cannot be written", path.display()))
+        replace(&path, &bytes).with_context(|| format!("{}: cannot be written", path.display()))
     }
 
     fn from_bytes(bytes: &[u8; BYTES]) -> Self {

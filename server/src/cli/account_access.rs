@@ -4,12 +4,13 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use serde_json::{Value, json};
 
-use althing_admin::control::protocol::{Answer, DataUsage, OperationInput, Reached, Request};
+use althing_admin::control::protocol::{Answer, OperationInput, Request};
 use althing_admin::control::remote::RemoteServer;
 use althing_admin::control::users::UserDetails;
 use althing_admin::control::{AdminClient, account_address};
 use althing_admin::operations::Operation;
-use althing_admin::operations::users::{ClearedHolds, PutUser, UserChange};
+use althing_admin::operations::sessions::ReachedSessions;
+use althing_admin::operations::users::{ClearedHolds, PutUser, StoredData, UserChange};
 use althing_base::config::Config;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
@@ -215,7 +216,7 @@ impl Connection {
     }
 
     /// Returns how much data the store has for the account. Empty if the account does not exist.
-    pub(super) fn usage(&mut self, jid: &str) -> anyhow::Result<Vec<DataUsage>> {
+    pub(super) fn usage(&mut self, jid: &str) -> anyhow::Result<Vec<StoredData>> {
         let request = Request::UserUsage { jid: jid.to_owned() };
         expect_answer!(Answer::UserUsage { usage } = self.ask(request)?);
         Ok(usage)
@@ -229,7 +230,11 @@ impl Connection {
     }
 
     /// Ends a session, or all of an account. Their clients get `reason`.
-    pub(super) fn end_sessions(&mut self, jid: &str, reason: Option<String>) -> anyhow::Result<Reached> {
+    pub(super) fn end_sessions(
+        &mut self,
+        jid: &str,
+        reason: Option<String>,
+    ) -> anyhow::Result<ReachedSessions> {
         let request = Request::SessionKick { jid: jid.to_owned(), reason };
         expect_answer!(Answer::Reached(reached) = self.ask(request)?);
         Ok(reached)

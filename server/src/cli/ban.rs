@@ -3,8 +3,9 @@
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use althing_admin::control::bans::{BanAnswer, BanRequest, ListedBan};
+use althing_admin::control::bans::{BanAnswer, BanRequest};
 use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::operations::server::ListedBan;
 
 use super::backup::note;
 use super::console::Format;

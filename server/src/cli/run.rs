@@ -10,10 +10,12 @@ use clap::Args;
 use sd_notify::NotifyState;
 use tracing::{info, warn};
 
+use althing_admin::reload::Source;
+use althing_admin::telemetry;
 use althing_base::config::Config;
 use althing_cluster::descriptors;
 use althing_engine::core::module::Module;
-use althing_node::{Node, NodeBuilder, Source, telemetry};
+use althing_node::{Node, NodeBuilder};
 
 use super::ConfigFile;
 use super::node_user::NodeUser;

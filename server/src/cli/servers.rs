@@ -3,7 +3,7 @@
 use clap::Args;
 
 use althing_admin::control::protocol::{Answer, Request};
-use althing_admin::control::servers::{Link, ServersReport};
+use althing_admin::operations::server::{Link, ServersReport};
 
 use super::CommonOptions;
 use super::table::table;

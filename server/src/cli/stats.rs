@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use anyhow::bail;
 use clap::Args;
 
-use althing_admin::control::protocol::{Answer, NodeStatistics, Request, StatisticsReport};
+use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::operations::server::{NodeStatistics, StatisticsReport};
 use althing_modules::FIGURES_NOT_ADDED;
 
 use super::invite::parse_seconds;

@@ -3,7 +3,8 @@
 use anyhow::{Context, bail};
 use serde::Serialize;
 
-use althing_admin::control::protocol::{Answer, Request, TopAccountsReport};
+use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::operations::server::TopAccountsReport;
 use althing_admin::operations::server::top_history::{GetTopHistory, TopCoverage, TopEntry, TopHistory};
 use althing_admin::telemetry::Printable;
 

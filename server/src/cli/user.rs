@@ -9,10 +9,12 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 
-use althing_admin::control::protocol::{DataUsage, Reached, Request, USERS};
+use althing_admin::control::protocol::{Request, USERS};
 use althing_admin::control::users::UserDetails;
+use althing_admin::operations::sessions::ReachedSessions;
 use althing_admin::operations::users::{
-    BoundPerson, GetUser, LinkState, ListUsers, ListedUser, ReleaseName, User, UserBinding, UserHold,
+    BoundPerson, GetUser, LinkState, ListUsers, ListedUser, ReleaseName, StoredData, User, UserBinding,
+    UserHold,
 };
 use althing_admin::operations::values::Limit;
 use althing_base::config::decode_text;
@@ -136,7 +138,7 @@ struct ListedAccount<'a> {
 struct AccountUsage<'a> {
     #[serde(flatten)]
     account: ShownAccount<'a>,
-    data: &'a [DataUsage],
+    data: &'a [StoredData],
     #[serde(skip_serializing_if = "Option::is_none")]
     sign_on: Option<&'a UserBinding>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -219,7 +221,7 @@ fn set_password(access: &mut Connection, args: &NewPassword) -> anyhow::Result<(
             access.ask(Request::RevokeDevices { jid: jid.clone(), device: None })?;
             ended
         }
-        None => Reached::default(),
+        None => ReachedSessions::default(),
     };
 
     let fields = json!({"jid": jid, "result": "password set", "sessions": ended.sessions});
@@ -363,7 +365,7 @@ fn details_table(user: &UserDetails, facts: &[(&str, String)]) -> String {
     )
 }
 
-fn usage_table(data: &[DataUsage]) -> String {
+fn usage_table(data: &[StoredData]) -> String {
     let row = |data: &str, rows: u64, bytes: u64| vec![data.to_owned(), rows.to_string(), bytes.to_string()];
     let total = data.iter().fold((0, 0), |(rows, bytes), of| (rows + of.rows, bytes + of.bytes));
     let rows = data.iter().map(|of| row(&of.data, of.rows, of.bytes));

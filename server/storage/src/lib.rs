@@ -58,7 +58,6 @@ mod test_backends;
 
 pub use account_change::LifeCycle;
 pub use althing_x509 as x509;
-pub use althing_x509::signature_checks;
 pub use backend::StorageBackend;
 pub use concern::Page;
 pub use concerns::*;

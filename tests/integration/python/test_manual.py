@@ -90,11 +90,3 @@ def test_the_example_of_a_log_filter_selects_lines(own_node, run_async):
 
     run_async(conversation())
     own_node.until_logged(" DEBUG ")
-
-
-def test_log_filters_of_earlier_releases_select_code_that_has_moved(own_node):
-    for number, target in enumerate(["althing_node", "althing_server", "althing_server::node::operations"]):
-        jid = Account.unique(f"user{number}").jid
-        own_node.run("log-level", f"error,{target}=info")
-        own_node.run("user", "add", jid, "--password-stdin", stdin="a long password")
-        own_node.until_logged(jid)

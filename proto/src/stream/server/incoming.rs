@@ -17,8 +17,9 @@ use crate::sasl::{SaslCondition, SaslFailure};
 use crate::stanza::{ParseError, Stanza, StanzaCondition, StanzaError, error_for, skipped};
 use crate::stream::error::{StreamCondition, StreamError};
 use crate::stream::management::{self, Count, Request};
+use crate::xml::error::LimitExceeded;
 use crate::xml::limits::Limits;
-use crate::xml::reader::{LimitExceeded, StreamHeader, StreamReader, XmlEvent};
+use crate::xml::reader::{StreamHeader, StreamReader, XmlEvent};
 use crate::xml::writer::{write_attribute, write_element};
 
 /// Maximum number of dialback keys of one stream that are being verified. Each verification opens a connection.

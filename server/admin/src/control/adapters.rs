@@ -8,27 +8,32 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio::time::timeout;
 
+use althing_check::setup;
 use althing_engine::auth::devices::{self, Revoked};
 use althing_engine::auth::sources::explain_login;
 use althing_engine::routing::background_writes;
 use althing_modules::rooms::operator as rooms;
 use althing_modules::upload::copy_restored;
 use althing_proto::jid::{BareJid, Jid};
+use althing_services::acme;
 use althing_services::backup::awaited;
 use althing_services::backup::last;
 use althing_services::backup::settings::Settings;
 use althing_services::backup::source::read_piece;
 use althing_services::backup::space::DataDisk;
 use althing_storage::{GroupName, Query, RestoreRows};
+use althing_transfer::ImportSettings;
 
 use super::bans::{BanAnswer, BanRequest};
 use super::gate::Gate;
 use super::groups::{GroupAnswer, GroupRequest, GroupSummary, ListedMember};
 use super::invitations::{InvitationAnswer, InvitationRequest};
-use super::protocol::{Answer, ListedDetails, ListedSession, Reached, Request, SESSIONS_IN_PAGE, USERS};
-use super::{certificates, domain_check, moving, restore, setup};
+use super::protocol::{Answer, ListedDetails, ListedSession, Request, SESSIONS_IN_PAGE, USERS};
+use super::{domain_check, moving, restore};
 use crate::operations::audit::Outcome::{Begun, Done, Pending, Step};
-use crate::operations::sessions::{Announce, EndSessions, ListSessions, Session, SessionTransport};
+use crate::operations::sessions::{
+    Announce, EndSessions, ListSessions, ReachedSessions, Session, SessionTransport,
+};
 use crate::operations::users::{self, PutUser, UserAction};
 use crate::operations::values::{Limit, Password, Progress};
 use crate::operations::{Error, groups, if_found, invitations, parse_address, server};
@@ -169,7 +174,7 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
         }
         Request::RenewCertificates { name } => {
             let node = &gate.audited("renew_certificates", Done).context;
-            Answer::Certificates(certificates::renew(node, name.as_deref()).await?)
+            Answer::Certificates(acme::report::renew(node, name.as_deref()).await?)
         }
         Request::LogFilter { filter } => {
             let admin =
@@ -273,7 +278,7 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
             let user = gate.read_only().account(&jid)?;
             Answer::UserDevices { list: Box::pin(devices::list(&gate.read_only().context, &user)).await? }
         }
-        Request::Certificates => Answer::Certificates(certificates::report(&gate.read_only().context).await),
+        Request::Certificates => Answer::Certificates(acme::report::report(&gate.read_only().context).await),
         Request::DomainCheck { domain, from, part } => {
             let check = domain_check::run(&gate.read_only().context, &domain, from.as_deref(), part);
             Answer::DomainCheck { steps: Box::pin(check).await? }
@@ -290,7 +295,7 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
             Answer::UploadChecks { domains: futures_util::future::join_all(checks).await }
         }
         Request::ImportSettings => {
-            Answer::ImportSettings(Box::new(moving::ImportSettings::of_node(&gate.read_only().context)))
+            Answer::ImportSettings(Box::new(ImportSettings::of_node(&gate.read_only().context)))
         }
     })
 }
@@ -340,7 +345,7 @@ async fn ban(gate: &Gate<'_>, request: BanRequest) -> Result<BanAnswer, Error> {
         BanRequest::Add { network, duration_s, reason } => {
             let added = gate.run(server::AddBan { network, duration_s, reason }).await?;
             let server::AddedBan { ban, sessions, unanswered } = added;
-            BanAnswer::Added { ban, reached: Reached { sessions, unanswered } }
+            BanAnswer::Added { ban, reached: ReachedSessions { sessions, unanswered } }
         }
         BanRequest::Remove { network } => {
             let server::RemovedBan { network, unanswered } = gate.run(server::RemoveBan { network }).await?;

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
+use althing_check::setup::{CheckedSlot, UploadCheck};
 use althing_cluster::routes::Route;
 use althing_engine::core::context::NodeContext;
 use althing_modules::upload::{FileRestore, test_slot};
@@ -15,11 +16,11 @@ use althing_services::backup::source::BackupSources;
 
 use super::gate::Gate;
 use super::members::Members;
-use super::protocol::{Answer, CheckedSlot, Request, RouteReport, SESSIONS, SessionReport, UploadCheck};
+use super::protocol::{Answer, Request, RouteReport, SESSIONS, SessionReport};
 use super::status::StatusSource;
 use super::{adapters, operator};
-use crate::Reloader;
 use crate::operations::{self, OPERATOR_NAME, Operations};
+use crate::reload::Reloader;
 
 /// The size of a test file in bytes.
 const CHECKED_BYTES: u64 = 1_024;

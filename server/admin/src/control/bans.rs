@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::protocol::Reached;
-pub use crate::operations::server::ListedBan;
+use crate::operations::server::ListedBan;
+use crate::operations::sessions::ReachedSessions;
 
 /// A request about bans.
 #[derive(Debug, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub enum BanAnswer {
         /// The ban.
         ban: ListedBan,
         /// The sessions that were ended, and the nodes that have not answered.
-        reached: Reached,
+        reached: ReachedSessions,
     },
     /// The ban is removed.
     Removed {

@@ -25,14 +25,6 @@ pub mod socket;
 pub mod status;
 pub mod users;
 
-pub use althing_check::setup;
-pub use althing_services::acme::report as certificates;
-pub use althing_services::health::{self, Check, Health};
 pub use backend::{AdminBackend, NodeAdmin, account_address};
 pub use client::AdminClient;
 pub use socket::AdminSocket;
-
-/// The report of `althing servers`.
-pub mod servers {
-    pub use crate::operations::server::{Link, LinkStream, NodeLinks, ServersReport};
-}

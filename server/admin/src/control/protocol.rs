@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use althing_check::setup::UploadCheck;
 use althing_cluster::cluster::RecoverySurvey;
 use althing_engine::auth::devices::{DeviceList, Revoked};
 use althing_modules::rooms::operator::{Change, RoomDetails, RoomPage};
@@ -17,12 +18,10 @@ use althing_services::backup::space::DataDisk;
 use althing_services::database::report::DatabaseReport;
 use althing_storage::{BackupRun, DiskFile};
 
-use super::servers::ServersReport;
-pub use super::setup::{CheckedSlot, UploadCheck};
 use super::status::ClusterStatus;
-pub use crate::operations::server::{NodeStatistics, StatisticsReport, TopAccount, TopAccountsReport};
-pub use crate::operations::sessions::ReachedSessions as Reached;
-pub use crate::operations::users::StoredData as DataUsage;
+use crate::operations::server::{ServersReport, StatisticsReport, TopAccountsReport};
+use crate::operations::sessions::ReachedSessions;
+use crate::operations::users::StoredData;
 
 /// Name of the socket's file in `node.data_dir`.
 pub const SOCKET: &str = "admin.sock";
@@ -443,7 +442,7 @@ pub enum Answer {
     #[serde(rename = "user_usage.1")]
     UserUsage {
         /// One entry for each kind of data. Empty if the account does not exist.
-        usage: Vec<DataUsage>,
+        usage: Vec<StoredData>,
     },
     /// To [`Request::PurgeSender`].
     #[serde(rename = "purged.1")]
@@ -505,7 +504,7 @@ pub enum Answer {
     },
     /// To [`Request::SessionKick`] and [`Request::Announce`].
     #[serde(rename = "reached.1")]
-    Reached(Reached),
+    Reached(ReachedSessions),
     /// To [`Request::RoomList`].
     #[serde(rename = "rooms.1")]
     Rooms(RoomPage),
@@ -568,7 +567,7 @@ pub enum Answer {
     },
     /// To [`Request::Setup`].
     #[serde(rename = "setup.1")]
-    Setup(Box<super::setup::Setup>),
+    Setup(Box<althing_check::setup::Setup>),
     /// To [`Request::UploadCheck`].
     #[serde(rename = "upload_checks.1")]
     UploadChecks {
@@ -577,7 +576,7 @@ pub enum Answer {
     },
     /// To [`Request::ImportSettings`].
     #[serde(rename = "import_settings.1")]
-    ImportSettings(Box<super::moving::ImportSettings>),
+    ImportSettings(Box<althing_transfer::ImportSettings>),
     /// To [`Request::Import`].
     #[serde(rename = "imported.1")]
     Imported {
@@ -593,7 +592,7 @@ pub enum Answer {
     },
     /// To [`Request::Certificates`] and [`Request::RenewCertificates`].
     #[serde(rename = "certificates.1")]
-    Certificates(super::certificates::CertificatesReport),
+    Certificates(althing_services::acme::report::CertificatesReport),
     /// To [`Request::LogFilter`].
     #[serde(rename = "log_filter.1")]
     LogFilter {

@@ -8,9 +8,10 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, Result};
 
-use althing_cluster::cluster::{Cluster, GroupNumbers};
+use althing_cluster::cluster::Cluster;
 use althing_cluster::link::LaneStatus;
 use althing_cluster::members::state::LAST_INCARNATION;
+use althing_cluster::raft::GroupNumbers;
 use althing_cluster::redundancy::{CopyState, TransferReport};
 use althing_cluster::routes::NodeState;
 use althing_proto::time::Timestamp;

@@ -16,7 +16,7 @@ use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
 use althing_storage::DocumentHead;
 
-pub use super::contacts::Contacts;
+use super::contacts::Contacts;
 use super::event_order::EventOrder;
 use super::privacy_rules::{Decision, Rules};
 

@@ -10,8 +10,9 @@ use rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use althing_proto::hex::hex;
-pub use althing_storage::signature_checks;
-pub use althing_storage::x509::{algorithms, verify_tls12_signature, verify_tls13_signature};
+pub use althing_storage::x509::{
+    algorithms, signature_checks, verify_tls12_signature, verify_tls13_signature,
+};
 
 /// The certificates that a client accepts. The server also has to prove that it has the key.
 #[derive(Debug)]

@@ -2,12 +2,13 @@
 
 use tokio::time::timeout;
 
-use althing_admin::control::certificates::{self, CertificatesReport};
 use althing_admin::control::copies::{StoreCopy, StoreCopyState};
 use althing_admin::control::status::{ClusterStatus, MemberState};
 use althing_admin::health::{HealthReport, HealthStatus};
 use althing_admin::operations::server::{GetCluster, GetHealth, ListCopies, describe_point_age};
 use althing_proto::time::Timestamp;
+use althing_services::acme;
+use althing_services::acme::report::CertificatesReport;
 use althing_services::backup::continuous;
 use althing_services::conditions::{Severity, Topic};
 use althing_services::history;
@@ -28,7 +29,7 @@ async fn show(visit: Visit) -> Answer {
     let (node, status) = (&visit.node, visit.read(GetCluster {}).await?);
     let (report, certificates, last_backup, backup_state, nodes, last_hour) = tokio::join!(
         visit.read(GetHealth {}),
-        timeout(READ_TIMEOUT / 2, Box::pin(certificates::report(node))),
+        timeout(READ_TIMEOUT / 2, Box::pin(acme::report::report(node))),
         timeout(READ_TIMEOUT / 2, Box::pin(node.storage.ask(GetLastBackup))),
         timeout(READ_TIMEOUT / 2, Box::pin(continuous::state(node))),
         Box::pin(history::usage_of_all_nodes(node)),

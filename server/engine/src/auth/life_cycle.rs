@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 
 use althing_cluster::feature::Feature;
+use althing_cluster::task::SessionEnding;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_storage::{ApplyLifeCycle, LifeCycle, StorageError};
 
@@ -15,7 +16,7 @@ use super::devices;
 use super::sources::revoked_tokens;
 use crate::core::context::NodeContext;
 use crate::core::module::{AccountChange, FollowUp, LifeCycleHook};
-use crate::session::ending::{Ended, Ending, end_account};
+use crate::session::ending::{Ended, end_account};
 
 /// Commits a change that has no command of its own, and [announces](announce) it.
 ///
@@ -92,7 +93,7 @@ async fn end_sessions(node: &NodeContext, AccountChange { user, change, by }: Ac
     match change {
         LifeCycle::Disabled | LifeCycle::Erased => {
             devices::update_routes(node).await;
-            end_account(node, user, Ending::Disabled, None).await
+            end_account(node, user, SessionEnding::Disabled, None).await
         }
         LifeCycle::PasswordChanged | LifeCycle::CredentialsRevoked => {
             devices::end_sessions(node, user, None, by).await
@@ -102,7 +103,7 @@ async fn end_sessions(node: &NodeContext, AccountChange { user, change, by }: Ac
         LifeCycle::PasswordReset => {
             let of_devices = devices::end_sessions(node, user, None, None).await;
             let others =
-                end_account(node, user, Ending::Administrator, Some("the password was changed")).await;
+                end_account(node, user, SessionEnding::Administrator, Some("the password was changed")).await;
             Ended { sessions: of_devices.sessions + others.sessions, ..others }
         }
         // The removal ends them by an effect, which has to follow its response to the account's owner.

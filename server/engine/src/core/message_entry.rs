@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use althing_base::rules::delivery_rules::is_of_account;
 use althing_cluster::routes::{BindIndex, Routes};
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::ns;
@@ -13,7 +14,7 @@ use althing_proto::xml::namespaces::{bare_element, namespace_of};
 use althing_proto::xml::{Element, name};
 
 use super::effect::Effect;
-use super::pipeline::{Effects, is_of_account};
+use super::pipeline::Effects;
 
 /// A message, as the sessions of one account are notified of it.
 #[derive(Debug, Clone)]

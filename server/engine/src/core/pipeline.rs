@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use tracing::debug;
 
 use althing_base::metrics::{ModuleMetrics, SAMPLED};
-pub use althing_base::rules::delivery_rules::is_of_account;
+use althing_base::rules::delivery_rules::is_of_account;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition};

@@ -15,8 +15,7 @@ use althing_base::metrics::Direction;
 use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType};
 
 use super::context::NodeContext;
-pub use super::context::{Source, Statistics};
-pub use super::module::Statistic;
+use super::module::Statistic;
 
 /// All current statistics of the node.
 pub fn statistics(node: &NodeContext) -> Vec<Statistic> {

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use althing_base::rules::copies::{Copies, OtherReceivers};
+use althing_base::rules::queues::address_queues::Congested;
 use althing_proto::stanza::{Kind, Stanza};
 
-use super::nodes::address_queues::Congested;
 use super::nodes::transit::{self, InFlightStanza};
 pub use super::receivers::*;
 use crate::core::context::NodeContext;

@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use althing_base::rules::copies::OtherReceivers;
+use althing_base::rules::queues::reorder_buffer::{Item, ReorderBuffer};
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{FullJid, Jid};
 use althing_proto::stanza::Stanza;
@@ -27,9 +28,7 @@ use crate::core::message_entry::{self, CopyDirection, Entry};
 use crate::core::pipeline::Effects;
 use crate::core::timers::scaled;
 use crate::routing::messages::inbox::is_delayed;
-pub use althing_base::rules::queues::reorder_buffer;
 use recent_ids::RecentIds;
-use reorder_buffer::{Item, ReorderBuffer};
 
 /// Maximum number of stanzas that queue behind stored messages. Their bytes count against the mailbox.
 pub(crate) const MAX_QUEUED_STANZAS: usize = 1_024;

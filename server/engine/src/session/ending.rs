@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use althing_cluster::lease::LeaseState;
 use althing_cluster::routes::Route;
-use althing_cluster::task::{ClusterTask, EndSession, EndSessionWithReason, Reply, SessionFound};
+use althing_cluster::task::{
+    ClusterTask, EndSession, EndSessionWithReason, Reply, SessionEnding, SessionFound,
+};
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stream::error::{StreamCondition, StreamError};
-
-pub use althing_cluster::task::SessionEnding as Ending;
 
 use crate::core::context::NodeContext;
 use crate::session::handle::{EndReason, SessionHandle};
@@ -17,13 +17,15 @@ use crate::session::handle::{EndReason, SessionHandle};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The stream error that the client gets.
-pub fn error(ending: Ending) -> StreamError {
+pub fn error(ending: SessionEnding) -> StreamError {
     match ending {
-        Ending::Administrator => {
+        SessionEnding::Administrator => {
             StreamError::new(StreamCondition::PolicyViolation, "ended by an administrator")
         }
         // As for an account that was removed: the client is no longer authorized.
-        Ending::Disabled => StreamError::new(StreamCondition::NotAuthorized, "the account is disabled"),
+        SessionEnding::Disabled => {
+            StreamError::new(StreamCondition::NotAuthorized, "the account is disabled")
+        }
     }
 }
 
@@ -47,7 +49,12 @@ pub struct Ended {
 }
 
 /// Ends the session with this address, if there is one. The stream error contains `reason`, or else a text for `ending`.
-pub async fn end_session(node: &NodeContext, jid: &FullJid, ending: Ending, reason: Option<&str>) -> Ended {
+pub async fn end_session(
+    node: &NodeContext,
+    jid: &FullJid,
+    ending: SessionEnding,
+    reason: Option<&str>,
+) -> Ended {
     let route = node.routes.locate(jid);
     end_all(node, route.map(|route| (jid.clone(), route)), ending, reason).await
 }
@@ -56,7 +63,7 @@ pub async fn end_session(node: &NodeContext, jid: &FullJid, ending: Ending, reas
 pub async fn end_account(
     node: &NodeContext,
     account: &BareJid,
-    ending: Ending,
+    ending: SessionEnding,
     reason: Option<&str>,
 ) -> Ended {
     let mut sessions = Vec::new();
@@ -67,7 +74,7 @@ pub async fn end_account(
 pub(super) async fn end_all(
     node: &NodeContext,
     sessions: impl IntoIterator<Item = (FullJid, Route)>,
-    ending: Ending,
+    ending: SessionEnding,
     reason: Option<&str>,
 ) -> Ended {
     let ended = sessions.into_iter().map(|(jid, route)| end(node, jid, route, ending, reason));
@@ -86,7 +93,7 @@ async fn end(
     node: &NodeContext,
     jid: FullJid,
     route: Route,
-    ending: Ending,
+    ending: SessionEnding,
     reason: Option<&str>,
 ) -> Option<SessionFound> {
     let owner = route.index;

@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use tracing::{debug, info};
 
+use althing_cluster::task::SessionEnding;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_storage::StorageError;
 
-use super::ending::{self, Ending};
+use super::ending;
 use super::{overview, sleepers};
 use crate::core::context::NodeContext;
 use crate::routing::deliver::Receiver;
@@ -87,8 +88,13 @@ pub(super) async fn make_space(node: &Arc<NodeContext>, account: &BareJid, jid: 
         debug!(%jid, sessions = evicted.len(), "evicting disconnected sessions: limits.sessions_per_account");
         // A session that was resumed meanwhile has a new bind index, and stays.
         let evicted: Vec<_> = evicted.into_iter().map(|session| (session.jid, session.route)).collect();
-        ending::end_all(node, evicted, Ending::Administrator, Some("the account has too many sessions"))
-            .await;
+        ending::end_all(
+            node,
+            evicted,
+            SessionEnding::Administrator,
+            Some("the account has too many sessions"),
+        )
+        .await;
         if node.routes.barrier().await.is_err() || excess_sessions(node, account, jid) == 0 {
             break;
         }

@@ -22,8 +22,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use althing_base::metrics::Waiting;
-use althing_base::rules::queues::client_queue::Queue;
-pub use althing_base::rules::queues::client_queue::{Entry, OccupantChange};
+use althing_base::rules::queues::client_queue::{Entry, OccupantChange, Queue};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::Framing;
 use althing_proto::stream::error::StreamError;

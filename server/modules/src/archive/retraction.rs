@@ -15,9 +15,10 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join_all};
 use tracing::{debug, warn};
 
+use althing_base::rules::delivery_rules::is_of_account;
 use althing_base::rules::own_xml;
 use althing_engine::core::context::NodeContext;
-use althing_engine::core::pipeline::{Packet, Pass, Verdict, View, is_of_account};
+use althing_engine::core::pipeline::{Packet, Pass, Verdict, View};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};

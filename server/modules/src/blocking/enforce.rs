@@ -13,7 +13,7 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::core::pipeline::{Effects, Packet, Pass, Verdict, View};
 use althing_engine::core::why::{Event, Reason};
-use althing_engine::routing::messages::{stored_messages, waiting_messages};
+use althing_engine::routing::messages::waiting_messages;
 use althing_engine::routing::rooms::subscription_requests::as_invitation;
 use althing_engine::session::state::SessionState;
 use althing_proto::jid::{BareJid, Jid};
@@ -128,7 +128,7 @@ fn blocked(packet: &Packet, node: &NodeContext, event: Event<'_>) -> Effects {
         _ if is_from_remote_room => false,
         Rule::Bounce => true,
         // A message that would be stored for an absent user is discarded. The sender sees no difference.
-        Rule::StoreForLater => !stored_messages::is_stored_offline(node, &packet.stanza),
+        Rule::StoreForLater => !waiting_messages::is_stored_offline(node, &packet.stanza),
         // Requests to the account are refused, even if the server itself would answer them.
         Rule::ToAccount => matches!(packet.stanza.kind(), Kind::Iq(IqType::Get | IqType::Set)),
         _ => false,

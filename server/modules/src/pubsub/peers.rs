@@ -1,7 +1,7 @@
 //! How the owner of pubsub nodes sees another user: as a contact, a stranger, or someone who is blocked.
 
+use althing_base::rules::delivery_rules::is_of_account;
 use althing_engine::core::context::NodeContext;
-use althing_engine::core::pipeline::is_of_account;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::privacy::Kinds;
 use althing_storage::{CheckPeer, PeerPolicy, StorageError};

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use tracing::warn;
 
 use althing_base::config::Creators;
+use althing_base::rules::delivery_rules::is_of_account;
 use althing_engine::core::context::NodeContext;
-use althing_engine::core::pipeline::{Effects, Packet, Pass, View, is_of_account};
+use althing_engine::core::pipeline::{Effects, Packet, Pass, View};
 use althing_proto::form::{Form, FormError, FormKind};
 use althing_proto::hex::hex;
 use althing_proto::jid::{BareJid, Jid};

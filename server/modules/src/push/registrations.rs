@@ -8,11 +8,11 @@ use althing_base::config::OidcSource;
 use althing_base::rules::push::{Channel, is_in_use};
 use althing_cluster::raft::Urgency;
 use althing_cluster::routes::Route;
-use althing_cluster::task::{DeviceState, Reception};
+use althing_cluster::task::{DeviceState, Reception, SessionEnding};
 use althing_engine::auth::sign_on;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::why::{Event, Reason};
-use althing_engine::session::ending::{Ending, end_session};
+use althing_engine::session::ending::end_session;
 use althing_engine::session::reception;
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::time::Timestamp;
@@ -137,7 +137,8 @@ pub(super) async fn end_earlier_session(node: Arc<NodeContext>, session: FullJid
     if let Some(route) = node.routes.locate(&session)
         && reception::check(&node, vec![route]).await.values().all(|it| it.state != DeviceState::Connected)
     {
-        end_session(&node, &session, Ending::Administrator, Some("the device has a new session")).await;
+        end_session(&node, &session, SessionEnding::Administrator, Some("the device has a new session"))
+            .await;
     }
 }
 

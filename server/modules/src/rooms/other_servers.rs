@@ -14,8 +14,9 @@ use althing_engine::routing::rooms::requests;
 use althing_engine::routing::rooms::requests::Request;
 use althing_engine::routing::servers;
 use althing_engine::routing::servers::reachability::Reachability;
-use althing_engine::routing::servers::{Pair, sending};
+use althing_engine::routing::servers::sending;
 use althing_proto::jid::BareJid;
+use althing_proto::stream::server::Pair;
 use althing_storage::{
     CommitRoom, CommitRoomAndSend, CreateOrEndRoom, GetOutbox, GetRoomOverflows, RoomTombstone,
 };

@@ -3,10 +3,11 @@
 use minidom::Element;
 
 use althing_base::metrics::Direction;
+use althing_base::rules::queues::client_queue::Entry;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::failover::is_server_ping;
 use althing_engine::session::handle::Work;
-use althing_engine::session::outbox::{Entry, Outbox};
+use althing_engine::session::outbox::Outbox;
 use althing_proto::jid::FullJid;
 use althing_proto::ns;
 use althing_proto::stanza::Stanza;

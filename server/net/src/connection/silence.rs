@@ -8,10 +8,11 @@ use tokio::time::{Sleep, sleep};
 
 use althing_base::config::Limits;
 use althing_base::metrics::Direction;
+use althing_base::rules::queues::client_queue::Entry;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::why::Reason;
 use althing_engine::session::handle::{EndReason, SessionHandle};
-use althing_engine::session::outbox::{Entry, Outbox};
+use althing_engine::session::outbox::Outbox;
 use althing_proto::jid::{FullJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Stanza};

@@ -7,9 +7,10 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use althing_base::metrics::ClusterMetrics;
-use althing_cluster::cluster::{Cluster, GroupNumbers, MemberView};
+use althing_cluster::cluster::{Cluster, MemberView};
 use althing_cluster::lease::LeaseState;
 use althing_cluster::node_id::NodeId;
+use althing_cluster::raft::GroupNumbers;
 use althing_cluster::routes::NodeState;
 
 /// Interval between two checks of connections and leaders.

@@ -28,6 +28,7 @@ use althing_cluster::node_id::NodeId;
 use althing_cluster::raft::GroupTimes;
 use althing_cluster::store_log::Replica;
 use althing_engine::core::context::NodeContext;
+use althing_services::certificates::NodeCertificate;
 use althing_services::database::{Database, MOVE};
 use althing_services::identity::CLUSTER_DIRECTORY;
 use althing_storage::embedded::{Embedded, EmbeddedReplica};
@@ -35,7 +36,6 @@ use althing_storage::replicated::Replicated;
 use althing_storage::{EmbeddedOptions, Storage};
 
 use super::tasks::NodeExecutor;
-pub use althing_services::certificates::{AdminTls, NodeCertificate, node as certificate};
 pub(crate) use events::follow;
 pub(crate) use journal::{follow_standing, log_changes};
 pub(crate) use status::source;

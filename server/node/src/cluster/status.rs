@@ -6,10 +6,11 @@ use std::sync::Arc;
 use althing_admin::control::status::{
     ClusterStatus, GroupStatus, MemberState, MemberStatus, NodeStatus, Role, StatusSource,
 };
-use althing_cluster::cluster::{Cluster, ClusterView, GroupNumbers, MemberView};
+use althing_cluster::cluster::{Cluster, ClusterView, MemberView};
 use althing_cluster::lease::LeaseState;
 use althing_cluster::members::{name, seats};
 use althing_cluster::node_id::NodeId;
+use althing_cluster::raft::GroupNumbers;
 use althing_cluster::routes::NodeState;
 
 /// Returns a function that reads the status at each call.

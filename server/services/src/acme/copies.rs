@@ -14,9 +14,9 @@ use althing_base::config::{Backend, Config};
 use althing_base::tls::sni::{Certificate, IssuedCertificates};
 use althing_cluster::durable::create_private;
 use althing_cluster::incidents::{Incident, Incidents};
+use althing_cluster::members::identity;
 
 use super::schedule::Issued;
-use crate::identity;
 
 /// The folder in `node.data_dir`, with a file `NAME.pem` for each name.
 const FOLDER: &str = "acme";
@@ -97,7 +97,7 @@ impl Copies {
         let text = format!("{DIRECTORY_LINE}{}\n{}", issued.directory, issued.pem);
         self.change_file(name, incidents, move |path| {
             path.parent().map_or(Ok(()), create_private)?;
-            identity::write(path, text.as_bytes())
+            identity::replace(path, text.as_bytes())
         })
         .await;
     }

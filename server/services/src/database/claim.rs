@@ -10,15 +10,10 @@ use std::path::Path;
 use anyhow::{Context, bail, ensure};
 
 use althing_cluster::link::hello::ClusterId;
-
-use crate::identity::write;
+use althing_cluster::members::identity::replace;
 
 const FILE: &str = "database";
 const USED: &str = "used";
-
-/// The cure for a data directory that belongs to another backend.
-pub const MOVE: &str = "To change the store, make a backup with the former settings, and restore it into a server with an \
-                               empty node.data_dir";
 
 /// A node's record of its use of a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +46,7 @@ impl Claim {
             Claim::Used => format!("{USED}\n"),
         };
         let path = data_dir.join(FILE);
-        write(&path, text.as_bytes()).with_context(|| format!("{} cannot be written", path.display()))
+        replace(&path, text.as_bytes()).with_context(|| format!("{} cannot be written", path.display()))
     }
 }
 

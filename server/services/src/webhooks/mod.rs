@@ -22,7 +22,7 @@ use althing_cluster::supervisor::{Panic, catch_panic};
 use althing_cluster::task::ReloadWebhooks;
 use althing_engine::core::cached_tables::CachedTable;
 use althing_engine::core::context::NodeContext;
-use althing_engine::routing::servers::senders::hosts;
+use althing_engine::core::shares::available_nodes;
 use althing_storage::{ClaimWebhook, ListWebhooks, OutboxHolder, StorageError, Webhook};
 
 use crate::conditions::{self, Condition, Severity, Topic};
@@ -67,7 +67,7 @@ fn candidates(node: &NodeContext) -> Vec<OutboxHolder> {
         Some(NodeState::Up(incarnation)) => Some(OutboxHolder { node: host, incarnation }),
         _ => None,
     };
-    let mut candidates: Vec<_> = hosts(node).into_iter().filter_map(process).collect();
+    let mut candidates: Vec<_> = available_nodes(node).into_iter().filter_map(process).collect();
     candidates.sort_by_key(|candidate| candidate.node);
     candidates
 }

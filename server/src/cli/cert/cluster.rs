@@ -9,7 +9,7 @@ use serde::Serialize;
 use time::OffsetDateTime;
 
 use althing_base::config::{Config, is_cluster_name};
-use althing_node::cluster::NodeCertificate;
+use althing_services::certificates::NodeCertificate;
 
 use super::authority;
 use super::authority::{Authority, Purpose, Signer};

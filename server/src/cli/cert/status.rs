@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use althing_admin::control::certificates::{CertificatesReport, NameReport};
 use althing_admin::control::protocol::{Answer, Request};
 use althing_base::tls::sni::Source;
+use althing_services::acme::report::{CertificatesReport, NameReport};
 
 use crate::cli::backup::note;
 use crate::cli::connection::Connection;

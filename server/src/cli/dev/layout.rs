@@ -7,7 +7,8 @@ use anyhow::{Context, bail};
 use toml::{Table, Value};
 
 use althing_base::config::{Config, read_text};
-use althing_services::identity::{ensure_alone, write};
+use althing_cluster::members::identity::replace;
+use althing_services::identity::ensure_alone;
 
 use super::DevArgs;
 use super::loopback::Loopback;
@@ -151,7 +152,7 @@ fn prepare_node(
     let head = format!("# Written by `althing dev`{} at each start.\n\n", from.unwrap_or_default());
     let config_file = dir.join("althing.toml");
     // For its owner only: it can have the password of a database.
-    write(&config_file, (head + &toml::to_string(&table)?).as_bytes())
+    replace(&config_file, (head + &toml::to_string(&table)?).as_bytes())
         .with_context(|| format!("{} cannot be written", config_file.display()))?;
     let config = Config::load(&config_file)?;
     Ok(NodeFiles { name, config_file, config, log: dir.join("log"), ca: certificates.ca.clone(), was_single })

@@ -7,8 +7,6 @@
 //! creates its row above the shared value. From then on all commands use that row, including those of nodes that have not yet
 //! learned of the upgrade.
 
-use althing_cluster::feature::Feature;
-
 use crate::concern::{Fault, ReadRows, Rows, Tx};
 use crate::keyspace::{Keyspace, RowContent, hash};
 

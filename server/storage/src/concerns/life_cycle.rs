@@ -3,7 +3,6 @@
 //! The commands that change accounts are older than the life cycle, and replicas of all releases must apply them alike. So they
 //! only note their change, and [`Storage`](crate::Storage) wraps them in [`WithLifeCycle`] once all nodes know it.
 
-use althing_cluster::feature::Feature;
 use serde::{Deserializer, Serializer};
 
 use super::accounts::{end_relation, update_generation};

@@ -10,8 +10,8 @@ use althing_engine::core::context::NodeContext;
 use althing_proto::time::Timestamp;
 use althing_storage::Ban;
 
-use crate::control::protocol::Reached;
 use crate::operations::prelude::*;
+use crate::operations::sessions::ReachedSessions;
 
 /// How long a node has to read the bans.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,8 +49,8 @@ pub(super) fn canonical(text: &str) -> Result<String, Error> {
 }
 
 /// Makes all nodes read the bans.
-pub(super) async fn reload_everywhere(node: &NodeContext) -> Reached {
-    let mut reached = Reached { sessions: 0, unanswered: 0 };
+pub(super) async fn reload_everywhere(node: &NodeContext) -> ReachedSessions {
+    let mut reached = ReachedSessions { sessions: 0, unanswered: 0 };
     for (member, reply) in node.links.request_each(node.nodes_up(), &ReloadBans {}, ANSWER_TIMEOUT).await {
         let error = match reply {
             Ok(Ok(sessions)) => {

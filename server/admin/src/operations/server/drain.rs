@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use althing_cluster::cluster::{Cluster, GroupNumbers};
+use althing_cluster::cluster::Cluster;
 use althing_cluster::controller::{MemberReply, MemberRequest};
 use althing_cluster::lease::LeaseState;
+use althing_cluster::raft::GroupNumbers;
 use althing_cluster::task::DrainFor;
 use althing_engine::core::context::NodeContext;
 

@@ -1,6 +1,7 @@
 //! Ends sessions of an account.
 
-use althing_engine::session::ending::{self, Ending};
+use althing_cluster::task::SessionEnding;
+use althing_engine::session::ending;
 
 use super::ReachedSessions;
 use crate::operations::parse_address;
@@ -46,8 +47,8 @@ impl Operation for EndSessions {
             return Err(Error::invalid(format!("a reason may have at most {MAX_REASON_BYTES} bytes")));
         }
         let ended = match jid.try_as_full() {
-            Ok(full) => ending::end_session(call.node, full, Ending::Administrator, reason).await,
-            Err(bare) => ending::end_account(call.node, bare, Ending::Administrator, reason).await,
+            Ok(full) => ending::end_session(call.node, full, SessionEnding::Administrator, reason).await,
+            Err(bare) => ending::end_account(call.node, bare, SessionEnding::Administrator, reason).await,
         };
         if ended.sessions > 0 {
             tracing::info!(%jid, sessions = ended.sessions, "sessions ended by {}", call.caller.role);

@@ -8,6 +8,7 @@ pub mod tickets;
 
 use std::sync::Arc;
 
+use althing_cluster::task::SessionEnding;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Credentials;
 use althing_proto::stream::PasswordVerdict;
@@ -19,7 +20,7 @@ use althing_storage::{
 use super::policy::{Ability, allows};
 use super::{PasswordCheck, devices, life_cycle, login_bar};
 use crate::core::context::NodeContext;
-use crate::session::ending::{self, Ended, Ending};
+use crate::session::ending::{self, Ended};
 use crate::session::sign_on::suspension_text;
 pub use crate::session::sign_on::{applies_to, login_advice, refuses_passwords, state_of, suspension};
 
@@ -78,7 +79,7 @@ pub async fn login_refusal(node: &NodeContext, user: &BareJid) -> Option<StreamE
 /// Ends the sessions of an account on all nodes, after its suspension has been stored.
 pub async fn end_suspended_sessions(node: &NodeContext, user: &BareJid) -> Ended {
     devices::update_routes(node).await;
-    ending::end_account(node, user, Ending::Administrator, Some(&suspension_text(node, user))).await
+    ending::end_account(node, user, SessionEnding::Administrator, Some(&suspension_text(node, user))).await
 }
 
 /// The result for a ticket or a device password. `basis` is `None` if it is wrong.

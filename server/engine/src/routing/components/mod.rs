@@ -181,13 +181,13 @@ pub async fn statistics(node: &NodeContext) -> Vec<(String, Vec<Statistic>)> {
 }
 
 /// All statistics of the node, including those of its components.
-pub async fn all_statistics(node: &NodeContext) -> Vec<crate::core::statistics::Statistic> {
+pub async fn all_statistics(node: &NodeContext) -> Vec<crate::core::module::Statistic> {
     let mut all = crate::core::statistics::statistics(node);
     for (domain, figures) in statistics(node).await {
         all.extend(figures.into_iter().map(|figure| {
             // The first word of the name is the unit: `stanzas_taken`.
             let units = figure.name.split('_').next().unwrap_or(figure.name);
-            crate::core::statistics::Statistic::new(
+            crate::core::module::Statistic::new(
                 format!("component/{domain}/{}", figure.name),
                 units,
                 figure.value,

@@ -43,7 +43,6 @@ use super::deferred_receipts;
 use super::in_flight::{InFlightGuard, StorePermit};
 use super::notifications::{Notified, Recipient, notify_sessions};
 use super::turns::Turn;
-pub use super::waiting_messages::is_stored_offline;
 use super::waiting_messages::{self, find_next_recipient};
 use crate::auth::policy::{Ability, allows};
 use crate::core::context::NodeContext;

@@ -17,6 +17,7 @@ use althing_proto::jid::{BareJid, Jid};
 use althing_proto::privacy::Kinds;
 use althing_proto::stanza::{Stanza, StanzaError};
 use althing_proto::stanza_id::StanzaId;
+use althing_proto::stream::server::Pair;
 use althing_proto::time::Timestamp;
 use althing_storage::{
     CheckPeer, ForgetSends, GetAccountStatus, GetSend, MAX_MESSAGE_BYTES, OwnerOutcome, SendEntry, SendKey,
@@ -35,10 +36,11 @@ use crate::routing::admission::{self, Permit};
 use crate::routing::components::to_component;
 use crate::routing::deliver::{self, Receiver};
 use crate::routing::filters::{self, Entrance};
+use crate::routing::messages::waiting_messages;
 use crate::routing::new_accounts::{self, Lookup};
 use crate::routing::rooms::requests::{self, PostRefusal, Request};
 use crate::routing::router::{self, Origin};
-use crate::routing::servers::{self, Pair, sending};
+use crate::routing::servers::{self, sending};
 use crate::routing::slow::Pace;
 use crate::routing::{drive, rooms};
 
@@ -344,7 +346,7 @@ fn find_sessions(node: &NodeContext, stanza: &Stanza, to: &Jid) -> Result<Vec<Re
         sessions.retain(|session| session.jid.as_str() == to.as_str());
     } else {
         sessions = match rule_for(stanza, router::reachable(&sessions)) {
-            Rule::StoreForLater if stored_messages::is_stored_offline(node, stanza) => return Ok(Vec::new()),
+            Rule::StoreForLater if waiting_messages::is_stored_offline(node, stanza) => return Ok(Vec::new()),
             rule => router::select_receivers(rule, sessions).ok_or(SendError::Offline)?,
         };
     }

@@ -10,5 +10,3 @@ pub mod account_events;
 pub mod overflow;
 pub mod transit;
 pub mod usage;
-
-pub use althing_base::rules::queues::address_queues;

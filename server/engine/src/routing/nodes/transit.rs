@@ -17,6 +17,7 @@ use tracing::{debug, error};
 
 use althing_base::metrics::Dropped;
 use althing_base::rules::copies::OtherReceivers;
+use althing_base::rules::queues::address_queues::{AddressQueues, Congested};
 use althing_base::runtime::wait;
 use althing_cluster::backoff::Backoff;
 use althing_cluster::executor::TaskRefusal;
@@ -26,7 +27,6 @@ use althing_cluster::task::{ClusterTask, DeliverCopy, DeliverStanza, Reply, Sess
 use althing_proto::jid::FullJid;
 use althing_proto::stanza::{Kind, Stanza};
 
-use super::address_queues::{AddressQueues, Congested};
 use crate::core::context::NodeContext;
 use crate::core::message_entry;
 use crate::core::pipeline::Effects;

@@ -12,9 +12,10 @@ use tokio::time::sleep;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::IqType;
+use althing_proto::stream::server::Pair;
 use althing_proto::xml::Element;
 
-use super::{Pair, is_active};
+use super::is_active;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::routing::spawn_effects;

@@ -13,6 +13,7 @@ use althing_base::rules::own_xml;
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, PresenceType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::stanza_id::StanzaId;
+use althing_proto::stream::server::Pair;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::writer::hashed_form;
 use althing_proto::xml::{Element, name};
@@ -20,7 +21,6 @@ use althing_storage::{
     DeliverySession, InboxDelivery, MAX_PAGE, MessageOwner, OwnerOutcome, SettleOutbox, StoreMessage,
 };
 
-use super::Pair;
 use super::link::{ConnectFailure, FailureKind};
 use super::send_queue::Entry;
 use super::senders::Item;

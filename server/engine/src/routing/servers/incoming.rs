@@ -17,10 +17,9 @@ use althing_base::runtime::connections::Connections;
 use althing_base::runtime::rate_limit::{Limiter, Rate};
 use althing_cluster::task::FlushServerStreams;
 use althing_proto::jid::BareJid;
-use althing_proto::stream::server::Authentication;
+use althing_proto::stream::server::{Authentication, Pair};
 use althing_proto::time::Timestamp;
 
-use super::Pair;
 use super::strangers::site_of;
 use crate::core::context::NodeContext;
 use crate::session::stream::acknowledgements::ReceivedStanzas;

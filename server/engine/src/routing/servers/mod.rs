@@ -29,8 +29,6 @@ pub mod sending;
 pub mod strangers;
 mod threads;
 
-pub use althing_proto::stream::server::Pair;
-
 use althing_cluster::feature::Feature;
 
 use crate::core::context::NodeContext;

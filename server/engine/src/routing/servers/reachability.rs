@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use althing_cluster::task::ReportReachability;
 use althing_proto::jid::BareJid;
+use althing_proto::stream::server::Pair;
 
-use super::Pair;
 use crate::core::context::NodeContext;
 use crate::routing::receivers;
 use crate::session::handle::{Refused, ServerEvent};

@@ -12,12 +12,13 @@ use tracing::debug;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{Kind, MessageType, Stanza};
 use althing_proto::stanza_id::StanzaId;
+use althing_proto::stream::server::Pair;
 use althing_storage::{
     ArchiveQuery, MessageName, OwnerOutcome, ReadArchive, StorageError, StoreMessage, StoreOutbound,
 };
 
 use super::failures::{self, FailedRow};
-use super::{Pair, sending};
+use super::sending;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::pipeline::{self, Effects, View};

@@ -11,8 +11,7 @@ use tokio::time::Instant;
 
 use althing_base::config::Federation;
 use althing_proto::jid::DomainRef;
-
-use super::Pair;
+use althing_proto::stream::server::Pair;
 
 /// How long a refusal is listed after the last attempt.
 const LIFETIME: Duration = Duration::from_secs(3_600);

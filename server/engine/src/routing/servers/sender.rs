@@ -20,6 +20,7 @@ use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::NodeState;
 use althing_proto::jid::Jid;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
+use althing_proto::stream::server::Pair;
 use althing_proto::time::Timestamp;
 use althing_storage::{ClaimOutbox, GetOutbox, MAX_PAGE, OutboundRow, OutboxHolder, Page, ReadOutbox};
 
@@ -30,7 +31,7 @@ use super::send_queue::{Content, Entry, Lifetimes, SendQueue};
 use super::senders::{
     Batch, Envelope, HANDOVER, Item, MAILBOX_BATCHES, SenderHandle, SenderStatus, Senders, host_of,
 };
-use super::{Pair, sending};
+use super::sending;
 use crate::core::context::NodeContext;
 use crate::core::why::{Event, Reason};
 use crate::routing::rooms::failed_answer;

@@ -22,17 +22,16 @@ use althing_cluster::supervisor::catch_panic;
 use althing_cluster::task::{ResumeOutboxes, SendToServer};
 use althing_cluster::wire;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
-use althing_proto::stream::server::Authentication;
+use althing_proto::stream::server::{Authentication, Pair};
 use althing_proto::time::Timestamp;
 use althing_storage::{ListOutboxes, OutboxHead, StorageError};
 
 use super::sending::ITEM_OVERHEAD_BYTES;
 use super::strangers::site_of;
 use super::threads::{self, Threads};
-use super::{Pair, failures, is_active, sender, sending};
+use super::{failures, is_active, sender, sending};
 use crate::core::context::NodeContext;
 use crate::core::jobs::{Job, Next, Scope};
-pub use crate::core::shares::available_nodes as hosts;
 use crate::core::shares::{self, Listing};
 use crate::routing::components::balance::stable_hash;
 

@@ -21,12 +21,13 @@ use althing_base::runtime::wait;
 use althing_proto::jid::Jid;
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, StanzaCondition, StanzaError};
+use althing_proto::stream::server::Pair;
 use althing_proto::time::Timestamp;
 use althing_storage::OutboxLimits;
 
 use super::senders::{self, Batch, Item};
 use super::threads;
-use super::{Pair, failures, is_active};
+use super::{failures, is_active};
 use crate::auth::policy::{Ability, allows};
 use crate::core::context::NodeContext;
 use crate::routing::messages::stored_messages::PreparedMessage;

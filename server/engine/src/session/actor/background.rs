@@ -20,7 +20,7 @@ use crate::core::why::{self, Reason};
 use crate::routing;
 use crate::routing::nodes::transit;
 use crate::routing::{Next, background, bounce, deliver};
-pub use crate::session::delivery::IncomingStanza;
+use crate::session::delivery::IncomingStanza;
 use crate::session::handle::JobEffects;
 use crate::session::workload;
 

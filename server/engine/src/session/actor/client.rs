@@ -11,6 +11,7 @@ use tracing::debug;
 use althing_base::metrics::{Direction, Dropped};
 use althing_base::rules::copies::OtherReceivers;
 use althing_base::rules::own_xml;
+use althing_base::rules::queues::client_queue::Entry;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, ParseError, PresenceType, Stanza, StanzaCondition};
@@ -34,7 +35,7 @@ use crate::routing::filters;
 use crate::routing::messages::inbox::{delay_element, delayed};
 use crate::session::delivery::{IncomingStanza, Response};
 use crate::session::handle::{EndReason, Work};
-use crate::session::outbox::{Entry, Full};
+use crate::session::outbox::Full;
 use crate::session::transfer::handover;
 use crate::session::transfer::handover::{Ticket, UnacknowledgedStanza};
 

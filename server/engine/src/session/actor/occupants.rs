@@ -6,6 +6,7 @@ use std::vec::IntoIter;
 use althing_base::metrics::Dropped;
 use althing_base::rules::copies::OtherReceivers;
 use althing_base::rules::occupant_presence::OccupantPresence;
+use althing_base::rules::queues::client_queue::{Entry, OccupantChange};
 use althing_base::rules::room_events::Attendance;
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
@@ -15,7 +16,6 @@ use crate::routing::components::balance::stable_hash;
 use crate::session::delivery::IncomingStanza;
 use crate::session::handle::PresenceGroup;
 use crate::session::lifecycle::Event;
-use crate::session::outbox::{Entry, OccupantChange};
 use crate::session::state::occupants::OccupantHash;
 
 impl Session {

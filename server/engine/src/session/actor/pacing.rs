@@ -12,6 +12,7 @@ use futures_util::future::FutureExt;
 use minidom::Element;
 use tokio::time::{Instant, timeout};
 
+use althing_base::rules::queues::client_queue::Entry;
 use althing_proto::jid::Jid;
 use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition, StanzaError};
 
@@ -23,7 +24,6 @@ use crate::routing::{admission, failover, held_senders};
 use crate::session::bursts;
 use crate::session::credit::RequestKind;
 use crate::session::handle::{EndReason, Pacing, Work};
-use crate::session::outbox::Entry;
 use crate::session::pressure::is_bulk;
 
 /// A held request is retried when the outbox changes, and after this time, because credit also expires.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use minidom::Element;
 use tokio::time::Instant;
 
+use althing_base::rules::queues::client_queue::Entry;
 use althing_proto::ns;
 use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
@@ -17,7 +18,7 @@ use althing_proto::time::Timestamp;
 use super::Session;
 use crate::core::effect::{Effect, Receipt, SessionChange};
 use crate::routing::messages::inbox::Reader;
-use crate::session::outbox::{Entry, Full};
+use crate::session::outbox::Full;
 
 /// How often a session checks for late receipts.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

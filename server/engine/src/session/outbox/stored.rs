@@ -9,12 +9,13 @@ use bytes::Bytes;
 use foldhash::HashSet;
 use tokio::time::Instant;
 
+use althing_base::rules::queues::client_queue::Entry;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::DeviceId;
 
 use super::carbon_copies::{CarbonCopies, CopyState};
-use super::{Entry, Full, Outbox, Piece};
+use super::{Full, Outbox, Piece};
 use crate::core::context::NodeContext;
 use crate::session::transfer::handover::UnacknowledgedStanza;
 

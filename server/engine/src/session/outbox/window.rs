@@ -8,13 +8,13 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use althing_base::metrics::Waiting;
-use althing_base::rules::queues::client_queue::Queue;
+use althing_base::rules::queues::client_queue::{Entry, Queue};
 use althing_base::runtime::wait;
 use althing_proto::stream::management;
 use althing_proto::stream::management::{Count, Request, TooHigh};
 use althing_proto::xml::Element;
 
-use super::{Entry, Full, Outbox, Piece, State, StoredAs};
+use super::{Full, Outbox, Piece, State, StoredAs};
 use crate::core::context::Bound;
 use crate::session::stream::ack_pacer::{AckPacer, RequestKind};
 use crate::session::stream::acknowledgements::ReceivedStanzas;

@@ -5,6 +5,7 @@ pub mod pushes;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
+use althing_base::rules::delivery_rules::is_of_account;
 use althing_base::rules::known_presences;
 use althing_base::rules::privacy_rules::{Decision, Rules};
 use althing_proto::jid::{BareJid, FullJid, Jid};
@@ -14,7 +15,6 @@ use althing_proto::stanza::{PresenceType, Stanza};
 
 use super::SessionState;
 use crate::core::effect::{Effect, Hidden, SessionChange};
-use crate::core::pipeline::is_of_account;
 pub use pushes::block_item;
 
 /// The privacy lists of the user, as a session knows them.

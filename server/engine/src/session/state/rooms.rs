@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 
 use tokio::sync::watch;
 
+use althing_base::rules::delivery_rules::is_of_account;
 use althing_base::rules::room_events;
 use althing_base::rules::room_events::{Attendance, Occupancy, Publication};
 use althing_proto::jid::{BareJid, Jid};
@@ -16,7 +17,6 @@ use althing_proto::ns;
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
 
 use super::SessionState;
-use crate::core::pipeline::is_of_account;
 
 /// The state of a session in rooms.
 #[derive(Debug, Default)]

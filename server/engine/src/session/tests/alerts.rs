@@ -16,6 +16,7 @@ use althing_base::rules::push::{
     Candidate, Channel, DeviceQueue, Facts, Failure, HOLD, Next, Notice, Reading, Receipt, SILENCE,
     Unannounced, Urgency, Verdict, is_in_use, receipt,
 };
+use althing_base::rules::queues::client_queue::Entry;
 use althing_cluster::task::{DeviceState, Reception};
 use althing_proto::jid::BareJid;
 use althing_proto::stanza::Stanza;
@@ -25,7 +26,7 @@ use althing_proto::stream::management::Count;
 use super::ledger::Checked;
 use super::world::{TICKET, below};
 use crate::session::lifecycle::{Action, Event, Lifecycle};
-use crate::session::outbox::{Entry, Outbox};
+use crate::session::outbox::Outbox;
 use crate::session::pressure::Pressure;
 
 const STEPS: usize = 60;

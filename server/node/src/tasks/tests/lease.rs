@@ -9,6 +9,7 @@ use tokio::io::{AsyncReadExt, duplex};
 
 use althing_base::metrics::Waiting;
 use althing_base::rules::copies::OtherReceivers;
+use althing_base::rules::queues::client_queue::Entry;
 use althing_cluster::executor::TaskRefusal;
 use althing_cluster::lease::{Lease, LeaseState, LeaseTimes, boot_time};
 use althing_cluster::link::LinkError;
@@ -20,7 +21,7 @@ use althing_engine::routing::deliver::Receiver;
 use althing_engine::routing::nodes::transit;
 use althing_engine::routing::nodes::transit::InFlightStanza;
 use althing_engine::session::node_loss;
-use althing_engine::session::outbox::{Entry, Outbox};
+use althing_engine::session::outbox::Outbox;
 use althing_engine::session::pressure::Pressure;
 use althing_net::connection;
 use althing_proto::jid::FullJid;

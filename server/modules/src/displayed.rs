@@ -10,6 +10,7 @@ use tracing::warn;
 
 use althing_base::rules::delivery_rules::{is_archived_in_room, is_receipt};
 use althing_base::rules::privacy_rules::Decision;
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, Later, Resumed};
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, Pass, Verdict, View};
@@ -114,7 +115,11 @@ fn follow_marker(message: &Stanza, view: &View<'_>) -> Verdict {
     };
     let is_of_user = user.node().is_some() && node.serves(user.domain().as_str());
     let is_redundant = view.session.is_some_and(|session| is_marker_enough(&node, session, message, &with));
-    if !is_conversation || !is_of_user || is_redundant || !node.storage.has_read_positions() {
+    if !is_conversation
+        || !is_of_user
+        || is_redundant
+        || !node.storage.engine.supports(ProtocolFeature::ReadPositions)
+    {
         return Verdict::Pass;
     }
     let (id, is_of_application) = (id.to_owned(), view.session.is_none());
@@ -169,7 +174,7 @@ pub enum Marked {
     NoMessage,
 }
 
-/// Stores a read position, and publishes it if it has moved. Needs [`has_read_positions`](althing_storage::Storage::has_read_positions).
+/// Stores a read position, and publishes it if it has moved. Needs [`ProtocolFeature::ReadPositions`].
 ///
 /// # Errors
 /// The store is unavailable.

@@ -79,7 +79,7 @@ pub fn is_supported(node: &NodeContext) -> bool {
 pub async fn read(storage: &Storage) -> Result<(Vec<StoredDomain>, Vec<String>), StorageError> {
     // In this order, a domain that is being added is never seen without its isolation.
     let stored = storage.ask(ListStoredDomains).await?;
-    let may_be_isolated = !stored.is_empty() && storage.has_isolation();
+    let may_be_isolated = !stored.is_empty() && storage.engine.supports(Feature::IsolatedDomains);
     Ok((stored, if may_be_isolated { storage.ask(ListIsolatedDomains).await? } else { Vec::new() }))
 }
 

@@ -378,7 +378,7 @@ impl Erasure<'_> {
             }
             let change =
                 RetractItems { owner, node, ids: Some(vec![id]), publisher: Some(self.user.clone()) };
-            let changed = storage.change_items(PubsubChange::Retract(change), true).await?;
+            let changed = storage.change_items(PubsubChange::Retract(change)).await?;
             self.removed.items += changed.retracted.len() as u64;
         }
         Ok(next.map_or(Position::Reports(0), Position::Items))

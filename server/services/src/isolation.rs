@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
+use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_modules::groups;
@@ -37,7 +38,7 @@ async fn separate_new_domains(node: &Arc<NodeContext>, done: &mut BTreeSet<Strin
     if due.is_empty() {
         return Ok(Next::Interval);
     }
-    if !node.storage.has_isolation() {
+    if !node.storage.engine.supports(Feature::IsolatedDomains) {
         return Ok(Next::NotReady);
     }
     leave_mixed_groups(node).await?;

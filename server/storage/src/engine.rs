@@ -196,7 +196,7 @@ impl Engine {
     /// [`StorageError::Backup`] if no backup can be made, for example because another one is being read.
     pub async fn read_rows(&self) -> Result<Box<dyn RowReader>, StorageError> {
         if let Some(database) = self.postgres() {
-            return database.read_rows(self.supports(Feature::PostgresUndo)).await;
+            return database.read_rows().await;
         }
         self.current_rows().await?.read_rows().await
     }

@@ -1,6 +1,5 @@
 //! Work that takes several changes or queries, so that other changes run between its steps.
 
-use althing_cluster::feature::Feature;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
@@ -42,9 +41,6 @@ impl Storage {
     /// # Errors
     /// The same as for every write. If the deletion has begun, [`finish_deletions`](Self::finish_deletions) completes it.
     pub async fn delete_account(&self, user: &BareJid, now: Timestamp) -> Result<bool, StorageError> {
-        if !self.engine.supports(Feature::StepwiseDeletion) {
-            return self.run(DeleteAccount { user: user.clone() }).await;
-        }
         let exists = self.run(BeginDeletion { user: user.clone(), now }).await?;
         while exists && self.run(ContinueDeletion { user: user.clone() }).await? {}
         Ok(exists)
@@ -55,9 +51,6 @@ impl Storage {
     /// # Errors
     /// The same as for every write.
     pub async fn finish_deletions(&self) -> Result<Vec<BareJid>, StorageError> {
-        if !self.engine.supports(Feature::StepwiseDeletion) {
-            return Ok(Vec::new());
-        }
         let users = self.ask(ListDeletions).await?;
         for user in &users {
             while self.run(ContinueDeletion { user: user.clone() }).await? {}
@@ -139,16 +132,7 @@ impl Storage {
         Ok(Some(left))
     }
 
-    /// Reads the next messages of an inbox, and makes them pending for the session.
-    ///
-    /// # Errors
-    /// The same as for every write.
-    pub async fn drain_inbox(&self, user: &BareJid, drain: InboxRead) -> Result<Drained, StorageError> {
-        let claimed = self.run(ClaimInbox { user: user.clone(), drain }).await?;
-        self.read_claimed(user, claimed).await
-    }
-
-    /// As [`drain_inbox`](Self::drain_inbox), by the rule of [`ClaimFromEnded`] once all nodes know it.
+    /// Reads the next messages of an inbox, and makes them pending for the session, by the rule of [`ClaimFromEnded`].
     ///
     /// # Errors
     /// The same as for every write.
@@ -158,16 +142,8 @@ impl Storage {
         drain: InboxRead,
         ended: EndedSessions,
     ) -> Result<Drained, StorageError> {
-        if !self.engine.supports(Feature::InboxGuards) {
-            return self.drain_inbox(user, drain).await;
-        }
         let claim = ClaimInbox { user: user.clone(), drain };
-        let claimed = self.run(ClaimFromEnded { claim, ended }).await?;
-        self.read_claimed(user, claimed).await
-    }
-
-    async fn read_claimed(&self, user: &BareJid, claimed: DrainedRows) -> Result<Drained, StorageError> {
-        let DrainedRows { seqs, next } = claimed;
+        let DrainedRows { seqs, next } = self.run(ClaimFromEnded { claim, ended }).await?;
         let messages = match seqs.is_empty() {
             true => Vec::new(),
             false => self.ask(ReadInbox { user: user.clone(), seqs }).await?,
@@ -190,7 +166,7 @@ impl Storage {
         self.purge_in_steps(user, device, live, |step| step).await
     }
 
-    /// As [`purge_inbox`](Self::purge_inbox), by the rule of [`PurgeArchived`]. Until all nodes know it, every message stays.
+    /// As [`purge_inbox`](Self::purge_inbox), by the rule of [`PurgeArchived`].
     ///
     /// # Errors
     /// The same as for every write.
@@ -200,9 +176,6 @@ impl Storage {
         device: Option<DeviceId>,
         live: Vec<BindIndex>,
     ) -> Result<u32, StorageError> {
-        if !self.engine.supports(Feature::InboxGuards) {
-            return Ok(0);
-        }
         self.purge_in_steps(user, device, live, PurgeArchived).await
     }
 
@@ -274,64 +247,50 @@ impl Storage {
         }
     }
 
-    /// Makes a change of items. A payload may have any size up to [`MAX_DOCUMENT_BYTES`]. The change gets
-    /// a position if `has_position`, which needs protocol version 4 on all nodes.
+    /// Makes a change of items, which gets a position. A payload may have any size up to [`MAX_DOCUMENT_BYTES`].
     ///
     /// # Errors
     /// As for the change.
-    pub async fn change_items(
-        &self,
-        change: PubsubChange,
-        has_position: bool,
-    ) -> Result<ItemsChanged, StorageError> {
+    pub async fn change_items(&self, change: PubsubChange) -> Result<ItemsChanged, StorageError> {
         match change {
-            PubsubChange::Publish(change) => self.publish_in_parts(change, has_position).await,
-            change => self.run_item_change(change, has_position).await,
+            PubsubChange::Publish(change) if change.item.payload.len() > MAX_ITEM_BYTES => {
+                self.publish_in_parts(change).await
+            }
+            change => self.run(ChangeItems { change }).await,
         }
     }
 
-    /// Runs a change that fits into one entry of the log.
-    async fn run_item_change(
-        &self,
-        change: PubsubChange,
-        has_position: bool,
-    ) -> Result<ItemsChanged, StorageError> {
-        let (is_done, retracted) = match change {
-            change if has_position => return self.run(ChangeItems { change }).await,
-            PubsubChange::Publish(change) => (self.run(change).await?, Vec::new()),
-            PubsubChange::Retract(change) => (true, self.run(change).await?),
-            PubsubChange::Delete(change) => (self.run(change).await?, Vec::new()),
-        };
-        Ok(ItemsChanged { is_done, retracted, ..ItemsChanged::default() })
-    }
-
-    /// Runs a [`PublishItem`] whose payload may have any size up to [`MAX_DOCUMENT_BYTES`].
-    async fn publish_in_parts(
-        &self,
-        mut change: PublishItem,
-        has_position: bool,
-    ) -> Result<ItemsChanged, StorageError> {
+    /// Runs a [`PublishItem`] whose payload does not fit into one entry of the log.
+    async fn publish_in_parts(&self, mut change: PublishItem) -> Result<ItemsChanged, StorageError> {
         let mut left = change.item.payload.clone();
-        if left.len() <= MAX_ITEM_BYTES {
-            return self.run_item_change(PubsubChange::Publish(change), has_position).await;
-        }
         within("document", left.len(), MAX_DOCUMENT_BYTES)?;
         change.item.document_bytes = u32::try_from(left.len()).unwrap_or(u32::MAX);
-        let (owner, node, item) = (change.owner.clone(), change.node.clone(), change.item.id.clone());
+
+        let owner = change.owner.clone();
+        let node = change.node.clone();
+        let item = change.item.id.clone();
         let mut upload = ItemUpload { number: new_upload(), parts: 0 };
         let published = async {
             while left.len() > PART_BYTES {
-                let (owner, node, item) = (owner.clone(), node.clone(), item.clone());
-                let (number, part, bytes) = (upload.number, upload.parts, left.split_to(PART_BYTES));
-                if !self.run(PutItemPart { owner, node, item, upload: number, part, bytes }).await? {
+                let part = PutItemPart {
+                    owner: owner.clone(),
+                    node: node.clone(),
+                    item: item.clone(),
+                    upload: upload.number,
+                    part: upload.parts,
+                    bytes: left.split_to(PART_BYTES),
+                };
+                if !self.run(part).await? {
                     return Ok(ItemsChanged::default());
                 }
                 upload.parts += 1;
             }
-            (change.item.payload, change.upload) = (left, Some(upload));
-            self.run_item_change(PubsubChange::Publish(change), has_position).await
+            change.item.payload = left;
+            change.upload = Some(upload);
+            self.run(ChangeItems { change: PubsubChange::Publish(change) }).await
         };
         let published = published.await;
+
         if !matches!(published, Ok(ItemsChanged { is_done: true, .. })) {
             // If this fails too, the next complete upload for the item deletes them.
             let _ = self.run(DropItemParts { owner, node, item, upload: upload.number }).await;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use althing_cluster::delays::{self, Seam};
-use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
@@ -14,15 +13,14 @@ use bytes::Bytes;
 use tokio::task::unconstrained;
 
 use crate::backend::StorageBackend;
-use crate::concerns::{Command, MAX_LARGE_MESSAGE_BYTES, MAX_MESSAGE_BYTES, WithLifeCycle};
+use crate::concerns::{Command, WithLifeCycle};
 use crate::metered::{Meter, Work, measure, record_error};
 use crate::reply::Outcome as _;
 use crate::request::{Asked, Change, Paged};
 use crate::{
-    Deduplication, EmbeddedOptions, Engine, GetInboxSummary, GetInboxUsage, Handled, InboxShares, InboxUsage,
-    MAX_RECEIPT_BYTES, MessageChange, MessageOwner, OwnerOutcome, SendKey, StorageError, StoreDeduplicated,
-    StoreMessage, StoreMessageOnce, StoreOfflineMessage, StoreOutbound, StoreReceipt, StoreStreamMessage,
-    embedded, postgres, replicated,
+    Deduplication, EmbeddedOptions, Engine, Handled, InboxShares, MAX_RECEIPT_BYTES, MessageChange,
+    MessageOwner, OwnerOutcome, SendKey, StorageError, StoreDeduplicated, StoreMessage, StoreMessageOnce,
+    StoreOfflineMessage, StoreOutbound, StoreReceipt, StoreStreamMessage, embedded, postgres, replicated,
 };
 
 /// A pending store operation for a message. Its output says for each owner whether the message was stored.
@@ -35,7 +33,7 @@ pub struct StoreOptions {
     pub handled: Option<Handled>,
     /// If not, a store on a single node answers before the message is on disk.
     pub is_durable: bool,
-    /// The shares of the inbox of an absent receiver. They apply once all nodes know them.
+    /// The shares of the inbox of an absent receiver.
     pub shares: InboxShares,
 }
 
@@ -56,6 +54,24 @@ fn take_position(
         Poll::Ready(kept) => Box::pin(std::future::ready(kept)),
         Poll::Pending => storing,
     }
+}
+
+/// Adds the current cause to a command, and the rules of the life cycle.
+fn wrap(command: Command) -> Command {
+    let has_life_cycle = command.has_life_cycle();
+    let command = command.with_current_cause();
+    if has_life_cycle { WithLifeCycle::new(command).into() } else { command }
+}
+
+/// Whether the shares of an inbox apply to a message.
+fn has_shares(message: &StoreMessage, shares: InboxShares) -> bool {
+    let is_offline =
+        |owner: &MessageOwner| owner.inbox.as_ref().is_some_and(|inbox| inbox.sessions.is_empty());
+    shares != InboxShares::UNLIMITED && message.owners.iter().any(is_offline)
+}
+
+fn counts_as_receipt(message: &StoreMessage) -> bool {
+    message.xml.len() <= MAX_RECEIPT_BYTES
 }
 
 /// The store of a node, independent of the backend.
@@ -115,7 +131,7 @@ impl Storage {
     /// # Errors
     /// The reason why the change was not made; [`StorageError::Unknown`] if it is unknown whether it was made.
     pub async fn run<C: Change>(&self, change: C) -> Result<C::Outcome, StorageError> {
-        let made = self.backend.run(self.wrap(change.into()));
+        let made = self.backend.run(wrap(change.into()));
         C::Outcome::of_reply(measure(self.meter.as_deref(), Work::Write, made).await?)
     }
 
@@ -126,7 +142,7 @@ impl Storage {
     /// As [`run`](Self::run).
     pub async fn run_unhurried<C: Change>(&self, change: C) -> Result<C::Outcome, StorageError> {
         // The intended wait would look like a slow disk, so it is not timed.
-        let made = self.backend.run_unhurried(self.wrap(change.into())).await;
+        let made = self.backend.run_unhurried(wrap(change.into())).await;
         if let (Some(meter), Err(error)) = (self.meter.as_deref(), &made) {
             record_error(meter, error);
         }
@@ -137,13 +153,6 @@ impl Storage {
     pub async fn hurry(&self) {
         let nothing = crate::AcknowledgeMessages { messages: Vec::new() };
         let _result = self.backend.run(nothing.into()).await;
-    }
-
-    /// Adds the current cause to a command, and the rules of the life cycle once all nodes know them.
-    fn wrap(&self, command: Command) -> Command {
-        let has_life_cycle = command.has_life_cycle() && self.engine.supports(Feature::LifeCycle);
-        let command = command.with_current_cause();
-        if has_life_cycle { WithLifeCycle::new(command).into() } else { command }
     }
 
     /// Answers a query. The answer never contains half of a change. It may contain a change for which
@@ -217,25 +226,22 @@ impl Storage {
     pub fn store_stream_message(&self, message: StoreMessage, options: StoreOptions) -> StoreMessageFuture {
         let StoreOptions { handled, is_durable, shares } = options;
         let command = match handled {
-            _ if self.has_shares(&message, shares) => StoreOfflineMessage { message, handled, shares }.into(),
+            _ if has_shares(&message, shares) => StoreOfflineMessage { message, handled, shares }.into(),
             Some(handled) => StoreStreamMessage { message, handled }.into(),
             None => message.into(),
         };
         self.submit_message(command, is_durable)
     }
 
-    /// As [`store_stream_message`](Self::store_stream_message), with the outcome of [`StoreDeduplicated`] once all nodes know it.
+    /// As [`store_stream_message`](Self::store_stream_message), with the outcome of [`StoreDeduplicated`].
     pub fn store_deduplicated(
         &self,
         message: StoreMessage,
         options: StoreOptions,
         deduplication: Deduplication,
     ) -> StoreMessageFuture {
-        if !self.engine.supports(Feature::Duplicates) {
-            return self.store_stream_message(message, options);
-        }
         let StoreOptions { handled, is_durable, shares } = options;
-        let shares = self.has_shares(&message, shares).then_some(shares);
+        let shares = has_shares(&message, shares).then_some(shares);
         self.submit_message(StoreDeduplicated { message, handled, shares, deduplication }.into(), is_durable)
     }
 
@@ -251,7 +257,7 @@ impl Storage {
         message: StoreMessage,
         shares: InboxShares,
     ) -> StoreMessageFuture {
-        let change = match self.has_shares(&message, shares) {
+        let change = match has_shares(&message, shares) {
             true => MessageChange::Offline(StoreOfflineMessage { message, handled: None, shares }),
             false => MessageChange::Plain(message),
         };
@@ -263,15 +269,14 @@ impl Storage {
         self.submit_message(StoreMessageOnce { key, change: MessageChange::Outbound(change) }.into(), true)
     }
 
-    /// Stores a [receipt](StoreReceipt), once for each request `key`. It counts as a message if it is too large, or while a node
-    /// runs an older release.
+    /// Stores a [receipt](StoreReceipt), once for each request `key`. It counts as a message if it is too large.
     pub fn store_receipt(
         &self,
         key: Option<SendKey>,
         message: StoreMessage,
         options: StoreOptions,
     ) -> StoreMessageFuture {
-        if self.counts_as_receipt(&message) {
+        if counts_as_receipt(&message) {
             let StoreOptions { handled, is_durable, shares } = options;
             return self.submit_message(StoreReceipt { message, handled, key, shares }.into(), is_durable);
         }
@@ -287,7 +292,7 @@ impl Storage {
         message: StoreMessage,
         options: StoreOptions,
     ) -> StoreMessageFuture {
-        if !self.counts_as_receipt(&message) {
+        if !counts_as_receipt(&message) {
             return self.store_stream_message(message, options);
         }
         let (storage, StoreOptions { handled, shares, .. }) = (self.clone(), options);
@@ -295,33 +300,9 @@ impl Storage {
         take_position(async move { storage.run_unhurried(change).await })
     }
 
-    fn counts_as_receipt(&self, message: &StoreMessage) -> bool {
-        message.xml.len() <= MAX_RECEIPT_BYTES && self.engine.supports(Feature::Receipts)
-    }
-
-    /// How much of its quotas the inbox of `user` uses.
-    ///
-    /// # Errors
-    /// The same as for every query.
-    pub async fn inbox_usage(&self, user: BareJid) -> Result<InboxUsage, StorageError> {
-        match self.engine.supports(Feature::Receipts) {
-            true => self.ask(GetInboxUsage { user }).await,
-            false => Ok(InboxUsage { pending: self.ask(GetInboxSummary { user }).await?, receipts: 0 }),
-        }
-    }
-
-    /// Whether the shares of an inbox apply to a message.
-    fn has_shares(&self, message: &StoreMessage, shares: InboxShares) -> bool {
-        let is_offline =
-            |owner: &MessageOwner| owner.inbox.as_ref().is_some_and(|inbox| inbox.sessions.is_empty());
-        shares != InboxShares::UNLIMITED
-            && message.owners.iter().any(is_offline)
-            && self.engine.supports(Feature::InboxShares)
-    }
-
     fn submit_message(&self, command: Command, is_durable: bool) -> StoreMessageFuture {
         let (backend, meter) = (Arc::clone(&self.backend), self.meter.clone());
-        let command = self.wrap(command);
+        let command = wrap(command);
         take_position(async move {
             let answered = if is_durable { backend.run(command) } else { backend.run_unflushed(command) };
             Vec::<OwnerOutcome>::of_reply(measure(meter.as_deref(), Work::Write, answered).await?)
@@ -339,64 +320,6 @@ impl Storage {
         let owners = vec![MessageOwner { owner, peer, outgoing: true, archive: None, inbox: None }];
         let nothing = StoreMessage { name: None, id, stamp, xml: Bytes::new(), owners };
         self.store_message(nothing).await.map(|_not| ())
-    }
-
-    /// The size of the largest message that may be stored, in bytes of XML. It is lower until all nodes are upgraded.
-    pub fn max_message_bytes(&self) -> usize {
-        match self.engine.supports(Feature::LargeMessages) {
-            true => MAX_LARGE_MESSAGE_BYTES,
-            false => MAX_MESSAGE_BYTES,
-        }
-    }
-
-    /// Whether all nodes run a release that stores invitations.
-    pub fn has_invitations(&self) -> bool {
-        self.engine.supports(Feature::Invitations)
-    }
-
-    /// Whether all nodes run a release that stores links that reset passwords.
-    pub fn has_reset_links(&self) -> bool {
-        self.engine.supports(Feature::ResetLinks)
-    }
-
-    /// Whether all nodes run a release that stores owed push notifications and the followers of rooms.
-    pub fn has_push_ledgers(&self) -> bool {
-        self.engine.supports(Feature::PushLedgers)
-    }
-
-    /// Whether all nodes sort push marks into buckets, and settle them by acknowledgements.
-    pub fn has_push_buckets(&self) -> bool {
-        self.engine.supports(Feature::PushBuckets)
-    }
-
-    /// Whether all nodes know read positions, unlisted room members and the queries that go with them.
-    pub fn has_read_positions(&self) -> bool {
-        self.engine.supports(Feature::ReadPositions)
-    }
-
-    /// Whether all nodes know isolated domains and event cutoffs.
-    pub fn has_isolation(&self) -> bool {
-        self.engine.supports(Feature::IsolatedDomains)
-    }
-
-    /// Whether all nodes run a release that links accounts to the entries of directories.
-    pub fn has_directories(&self) -> bool {
-        self.engine.supports(Feature::Directories)
-    }
-
-    /// Whether all nodes run a release in which groups can belong to a domain.
-    pub fn has_domain_groups(&self) -> bool {
-        self.engine.supports(Feature::DomainGroups)
-    }
-
-    /// Whether all nodes run a release that has the event log.
-    pub fn has_events(&self) -> bool {
-        self.engine.supports(Feature::Events)
-    }
-
-    /// Whether all nodes run a release that stores devices. Until then, no device has a token.
-    pub fn has_token_devices(&self, _user: &BareJid) -> bool {
-        self.engine.supports(Feature::TokenDevices)
     }
 
     /// Completes the queued writes and closes the files. Later requests fail with [`StorageError::Closed`]. In a cluster, the Raft

@@ -9,6 +9,7 @@ use anyhow::Context;
 use tokio::time::timeout;
 
 use althing_check::setup;
+use althing_cluster::feature::Feature;
 use althing_engine::auth::devices::{self, Revoked};
 use althing_engine::auth::sources::explain_login;
 use althing_engine::routing::background_writes;
@@ -52,7 +53,7 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
         Request::Operation { name, .. } if name == "poll_background_writes" => {
             let node = &gate.read_only().context;
             let is_done = background_writes::poll(node);
-            if is_done && node.storage.has_events() {
+            if is_done && node.storage.engine.supports(Feature::Events) {
                 // Readers see an event or an audit record once it has its number.
                 althing_services::events::flush(node).await?;
             }

@@ -275,7 +275,7 @@ async fn write(
     failure: Option<ErrorKind>,
     is_forced: bool,
 ) -> Result<(), StorageError> {
-    if !node.storage.has_events() {
+    if !node.storage.engine.supports(Feature::Events) {
         // A node without a lease may not know the versions of the other members yet.
         return if node.lease.holds() { Ok(()) } else { Err(StorageError::Busy) };
     }

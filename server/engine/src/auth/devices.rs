@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use tracing::warn;
 
+use althing_cluster::feature::Feature;
 use althing_cluster::link::LinkError;
 use althing_cluster::routes::{BindIndex, Route};
 use althing_cluster::task::{
@@ -118,7 +119,7 @@ struct AccountSession {
 /// # Errors
 /// The error of the store.
 pub async fn list(node: &NodeContext, user: &BareJid) -> Result<Option<DeviceList>, StorageError> {
-    let stored = match node.storage.has_token_devices(user) {
+    let stored = match node.storage.engine.supports(Feature::TokenDevices) {
         true => node.storage.ask(ListTokenDevices { user: user.clone() }).await?,
         false => Some(Vec::new()),
     };
@@ -218,7 +219,7 @@ pub async fn revoke(
     user: &BareJid,
     device: Option<DeviceId>,
 ) -> Result<Revoked, StorageError> {
-    if !node.storage.has_token_devices(user) {
+    if !node.storage.engine.supports(Feature::TokenDevices) {
         return Ok(Revoked::default());
     }
     let devices = node.storage.run(RevokeDevices { user: user.clone(), device, now: node.now() }).await?;

@@ -221,7 +221,8 @@ fn lifetime(node: &NodeContext, user: &BareJid) -> Option<Duration> {
     let domain = user.domain().as_str();
     // Older nodes offer no tokens beside an account source, not even to local accounts.
     let is_known = !config.sources.has(domain) || node.storage.engine.supports(Feature::SignOn);
-    let has_tokens = is_known && is_offered(&config, domain) && node.storage.has_token_devices(user);
+    let has_tokens =
+        is_known && is_offered(&config, domain) && node.storage.engine.supports(Feature::TokenDevices);
     has_tokens.then(|| Duration::from_secs(config.auth.token_lifetime_s))
 }
 

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{
@@ -54,7 +55,10 @@ impl<'a> Candidates<'a> {
             storage,
             found: BTreeMap::new(),
             contacts: HashSet::new(),
-            by_time: storage.has_read_positions().then(|| ListRecentChats::new(user.clone(), until)),
+            by_time: storage
+                .engine
+                .supports(ProtocolFeature::ReadPositions)
+                .then(|| ListRecentChats::new(user.clone(), until)),
             by_contact: ListConversations { user: user.clone(), kind, after: None, limit: u64::MAX },
             steps: 0,
             horizon: Some(Timestamp::from_millis(u64::MAX)),
@@ -96,7 +100,7 @@ impl<'a> Candidates<'a> {
         let mut after = None;
         loop {
             let (user, kind) = (user.clone(), ConversationKind::Room);
-            let page = match self.storage.has_read_positions() {
+            let page = match self.storage.engine.supports(ProtocolFeature::ReadPositions) {
                 true => self.storage.ask(ListRoomConversations { user, after }).await?,
                 false => self.storage.ask(ListConversations { user, kind, after, limit: u64::MAX }).await?,
             };

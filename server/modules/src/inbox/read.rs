@@ -4,6 +4,7 @@ use futures_util::future::BoxFuture;
 
 use althing_base::rules::own_xml;
 use althing_base::rules::push::{HOLD, Reading};
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::rooms::is_room;
 use althing_proto::jid::{BareJid, Jid};
@@ -51,7 +52,7 @@ impl<'a> Reader<'a> {
         let choice = ItemChoice::Ids(vec![self.with.to_string()]);
         let items = ReadItems { owner: self.user.clone(), node: DISPLAYED.to_owned(), choice };
         let stored = GetReadPosition { user: self.user.clone(), with: self.with.clone() };
-        let (items, stored) = match storage.has_read_positions() {
+        let (items, stored) = match storage.engine.supports(ProtocolFeature::ReadPositions) {
             true => storage.ask((items, stored)).await?,
             false => (storage.ask(items).await?, None),
         };
@@ -247,7 +248,8 @@ pub(crate) fn store_published<'a>(
     payload: &'a Element,
 ) -> BoxFuture<'a, Result<Option<Element>, StorageError>> {
     Box::pin(async move {
-        let id = displayed_id(payload).filter(|_| node.storage.has_read_positions());
+        let id =
+            displayed_id(payload).filter(|_| node.storage.engine.supports(ProtocolFeature::ReadPositions));
         let (Ok(with), Some(id)) = (BareJid::new(chat), id) else { return Ok(None) };
         let reader = Reader::new(node, user, &with);
         let Some(message) = reader.find(id).await? else { return Ok(None) };

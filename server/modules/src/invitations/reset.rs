@@ -59,7 +59,7 @@ pub(super) async fn find_open(
     hash: InvitationHash,
     now: Timestamp,
 ) -> Result<ResetLink, InvitationError> {
-    if !node.storage.has_reset_links() {
+    if !node.storage.engine.supports(ProtocolFeature::ResetLinks) {
         return Err(InvitationRefusal::Unknown.into());
     }
     let has_own_password = |link: &ResetLink| {

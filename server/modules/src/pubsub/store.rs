@@ -95,9 +95,9 @@ pub(super) async fn put(
     }
 }
 
-/// Makes a change of items, which gets a position if possible.
+/// Makes a change of items, which gets a position.
 pub(super) async fn change(node: &NodeContext, change: PubsubChange) -> Result<ItemsChanged, StorageError> {
-    Box::pin(node.storage.change_items(change, is_upgraded(node))).await
+    Box::pin(node.storage.change_items(change)).await
 }
 
 /// A pubsub node in the store.

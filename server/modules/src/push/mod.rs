@@ -47,6 +47,7 @@ use std::sync::Arc;
 use futures_util::future::{BoxFuture, FutureExt};
 
 use althing_base::config::Config;
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::incidents::Incident;
 use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
@@ -314,7 +315,9 @@ fn enable(packet: &Packet, owner: BareJid, to: PushService, options: Vec<u8>, vi
         packet.stanza.from().and_then(|from| from.resource()).map(|resource| resource.as_str().to_owned());
     let session = view.session.and_then(|state| view.node.sessions.get(state.index()));
     let mut registration = Registration { resource, options, ..Registration::default() };
-    if let Some(session) = session.as_ref().filter(|_| view.node.storage.has_push_origins(&owner)) {
+    if let Some(session) =
+        session.as_ref().filter(|_| view.node.storage.engine.supports(ProtocolFeature::PushOrigins))
+    {
         registration.origin = PushOrigin { device: session.device, key: session.rights.key };
     }
     let (node, packet) = (Arc::clone(view.node), packet.clone());

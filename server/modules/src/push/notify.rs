@@ -15,6 +15,7 @@ use althing_base::metrics::Pushed;
 use althing_base::rules::alerts::is_alert_for;
 use althing_base::rules::push::{Notice, Urgency};
 use althing_base::runtime::rate_limit::Rate;
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::raft::Urgency as ReadUrgency;
 use althing_cluster::task::DeviceState;
 use althing_engine::core::background::Job;
@@ -103,7 +104,7 @@ pub(super) fn notify_absent(node: &Arc<NodeContext>, account: &BareJid, message:
 /// The account's only session, if the store will learn of its acknowledgement. Of several sessions, some get a carbon copy or
 /// nothing, and acknowledge no pending message.
 fn acknowledging_resource(node: &NodeContext, account: &BareJid, message: &Stanza) -> Option<String> {
-    if !node.storage.has_push_buckets() || !is_stored_offline(node, message) {
+    if !node.storage.engine.supports(ProtocolFeature::PushBuckets) || !is_stored_offline(node, message) {
         return None;
     }
 

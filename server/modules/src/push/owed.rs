@@ -11,6 +11,7 @@ use tracing::debug;
 
 use althing_base::rules::own_xml;
 use althing_base::rules::push::{MAX_RETRY_DELAY, Notice, Urgency};
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_engine::routing::rooms::host_of;
@@ -63,7 +64,7 @@ pub async fn supervise(node: Arc<NodeContext>) {
             node.state::<Pushes>().node_losses.send_replace(());
         }
         node.state::<Pushes>().queues.prune();
-        if !node.config().push.enabled || !node.storage.has_push_ledgers() {
+        if !node.config().push.enabled || !node.storage.engine.supports(ProtocolFeature::PushLedgers) {
             return Ok(Next::NotReady);
         }
         last_loss = last_loss.min(node.now());
@@ -75,7 +76,7 @@ pub async fn supervise(node: Arc<NodeContext>) {
 
 pub(super) async fn scan(node: &Arc<NodeContext>, clock: Clock) -> Result<(), StorageError> {
     scan_marks(node, clock, None).await?;
-    if node.storage.has_push_buckets() {
+    if node.storage.engine.supports(ProtocolFeature::PushBuckets) {
         let buckets = node.placement().buckets_of(node.node_id, ListPushBuckets::BUCKETS);
         if !buckets.is_empty() {
             let share = ListPushBuckets { start: buckets.start, end: buckets.end, after: None };

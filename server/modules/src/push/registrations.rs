@@ -6,6 +6,7 @@ use tracing::warn;
 
 use althing_base::config::OidcSource;
 use althing_base::rules::push::{Channel, is_in_use};
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::raft::Urgency;
 use althing_cluster::routes::Route;
 use althing_cluster::task::{DeviceState, Reception, SessionEnding};
@@ -193,9 +194,9 @@ impl Registrations {
         let (storage, mut queries) = (&node.storage, Vec::new());
         for &account in accounts {
             let (mut status, mut ledger) = (Vec::new(), Vec::new());
-            if storage.has_push_origins(account) {
+            if storage.engine.supports(ProtocolFeature::PushOrigins) {
                 status.push(GetPushStatus { user: account.clone(), keys: Vec::new() });
-            } else if storage.has_push_ledgers() {
+            } else if storage.engine.supports(ProtocolFeature::PushLedgers) {
                 ledger.push(GetPushLedger { user: account.clone() });
             }
             let inbox = GetInboxSummary { user: account.clone() };
@@ -409,9 +410,9 @@ pub(super) async fn settle(
     results: Vec<PushResult>,
 ) -> Result<(), StorageError> {
     let change = SettlePushes { user: account.clone(), results };
-    if node.storage.has_push_buckets() {
+    if node.storage.engine.supports(ProtocolFeature::PushBuckets) {
         node.storage.run(RecordPushResults(change)).await
-    } else if node.storage.has_push_ledgers() {
+    } else if node.storage.engine.supports(ProtocolFeature::PushLedgers) {
         node.storage.run(change).await
     } else {
         Ok(())
@@ -424,7 +425,7 @@ pub(super) async fn settle_unhurried(
     account: &BareJid,
     results: Vec<PushResult>,
 ) -> Result<(), StorageError> {
-    if !node.storage.has_push_buckets() {
+    if !node.storage.engine.supports(ProtocolFeature::PushBuckets) {
         return settle(node, account, results).await;
     }
     node.storage.run_unhurried(RecordPushResults(SettlePushes { user: account.clone(), results })).await

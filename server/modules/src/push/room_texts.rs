@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use althing_base::rules::alerts::{is_alert, is_encrypted};
 use althing_base::rules::message_text::{MessageText, REPLY};
 use althing_base::rules::own_xml;
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::routes::Route;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::module::RoomText;
@@ -233,7 +234,7 @@ async fn setting_of(
         false => None,
     };
     let default = match is_members_only {
-        Some(true) if node.storage.has_push_ledgers() => return Setting::Never,
+        Some(true) if node.storage.engine.supports(ProtocolFeature::PushLedgers) => return Setting::Never,
         Some(false) => Setting::OnMention,
         Some(true) | None => Setting::Always,
     };

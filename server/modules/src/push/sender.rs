@@ -13,6 +13,7 @@ use tracing::debug;
 use althing_base::metrics::Pushed;
 use althing_base::rules::push::{Candidate, DeviceQueue, Facts, Failure, HOLD, Next, Reading, Verdict};
 use althing_cluster::boxed;
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::incidents::Incident;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::why::Reason;
@@ -340,8 +341,9 @@ impl Target {
                 node.metrics.pushed(Pushed::Failed);
                 let random = node.random().map_or(0, u64::from_le_bytes);
                 let series = failure.continue_series(earlier.flatten(), news.is_alert(), random, now);
-                retry_delay =
-                    series.filter(|_| node.storage.has_push_ledgers()).map(|it| it.retry_at.since(now));
+                retry_delay = series
+                    .filter(|_| node.storage.engine.supports(ProtocolFeature::PushLedgers))
+                    .map(|it| it.retry_at.since(now));
                 series.map(PushOutcome::Failed)
             }
         };

@@ -228,7 +228,7 @@ impl Actor<'_> {
                 return Err(moved);
             }
             room.begin_step(self.facts());
-            if !room.knows_unlisted() && self.node.storage.has_read_positions() {
+            if !room.knows_unlisted() && self.node.storage.engine.supports(ProtocolFeature::ReadPositions) {
                 let unlisted = match room.revision() {
                     Some(_) => stored::unlisted(self.node, self.jid).await?,
                     None => Vec::new(),
@@ -390,9 +390,8 @@ impl Actor<'_> {
             stores_private_archives: self.node.storage.engine.supports(ProtocolFeature::PrivateRoomArchives),
             stores_occupant_rules: self.node.storage.engine.supports(ProtocolFeature::RoomOccupantRules),
             stores_removals: self.node.storage.engine.supports(ProtocolFeature::BoundInvitations),
-            stores_followers: self.node.storage.has_push_ledgers(),
+            stores_followers: self.node.storage.engine.supports(ProtocolFeature::PushLedgers),
             stores_subscriptions: subscriptions::are_supported(self.node),
-            max_message_bytes: self.node.storage.max_message_bytes(),
             config,
         }
     }

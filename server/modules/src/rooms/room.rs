@@ -169,8 +169,6 @@ pub(super) struct Facts {
     pub(super) stores_occupant_rules: bool,
     /// Whether all nodes keep the time of the last removal in the settings.
     pub(super) stores_removals: bool,
-    /// The size of the largest message that the store accepts, in bytes.
-    pub(super) max_message_bytes: usize,
 }
 
 /// The sender of a stanza.

@@ -488,7 +488,7 @@ async fn publish_item(storage: &Storage) {
         limit: u64::MAX,
         most_items: u32::MAX,
     };
-    storage.change_items(store::PubsubChange::Publish(publish), true).await.unwrap();
+    storage.change_items(store::PubsubChange::Publish(publish)).await.unwrap();
 }
 
 async fn remove_plugin(storage: &Storage) {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tracing::{info, warn};
 
+use althing_cluster::feature::Feature;
 use althing_engine::auth::sources::{Source, Step};
 use althing_modules::groups::{check_name, delete_group};
 use althing_proto::jid::BareJid;
@@ -229,7 +230,8 @@ impl Round<'_> {
         wanted: &Wanted,
         filled: &BTreeSet<String>,
     ) -> Result<BTreeSet<String>, SyncError> {
-        let (config, has_domain_groups) = (self.config, self.node.storage.has_domain_groups());
+        let (config, has_domain_groups) =
+            (self.config, self.node.storage.engine.supports(Feature::DomainGroups));
         let needs_own = has_domain_groups && self.node.config().is_isolated(&config.domain);
         let (mut chosen, mut undecided) = (BTreeSet::new(), Vec::new());
         for name in wanted.roster_groups.keys() {

@@ -72,7 +72,7 @@ pub async fn run(node: Arc<NodeContext>) {
 
 /// Updates this node's copy of the administrators, the metric and the health conditions. They stay as they are if the store fails.
 pub async fn read_states(node: &NodeContext) -> Result<(), StorageError> {
-    if !node.storage.has_directories() {
+    if !node.storage.engine.supports(Feature::Directories) {
         return Ok(());
     }
     ADMINS_TABLE.load_with(node, load_states(node)).await
@@ -110,7 +110,9 @@ async fn make_rounds(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
         sleep(BOTS_CHECK_INTERVAL).await;
     }
     let (config, mut result) = (Arc::clone(&node.config()), Ok(Next::Interval));
-    for (source, settings) in config.sources.synchronized().filter(|_| node.storage.has_directories()) {
+    for (source, settings) in
+        config.sources.synchronized().filter(|_| node.storage.engine.supports(Feature::Directories))
+    {
         if let Err(error) = Box::pin(make_due_round(node, source, settings)).await {
             result = Err(anyhow::Error::new(error).context(source.domain.clone()));
             sleep(STORE_RETRY_DELAY).await;

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_storage::{GetEventCutoffs, StorageError};
 
@@ -12,7 +13,7 @@ pub(super) struct Cutoffs(Vec<u64>);
 
 impl Cutoffs {
     pub(super) async fn read(node: &NodeContext, filter: &Filter) -> Result<Self, StorageError> {
-        if filter.domains.is_empty() || !node.storage.has_isolation() {
+        if filter.domains.is_empty() || !node.storage.engine.supports(Feature::IsolatedDomains) {
             return Ok(Cutoffs(Vec::new()));
         }
         let mut addresses = Vec::new();

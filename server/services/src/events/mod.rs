@@ -13,6 +13,7 @@ use bytes::Bytes;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
+use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_storage::{
     EventCursor, EventKinds, EventLog, EventPage, EventText, GetEventLog, MAX_PAGE, ReadEventTexts,
@@ -87,8 +88,11 @@ impl Bounds {
 /// # Errors
 /// The store does not answer.
 pub async fn bounds(node: &NodeContext, kinds: EventKinds) -> Result<Bounds, StorageError> {
-    let log =
-        if node.storage.has_events() { node.storage.ask(GetEventLog).await? } else { EventLog::default() };
+    let log = if node.storage.engine.supports(Feature::Events) {
+        node.storage.ask(GetEventLog).await?
+    } else {
+        EventLog::default()
+    };
     Ok(Bounds { first: log.start(kinds), last: log.end() })
 }
 
@@ -122,7 +126,7 @@ async fn read_now(
     mut next: EventCursor,
     limit: usize,
 ) -> Result<Batch, ReadError> {
-    if !node.storage.has_events() {
+    if !node.storage.engine.supports(Feature::Events) {
         return Ok(Batch { events: Vec::new(), next, lag: 0 });
     }
     let (kinds, config) = (filter.visible_kinds(), Arc::clone(&node.config()));

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::time::Timestamp;
@@ -48,7 +49,7 @@ async fn round(
     has_watched: &Cell<bool>,
     next_expiry: &mut Instant,
 ) -> anyhow::Result<Next> {
-    if !node.storage.has_events() {
+    if !node.storage.engine.supports(Feature::Events) {
         return Ok(Next::NotReady);
     }
     let NewEvents { keys, mut has_more, kinds, log } = node.storage.ask(FindNewEvents).await?;

@@ -175,7 +175,7 @@ pub async fn supervise(node: Arc<NodeContext>) {
         let candidates = candidates(&node);
         if senders.remove_ended() || known.as_ref() != Some(&candidates) {
             known = None;
-            if node.lease.holds() && node.storage.has_events() {
+            if node.lease.holds() && node.storage.engine.supports(Feature::Events) {
                 match senders.reload(&node, &candidates).await {
                     Ok(true) => known = Some(candidates),
                     Ok(false) => {}

@@ -368,7 +368,7 @@ impl Scope<'_, '_, '_> {
 
 /// Makes the next messages of an inbox pending for a session. A page ends early at
 /// [`MAX_PAGE_BYTES`](crate::MAX_PAGE_BYTES). The reply has only the numbers of the messages, because the
-/// store's Raft group keeps recent replies. [`Storage::drain_inbox`](crate::Storage::drain_inbox) also reads the texts.
+/// store's Raft group keeps recent replies. [`ReadInbox`] reads the texts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimInbox {
     /// The owner of the inbox.

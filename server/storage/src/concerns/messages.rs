@@ -93,7 +93,7 @@ pub(crate) fn read_position_key(user: &BareJid, with: &BareJid) -> Vec<u8> {
     key
 }
 
-/// Largest message that every release stores, in bytes of XML. See [`Storage::max_message_bytes`](crate::Storage::max_message_bytes).
+/// Largest ordinary message, in bytes of XML. Each share of an inbox has space for one, and no tombstone is larger.
 pub const MAX_MESSAGE_BYTES: usize = 64 << 10;
 /// Largest message that is stored, in bytes of XML. It holds a stanza of the default limit, 256 KiB, with the server's additions, even
 /// if escaping turns each character into six (`&apos;`).
@@ -210,7 +210,7 @@ pub struct StoreMessage {
     /// When the server received the message. In an archive, a stamp earlier than that of the previous message is
     /// replaced by that one.
     pub stamp: Timestamp,
-    /// The stanza as an XML element that declares its own namespaces; at most [`Storage::max_message_bytes`](crate::Storage::max_message_bytes).
+    /// The stanza as an XML element that declares its own namespaces; at most [`MAX_LARGE_MESSAGE_BYTES`].
     pub xml: Bytes,
     /// The owners; at most [`MAX_OWNERS`], each once.
     pub owners: Vec<MessageOwner>,

@@ -73,7 +73,7 @@ impl Apply for StoreReceipt {
     }
 }
 
-/// How much of its two quotas an inbox uses. [`Storage::inbox_usage`](crate::Storage::inbox_usage) also works during an upgrade.
+/// How much of its two quotas an inbox uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetInboxUsage {
     /// The owner of the inbox.

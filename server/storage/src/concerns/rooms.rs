@@ -195,8 +195,7 @@ pub enum RoomChange {
     Message(RoomMessage),
     /// Deletes the messages with these numbers.
     DeleteMessages(Range<u64>),
-    /// The nickname of a [`RoomFollower`]. The row ends with the membership. Needs
-    /// [`Storage::has_push_ledgers`](crate::Storage::has_push_ledgers), as the next case does.
+    /// The nickname of a [`RoomFollower`]. The row ends with the membership.
     Follower(BareJid, Option<String>),
     /// The followers are to be notified of the message with this number.
     Unnotified(u64),

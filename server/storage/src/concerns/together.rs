@@ -13,8 +13,7 @@ pub(crate) const ROWS: &[Keyspace] = &[];
 /// Maximum size of the queries of a [`ReadBatch`], and of its responses, unless the first one alone is larger.
 pub(crate) const READ_BATCH_BYTES: usize = 256 << 10;
 
-/// Several queries, which are read in order. They have no encoding: a node without a replica sends them as [`ReadBatch`]. While a
-/// member runs an earlier release, it sends them singly and concurrently instead.
+/// Several queries, which are read in order. They have no encoding: a node without a replica sends them as [`ReadBatch`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Together {
     /// The queries.

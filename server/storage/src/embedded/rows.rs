@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use althing_cluster::feature::Feature;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
@@ -23,6 +22,9 @@ use super::undo::{CurrentRows, Undo};
 use super::{EmbeddedOptions, keys};
 use crate::StorageError;
 use crate::format::{Ladder, Step};
+
+/// The protocol version of the first release that opens other generations of the rows than the first.
+const GENERATIONS_VERSION: u16 = 9;
 
 /// The rows of a store, in a data directory or in memory.
 pub struct Rows {
@@ -321,8 +323,7 @@ impl Rows {
     /// Returns `false` if the disk is full. The old rows then stay readable, but must not change before a retry has succeeded.
     pub(super) fn switch(&self, staged: &mut StagedRows, mark: &[u8]) -> Result<bool, Fault> {
         let lsm = self.lsm().ok_or(Fault::Superseded)?;
-        // Earlier releases know only the first generation.
-        self.ensure_format(Feature::StreamedSnapshots.since())?;
+        self.ensure_format(GENERATIONS_VERSION)?;
         let hide_rows = || {
             self.begin_replacing();
         };

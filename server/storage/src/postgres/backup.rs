@@ -55,17 +55,14 @@ impl RowReader for Backup {
 }
 
 /// Begins the backup, on a connection of its own.
-pub(super) async fn begin(
-    shared: Arc<Shared>,
-    is_upgraded: bool,
-) -> Result<Box<dyn RowReader>, StorageError> {
+pub(super) async fn begin(shared: Arc<Shared>) -> Result<Box<dyn RowReader>, StorageError> {
     let only = Arc::clone(&shared.backup).try_lock_owned().map_err(|_| StorageError::Backup {
         why: "another backup is in progress here: try again when it is done, or use another node".to_owned(),
     })?;
     let writing = shared.writing()?;
     let (reply, begun) = oneshot::channel();
     let (chunks, parts) = mpsc::channel(1);
-    let read = move || match open(&shared, writing, is_upgraded) {
+    let read = move || match open(&shared, writing) {
         Ok((connection, undo)) => {
             let _gone = reply.send(Ok(()));
             let end = match undo {
@@ -84,14 +81,10 @@ pub(super) async fn begin(
 }
 
 /// Without an [`Undo`], the connection is in a snapshot.
-fn open(
-    shared: &Shared,
-    writing: Writing,
-    is_upgraded: bool,
-) -> Result<(Connection, Option<Undo>), StorageError> {
+fn open(shared: &Shared, writing: Writing) -> Result<(Connection, Option<Undo>), StorageError> {
     let open = || -> Result<Option<_>, Failure> {
         let mut connection = shared.connector.connect()?;
-        match if is_upgraded { Undo::begin(&connection, writing) } else { Ok(None) } {
+        match Undo::begin(&connection, writing) {
             Ok(Some(undo)) => return Ok(Some((connection, Some(undo)))),
             Ok(None) => {}
             // A database that cannot commit still needs its backup.

@@ -303,9 +303,9 @@ impl Postgres {
         self.shared.changes.len()
     }
 
-    /// Begins a backup. `is_upgraded` says whether all nodes save old values.
-    pub(crate) async fn read_rows(&self, is_upgraded: bool) -> Result<Box<dyn RowReader>, StorageError> {
-        backup::begin(Arc::clone(&self.shared), is_upgraded).await
+    /// Begins a backup.
+    pub(crate) async fn read_rows(&self) -> Result<Box<dyn RowReader>, StorageError> {
+        backup::begin(Arc::clone(&self.shared)).await
     }
 
     /// Refuses further requests, and waits a short time for the queued changes.

@@ -1,6 +1,6 @@
 //! Sends the queries of a [`Together`](crate::Together) to the replicas of other nodes in few requests of bounded size.
 
-use althing_cluster::feature::Feature;
+use bytes::Bytes;
 
 use super::{Replicated, unsendable};
 use crate::concerns::together::READ_BATCH_BYTES;
@@ -10,21 +10,13 @@ use crate::{Answer, Answers, Query, ReadBatch, StorageBackend as _, StorageError
 const MAX_QUERIES: usize = 256;
 
 impl Replicated {
-    /// Whether `query` has parts, and all replicas can read them in batches.
-    pub(super) fn can_batch(&self, query: &Query) -> bool {
-        let version = self.log.version();
-        matches!(query, Query::Together(_))
-            && Feature::ReadBatches.is_in(version)
-            && flatten(query).iter().all(|part| part.since() <= version)
-    }
-
     /// Sends one batch at a time, so that no part sees an older state than the parts before it.
     pub(super) async fn ask_in_batches(&self, query: &Query) -> Result<Answer, StorageError> {
         let parts = flatten(query);
         let mut answers: Vec<Answer> = Vec::with_capacity(parts.len());
         while let Some(&first) = parts.get(answers.len()) {
             let batch = first_batch(&parts[answers.len()..])?;
-            let encoded = if batch.queries.len() > 1 { self.answer_to(batch).await? } else { Vec::new() };
+            let encoded = if batch.queries.len() > 1 { self.ask_batch(batch).await? } else { Vec::new() };
             if encoded.is_empty() {
                 answers.push(self.ask(first.clone()).await?);
             }
@@ -35,6 +27,13 @@ impl Replicated {
             }
         }
         nest(query, &mut answers.into_iter()).ok_or(StorageError::Unknown)
+    }
+
+    async fn ask_batch(&self, batch: ReadBatch) -> Result<Vec<Bytes>, StorageError> {
+        match self.ask(batch.into()).await? {
+            Answer::ReadBatch(responses) => Ok(responses),
+            _ => Err(StorageError::Unknown),
+        }
     }
 }
 
@@ -69,8 +68,6 @@ fn first_batch(parts: &[&Query]) -> Result<ReadBatch, StorageError> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::super::fake::Cluster;
     use super::*;
     use crate::conformance::messages::{JULIET, message};

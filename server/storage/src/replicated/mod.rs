@@ -7,7 +7,6 @@
 //! | `batches` | how it sends them several queries at once                         |
 //! | `unhurried` | how a read that can wait joins the next request                |
 //! | `serve`  | how a node answers requests of other nodes                         |
-//! | `older`  | queries that replicas of release 0.2.0 do not know                 |
 //! | `lag`    | whether the replica of this node is behind, so that others are used |
 //!
 //! **Reads** wait until the replica has all changes that were committed when the read began. So a node reads its own
@@ -83,7 +82,6 @@
 
 mod batches;
 mod lag;
-mod older;
 mod remote;
 mod serve;
 mod unhurried;
@@ -245,6 +243,14 @@ impl Replicated {
         }
     }
 
+    /// The first single query within `query` that some node does not know.
+    fn unknown_part<'a>(&self, query: &'a Query) -> Option<&'a Query> {
+        match query {
+            Query::Together(together) => together.queries.iter().find_map(|part| self.unknown_part(part)),
+            single => (single.since() > self.log.version()).then_some(single),
+        }
+    }
+
     /// Refuses a change that takes space permanently, while too few replicas have free space. This is checked once,
     /// before the change is submitted, so that a repeated change keeps its position.
     fn admit(&self, command: &Command) -> Result<(), StorageError> {
@@ -324,9 +330,11 @@ impl StorageBackend for Replicated {
                     None if self.lag.is_behind() => continue,
                     None => "this node's replica did not catch up in time".to_owned(),
                 },
-                None if self.can_batch(&query) => return Box::pin(self.ask_in_batches(&query)).await,
-                None if query.since() > self.log.version() || matches!(query, Query::Together(_)) => {
-                    return Box::pin(self.ask_older_replicas(query)).await;
+                None if let Some(part) = self.unknown_part(&query) => {
+                    return Err(unknown_elsewhere(part.name()));
+                }
+                None if matches!(query, Query::Together(_)) => {
+                    return Box::pin(self.ask_in_batches(&query)).await;
                 }
                 None => match self.read_with_waiting(&query, attempts.deadline).await {
                     Err(StorageError::Unavailable { why }) => why,

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use althing_cluster::feature::Feature;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -82,11 +81,8 @@ impl Replicated {
 
     /// Waits for another read's request to answer `query`. Returns `None` if the caller has to ask itself.
     async fn join_next_request(&self, query: &Query) -> Option<Answer> {
-        let version = self.log.version();
         let parts = flatten(query);
-        let is_known =
-            Feature::ReadBatches.is_in(version) && parts.iter().all(|part| part.since() <= version);
-        if !is_known || parts.is_empty() || parts.len() > MAX_PARTS {
+        if self.unknown_part(query).is_some() || parts.is_empty() || parts.len() > MAX_PARTS {
             return None;
         }
 

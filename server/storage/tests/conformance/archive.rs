@@ -5,7 +5,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 
 use super::super::{Storage, StorageError};
-use super::messages::{JULIET, ROMEO, id, keep, message};
+use super::messages::{JULIET, ROMEO, drain_inbox, id, keep, message};
 use super::{account, change, jid, named, with_users};
 use crate::{
     ArchiveDefault, ArchiveEnds, ArchivePage, ArchivePreferences, ArchiveQuery, CreateAccount, DeleteAccount,
@@ -286,7 +286,7 @@ pub(crate) async fn a_retraction_leaves_a_tombstone(storage: Storage) {
     assert_eq!(found(&storage, after).await, (ids([3]), true), "its id is still a position");
     let recipient = DeliverySession { bind: althing_cluster::routes::BindIndex(1), device: None };
     let drain = InboxRead { recipient, pass: 1, live: vec![recipient.bind], after: Some(1), limit: 1 };
-    let drained = storage.drain_inbox(&jid(JULIET), drain).await.unwrap();
+    let drained = drain_inbox(&storage, &jid(JULIET), drain).await.unwrap();
     let waiting: Vec<_> = drained.messages.iter().map(|message| (message.id, message.retracted)).collect();
     assert_eq!(waiting, [(id(3), false)]);
     assert_eq!(

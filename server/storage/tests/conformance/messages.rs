@@ -63,8 +63,19 @@ fn drain(bind: u64, pass: u32, live: &[u64]) -> InboxRead {
     InboxRead { recipient: recipient(bind), pass, live, after: None, limit: 100 }
 }
 
+/// Makes the next messages of an inbox pending for a session, and reads them.
+pub(crate) async fn drain_inbox(
+    storage: &Storage,
+    user: &BareJid,
+    drain: InboxRead,
+) -> Result<Drained, StorageError> {
+    let DrainedRows { seqs, next } = storage.run(ClaimInbox { user: user.clone(), drain }).await?;
+    let messages = storage.ask(ReadInbox { user: user.clone(), seqs }).await?;
+    Ok(Drained { messages, next })
+}
+
 async fn drained(storage: &Storage, drain: InboxRead) -> Vec<StanzaId> {
-    let Drained { messages, next } = storage.drain_inbox(&jid(JULIET), drain).await.unwrap();
+    let Drained { messages, next } = drain_inbox(storage, &jid(JULIET), drain).await.unwrap();
     assert_eq!(next, None);
     messages.into_iter().map(|message| message.id).collect()
 }
@@ -265,8 +276,8 @@ pub(crate) async fn a_long_inbox_is_taken_by_pages(storage: Storage) {
     let (mut after, mut found, mut pages) = (None, Vec::new(), 0);
     loop {
         let page = InboxRead { after, limit: 10, ..drain(1, 1, &[1]) };
-        let Drained { messages, next } = storage.drain_inbox(&jid(JULIET), page.clone()).await.unwrap();
-        let again = storage.drain_inbox(&jid(JULIET), page).await.unwrap();
+        let Drained { messages, next } = drain_inbox(&storage, &jid(JULIET), page.clone()).await.unwrap();
+        let again = drain_inbox(&storage, &jid(JULIET), page).await.unwrap();
         assert_eq!(again.messages, messages);
         found.extend(messages.into_iter().map(|message| message.id));
         pages += 1;
@@ -284,7 +295,7 @@ pub(crate) async fn a_long_inbox_is_taken_by_pages(storage: Storage) {
     for number in 101..=120 {
         storage.store_message(message(number, MAX_MESSAGE_BYTES)).await.unwrap();
     }
-    let page = storage.drain_inbox(&jid(JULIET), drain(1, 2, &[1])).await.unwrap();
+    let page = drain_inbox(&storage, &jid(JULIET), drain(1, 2, &[1])).await.unwrap();
     assert_eq!(page.messages.len() as u64, MAX_PAGE_BYTES as u64 / large);
     assert_eq!(page.next, Some(25 + MAX_PAGE_BYTES as u64 / large));
 }
@@ -520,6 +531,6 @@ pub(crate) async fn messages_are_bounded(storage: Storage) {
         .run(RecordDevice { user: nobody.clone(), device: DeviceId(1), seen: at(1), forget: at(0) })
         .await;
     assert_eq!(refused, Err(StorageError::UnknownUser { user: nobody.clone() }));
-    assert_eq!(storage.drain_inbox(&nobody, drain(1, 1, &[1])).await, Ok(Drained::default()));
+    assert_eq!(drain_inbox(&storage, &nobody, drain(1, 1, &[1])).await, Ok(Drained::default()));
     assert_eq!(listed(&storage).await, ids([1]));
 }

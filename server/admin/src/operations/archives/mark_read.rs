@@ -1,5 +1,6 @@
 //! Marks a conversation as read.
 
+use althing_cluster::feature::Feature;
 use althing_engine::routing::rooms::is_room;
 use althing_modules::displayed::{Mark, Marked, mark_read};
 
@@ -37,7 +38,7 @@ impl Operation for MarkConversationRead {
         if is_room(call.node, &with) {
             call.room(&self.with)?;
         }
-        if !call.node.storage.has_read_positions() {
+        if !call.node.storage.engine.supports(Feature::ReadPositions) {
             return Err(Error::unavailable(
                 "this is available once all nodes of the cluster run this release",
             ));

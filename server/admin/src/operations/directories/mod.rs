@@ -7,6 +7,7 @@ mod reset_binding;
 mod sync;
 
 use super::{Call, Entry, Error};
+use althing_cluster::feature::Feature;
 
 pub use adopt::AdoptAccount;
 pub use link::LinkByExternalId;
@@ -23,7 +24,7 @@ pub(super) const TABLE: &[Entry] = &[
 ];
 
 fn need_current_nodes(call: &Call<'_>) -> Result<(), Error> {
-    if call.node.storage.has_directories() {
+    if call.node.storage.engine.supports(Feature::Directories) {
         return Ok(());
     }
     Err(Error::unavailable("this is available once all nodes of the cluster run this release"))

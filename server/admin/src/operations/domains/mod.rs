@@ -7,6 +7,7 @@ mod remove;
 mod settings;
 
 use althing_base::config::{Config, RefusedDomain};
+use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_modules::rooms::operator;
 use althing_proto::jid::BareJid;
@@ -150,7 +151,9 @@ async fn swap(call: &Call<'_>, change: SwapDomain, is_isolated: Option<bool>) ->
     let storage = &call.node.storage;
     let is_made = match is_isolated {
         None if change.old == change.new => true,
-        _ if storage.has_isolation() => storage.run(ChangeDomain { swap: change, is_isolated }).await?,
+        _ if storage.engine.supports(Feature::IsolatedDomains) => {
+            storage.run(ChangeDomain { swap: change, is_isolated }).await?
+        }
         None => storage.run(change).await?,
         Some(_) => return Err(Error::unavailable("domains can be isolated when all nodes run this release")),
     };

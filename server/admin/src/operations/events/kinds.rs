@@ -1,5 +1,6 @@
 //! Lists the kinds of events, and turns them on and off.
 
+use althing_cluster::feature::Feature;
 use althing_storage::{EventKind, EventKinds, GetEventSwitch, SwitchEvents};
 
 use crate::operations::prelude::*;
@@ -35,7 +36,11 @@ impl From<EventKinds> for EventKindList {
 
 async fn enabled_kinds(call: &Call<'_>) -> Result<EventKinds, Error> {
     let storage = &call.node.storage;
-    Ok(if storage.has_events() { storage.ask(GetEventSwitch).await? } else { EventKinds::default() })
+    Ok(if storage.engine.supports(Feature::Events) {
+        storage.ask(GetEventSwitch).await?
+    } else {
+        EventKinds::default()
+    })
 }
 
 /// Whether a node of the cluster does not know one of these kinds.
@@ -87,7 +92,7 @@ impl Operation for SwitchEventKinds {
         // Without the kinds of later releases, which would begin while some nodes cannot write them.
         let enable: EventKinds = parse_kinds(&self.enable)?.iter().collect();
         let disable = parse_kinds(&self.disable)?;
-        if !call.node.storage.has_events() || is_too_new(call, enable) {
+        if !call.node.storage.engine.supports(Feature::Events) || is_too_new(call, enable) {
             return Err(Error::conflict(
                 "a node of the cluster runs an older release: upgrade all nodes first",
             ));

@@ -8,6 +8,7 @@ mod list;
 mod remove_member;
 mod visibility;
 
+use althing_cluster::feature::Feature;
 use althing_modules::groups::{GroupError, check_name, has_group};
 use althing_storage::{GetGroupMembers, GroupMember, GroupName, ListDirectoryGroups};
 
@@ -80,7 +81,7 @@ async fn find(call: &Call<'_>, name: &str, domain: Option<&str>) -> Result<Strin
         node.config().sources.synchronized().map(|(source, _)| source.domain.clone()).collect();
     if domain.is_some()
         || directories.is_empty()
-        || !node.storage.has_domain_groups()
+        || !node.storage.engine.supports(Feature::DomainGroups)
         || has_group(node, &exact).await?
     {
         return Ok(exact);

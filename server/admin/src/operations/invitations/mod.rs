@@ -4,6 +4,7 @@ mod create;
 mod list;
 mod revoke;
 
+use althing_cluster::feature::Feature;
 use althing_modules::invitations::id_of;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
@@ -97,7 +98,7 @@ impl Invitation {
 }
 
 fn need_release(call: &Call<'_>) -> Result<(), Error> {
-    match call.node.storage.has_invitations() {
+    match call.node.storage.engine.supports(Feature::Invitations) {
         true => Ok(()),
         false => Err(Error::unavailable("invitations are available once all nodes run this release")),
     }

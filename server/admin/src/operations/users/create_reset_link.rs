@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use althing_cluster::feature::Feature;
 use althing_engine::auth::CreateError;
 use althing_engine::auth::policy::{Ability, allows};
 use althing_modules::invitations::{InvitationError, create_reset_link};
@@ -61,7 +62,7 @@ impl Operation for CreateResetLink {
         if !allows(node, &user, Ability::OwnPassword) {
             return Err(CreateError::HasSource.into());
         }
-        if !node.storage.has_reset_links() {
+        if !node.storage.engine.supports(Feature::ResetLinks) {
             return Err(Error::unavailable("reset links are available once all nodes run this release"));
         }
         let status = node.storage.ask(GetAccountStatus { user: user.clone() }).await?;

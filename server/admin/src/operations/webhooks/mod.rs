@@ -11,6 +11,7 @@ mod test;
 use std::time::Duration;
 
 use althing_base::runtime::standard_webhooks::secret_text;
+use althing_cluster::feature::Feature;
 use althing_services::events::{self, Batch, Filter, ReadError};
 use althing_services::webhooks::reload_everywhere;
 use althing_storage::{ChangeWebhook, ListWebhooks as ListRows, Webhook, WebhookChange, WebhookSecret};
@@ -64,7 +65,7 @@ fn random<const N: usize>(call: &Call<'_>) -> Result<[u8; N], Error> {
 }
 
 async fn all(call: &Call<'_>) -> Result<Vec<Webhook>, Error> {
-    if !call.node.storage.has_events() {
+    if !call.node.storage.engine.supports(Feature::Events) {
         return Err(Error::unavailable("webhooks need all nodes to run this release"));
     }
     Ok(call.node.storage.ask(ListRows).await?)

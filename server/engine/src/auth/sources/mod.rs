@@ -396,7 +396,7 @@ impl Source {
 
     /// Whether accounts are linked to entries.
     fn has_links(&self, node: &NodeContext) -> bool {
-        self.is_directory() && node.storage.has_directories()
+        self.is_directory() && node.storage.engine.supports(Feature::Directories)
     }
 
     /// The verdict for a user whom the source has accepted, and who has the entry with this id. Creates a missing account.

@@ -20,6 +20,7 @@ use tracing::warn;
 use althing_base::metrics::Dropped;
 use althing_base::runtime::wait;
 use althing_cluster::delays::{self, Seam};
+use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::{
@@ -267,7 +268,7 @@ async fn write_batch(node: &NodeContext, batch: &[SessionAck], is_urgent: bool) 
     for attempt in 1..=ATTEMPTS {
         // Repeating this change does no harm.
         let (storage, change) = (&node.storage, AcknowledgeAndSettle { acks: batch.to_vec() });
-        let written = match (storage.has_push_buckets(), is_urgent) {
+        let written = match (storage.engine.supports(Feature::PushBuckets), is_urgent) {
             (true, true) => storage.run(change).await,
             (true, false) => storage.run_unhurried(change).await,
             (false, true) => storage.run(AcknowledgeEarlyMessages::from(change)).await,

@@ -91,7 +91,7 @@ pub(crate) fn policy_if_stored(node: &NodeContext, stanza: &Stanza) -> Option<de
     };
     let has_owner = is_sent_here || policy.archive && is_sender_here() && is_for_other_domain();
     let is_small = || {
-        let limit = node.storage.max_message_bytes();
+        let limit = storage::MAX_LARGE_MESSAGE_BYTES;
         stanza.to_bytes().len() + STANDALONE_OVERHEAD_BYTES <= limit || stanza.to_standalone().len() <= limit
     };
     let is_new = || stanza.to().is_none_or(|to| id_of(stanza, &to.to_bare()).is_none());

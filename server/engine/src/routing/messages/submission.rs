@@ -20,8 +20,8 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::server::Pair;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    CheckPeer, ForgetSends, GetAccountStatus, GetSend, MAX_MESSAGE_BYTES, OwnerOutcome, SendEntry, SendKey,
-    SendRecord, StorageError,
+    CheckPeer, ForgetSends, GetAccountStatus, GetSend, MAX_LARGE_MESSAGE_BYTES, MAX_MESSAGE_BYTES,
+    OwnerOutcome, SendEntry, SendKey, SendRecord, StorageError,
 };
 
 use super::stored_messages::{self, Submitter};
@@ -136,7 +136,7 @@ fn repeated(record: SendRecord, key: SendKey) -> Result<Sent, SendError> {
 /// The size of the largest message of an application, in bytes of XML: what a client may send, as far as the store accepts it.
 /// A lower `limits.stanza_bytes` than [`MAX_MESSAGE_BYTES`] applies only to streams.
 pub fn max_message_bytes(node: &NodeContext) -> usize {
-    node.config().limits.stanza_bytes.max(MAX_MESSAGE_BYTES).min(node.storage.max_message_bytes())
+    node.config().limits.stanza_bytes.clamp(MAX_MESSAGE_BYTES, MAX_LARGE_MESSAGE_BYTES)
 }
 
 /// Sends a message. Returns when it is committed.
@@ -226,7 +226,7 @@ fn is_marker_for_notice(node: &NodeContext, stanza: &Stanza, to: &Jid) -> bool {
     to.node().is_none()
         && node.serves(to.domain().as_str())
         && is_receipt(stanza.element())
-        && node.storage.has_read_positions()
+        && node.storage.engine.supports(Feature::ReadPositions)
 }
 
 /// Returns the message as the operator's filters let it pass. The application is also told if it is dropped.

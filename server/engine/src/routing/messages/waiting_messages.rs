@@ -15,7 +15,7 @@ use althing_cluster::task::DrainInbox;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::stanza_id::StanzaId;
-use althing_storage::ReleaseMessages;
+use althing_storage::{MAX_LARGE_MESSAGE_BYTES, ReleaseMessages};
 
 use super::notifications::{Recipient, notify_sessions};
 use crate::auth::policy::{Ability, allows};
@@ -85,7 +85,7 @@ pub fn no_recipient(node: &Arc<NodeContext>, stanza: &Stanza, account: &BareJid)
     }
     match rule_without_sessions(stanza) {
         Rule::StoreForLater if is_stored_offline(node, stanza) => {
-            Next::Effects(bounce::too_large(node, stanza, node.storage.max_message_bytes()))
+            Next::Effects(bounce::too_large(node, stanza, MAX_LARGE_MESSAGE_BYTES))
         }
         rule if rule == Rule::Ignore || matches!(stanza.kind(), Kind::Presence(_)) => {
             let is_message = matches!(stanza.kind(), Kind::Message(_));

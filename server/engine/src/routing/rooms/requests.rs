@@ -20,6 +20,7 @@ use tracing::debug;
 use althing_base::metrics::{ChatStage, ChatTimer};
 use althing_base::rules::room_events::Attendance;
 use althing_base::rules::shared_stanza::SharedStanza;
+use althing_cluster::feature::Feature;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::BindIndex;
 use althing_cluster::task::AskRoom;
@@ -30,7 +31,7 @@ use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, Sta
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::writer::hashed_form;
-use althing_storage::{SendKey, current_cause};
+use althing_storage::{MAX_LARGE_MESSAGE_BYTES, SendKey, current_cause};
 
 use super::{failed_answer, host_of, record_lead};
 use crate::core::context::NodeContext;
@@ -304,7 +305,7 @@ pub fn send_stanza(
 ) -> Result<(), StanzaError> {
     let mut shared = SharedStanza::from(stanza.clone());
     let limit = match stanza.kind() {
-        Kind::Message(_) => MAX_STANZA_BYTES.max(node.storage.max_message_bytes()),
+        Kind::Message(_) => MAX_LARGE_MESSAGE_BYTES,
         Kind::Presence(_) | Kind::Iq(_) => MAX_STANZA_BYTES,
     };
     if shared.xml().len() > limit {
@@ -331,8 +332,9 @@ pub fn send_stanza(
         |session: &SessionState| session.is_directed_to(&BareJid::from_parts(None, room.domain()).into());
     let leaving =
         session.filter(|session| is_unavailable && session.directed_to(&room).is_some() && !follows(session));
-    let left =
-        leaving.filter(|_| node.storage.has_push_ledgers()).map(|it| (room.clone(), it.account().clone()));
+    let left = leaving
+        .filter(|_| node.storage.engine.supports(Feature::PushLedgers))
+        .map(|it| (room.clone(), it.account().clone()));
     let session = session.map(SessionState::index);
     enqueue(node, room, Request::Stanza { stanza: shared, session, fingerprint }, waiters)?;
     if let Some((room, user)) = left {

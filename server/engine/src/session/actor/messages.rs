@@ -19,7 +19,7 @@ use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::error::StreamCondition;
 use althing_proto::time::Timestamp;
-use althing_storage::{DeliverySession, DeviceId, InboxQuota, ReadNumbers};
+use althing_storage::{DeliverySession, DeviceId, GetInboxUsage, InboxQuota, ReadNumbers};
 
 use super::Session;
 use crate::core::context::NodeContext;
@@ -322,7 +322,7 @@ impl Session {
             return;
         }
         let (storage, account) = (self.node.storage.clone(), self.state.account().clone());
-        self.spawn(async move { storage.inbox_usage(account).await }, |session, usage| {
+        self.spawn(async move { storage.ask(GetInboxUsage { user: account }).await }, |session, usage| {
             let (quota, is_receipt) =
                 (session.node.config().offline.quota(), delivery_rules::is_receipt(stanza.element()));
             let must_stay = !is_receipt && stanza.element().has_child("origin-id", ns::STANZA_ID);

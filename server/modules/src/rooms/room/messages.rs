@@ -17,7 +17,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
-use althing_storage::{AccountId, ArchivedMessage, RoomChange, RoomMessage};
+use althing_storage::{AccountId, ArchivedMessage, MAX_LARGE_MESSAGE_BYTES, RoomChange, RoomMessage};
 
 use super::commands::COMMANDS;
 use super::occupants::Occupant;
@@ -90,7 +90,7 @@ impl Room {
 
     /// A message of an occupant as others get it: without the elements that only the room may add, and with its occupant id.
     pub(super) fn reflected_message(&self, incoming: &Incoming<'_>) -> Handled<Element> {
-        limit_size("a message in a room", incoming.bytes, self.facts.max_message_bytes)?;
+        limit_size("a message in a room", incoming.bytes, MAX_LARGE_MESSAGE_BYTES)?;
         let is_forged = claims_moderation(incoming.stanza.element());
         require(
             !is_forged,

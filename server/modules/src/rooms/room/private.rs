@@ -127,7 +127,7 @@ impl Room {
         let is_local = config.serves(account.domain().as_str());
         let is_stored = is_local
             && (policy.is_pending || policy.archive)
-            && message.to_standalone().len() <= self.facts.max_message_bytes;
+            && message.to_standalone().len() <= MAX_LARGE_MESSAGE_BYTES;
         is_stored.then_some(policy)
     }
 

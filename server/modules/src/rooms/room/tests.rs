@@ -55,7 +55,6 @@ fn facts(node: &NodeContext, now: Timestamp) -> Facts {
         stores_private_archives: true,
         stores_occupant_rules: true,
         stores_removals: true,
-        max_message_bytes: node.storage.max_message_bytes(),
     }
 }
 

@@ -135,7 +135,7 @@ pub(crate) fn update_generation(
     if revokes { rows.put(key, &Identity { id, generation: generation.wrapping_add(1) }) } else { Ok(()) }
 }
 
-/// The [`Access`] of a user; `None` if there is no such account. It is also answered while replicas run an earlier release.
+/// The [`Access`] of a user; `None` if there is no such account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetAccess {
     /// The user.
@@ -155,7 +155,7 @@ impl Lookup for GetAccess {
     }
 }
 
-/// The ids of accounts, in the same order; 0 for a missing account. It is also answered while replicas run an earlier release.
+/// The ids of accounts, in the same order; 0 for a missing account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetAccountIds {
     /// At most [`MAX_PAGE`] users.

@@ -39,11 +39,11 @@ fn published(owner: BareJid, seen: u64, item: PubsubItem, limit: u64) -> Publish
 }
 
 async fn publish_any(storage: &Storage, change: PublishItem) -> Result<bool, StorageError> {
-    Ok(storage.change_items(PubsubChange::Publish(change), false).await?.is_done)
+    Ok(storage.change_items(PubsubChange::Publish(change)).await?.is_done)
 }
 
 async fn publish(storage: &Storage, seen: u64, id: &str) -> bool {
-    publish_any(storage, published(juliet(), seen, item(id), 2_000)).await.unwrap()
+    storage.run(published(juliet(), seen, item(id), 2_000)).await.unwrap()
 }
 
 async fn ids(storage: &Storage, choice: ItemChoice) -> Vec<String> {
@@ -300,7 +300,7 @@ async fn large_last_items_are_continued(storage: Storage) {
 
 async fn publish_in_order(storage: &Storage, seen: u64, id: &str) -> ItemsChanged {
     let change = PubsubChange::Publish(published(juliet(), seen, item(id), u64::MAX));
-    storage.change_items(change, true).await.unwrap()
+    storage.change_items(change).await.unwrap()
 }
 
 /// Also across the deletion of a node, whose items are numbered from 1 again.
@@ -317,10 +317,10 @@ async fn changes_of_items_have_increasing_positions(storage: Storage) {
         assert_eq!(ids(&storage, ItemChoice::First { after: None, limit: 9 }).await, ["b", "c"]);
         let ids = Some(vec!["a".to_owned(), "b".to_owned()]);
         let retract = RetractItems { owner: juliet(), node: node(), ids, publisher: None };
-        let retracted = storage.change_items(PubsubChange::Retract(retract), true).await.unwrap();
+        let retracted = storage.change_items(PubsubChange::Retract(retract)).await.unwrap();
         assert_eq!(retracted.retracted, [1]);
         let delete = PubsubChange::Delete(DeletePubsubNode { owner: juliet(), node: node() });
-        positions.extend([retracted.position, storage.change_items(delete, true).await.unwrap().position]);
+        positions.extend([retracted.position, storage.change_items(delete).await.unwrap().position]);
     }
     let start = super::positions::COUNTER.headroom;
     assert_eq!(positions, (start + 1..=start + 10).map(Some).collect::<Vec<_>>());

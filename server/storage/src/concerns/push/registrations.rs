@@ -1,6 +1,5 @@
 //! Push registrations, the credentials that they depend on, and their removal.
 
-use althing_cluster::feature::Feature;
 use althing_cluster::wire::{self, WireError};
 use althing_proto::sasl::DeviceId;
 use futures_util::future::BoxFuture;
@@ -28,7 +27,7 @@ pub struct PushRegistration {
     pub resource: Option<String>,
     /// The publish options (XEP-0357 §6) as XML. Empty if there are none.
     pub options: Vec<u8>,
-    /// Must be empty until [`Storage::has_push_origins`], because older releases cannot decode it.
+    /// Empty in a row of an earlier release.
     pub origin: PushOrigin,
 }
 
@@ -45,7 +44,7 @@ impl PushRegistration {
         Ok(row)
     }
 
-    /// As [`encode`](Self::encode), followed by the time of the registration. Needs `Feature::PushPolicy`.
+    /// As [`encode`](Self::encode), followed by the time of the registration.
     ///
     /// # Errors
     /// The row is too large.
@@ -144,11 +143,6 @@ pub(crate) fn revoke_registrations(
 }
 
 impl Storage {
-    /// Whether all nodes run a release that knows [`PushOrigin`] and [`GetPushStatus`].
-    pub fn has_push_origins(&self, _user: &BareJid) -> bool {
-        self.engine.supports(Feature::PushOrigins)
-    }
-
     /// Removes registrations and their pending notifications, and returns their number. It can be retried after an error.
     pub fn remove_push_registrations<'a>(
         &'a self,
@@ -164,7 +158,7 @@ impl Storage {
                         u32::from(self.run(DeletePrivate { user: user.clone(), namespace, key }).await?);
                 }
             }
-            if removed > 0 && self.has_push_ledgers() {
+            if removed > 0 {
                 self.run(SettlePushes { user: user.clone(), results: Vec::new() }).await?;
             }
             Ok(removed)

@@ -7,7 +7,7 @@ use althing_cluster::store_log::Replica as _;
 use althing_proto::privacy::{Connected, PrivacyChange, SessionKey};
 use althing_proto::stanza_id::StanzaId;
 
-use super::super::super::conformance::messages::{JULIET, id, message};
+use super::super::super::conformance::messages::{JULIET, drain_inbox, id, message};
 use super::super::super::conformance::{account, change, jid, named, run};
 use super::super::super::{EmbeddedOptions, PrivacyLimits, RosterUpdates, Storage};
 use super::super::EmbeddedReplica;
@@ -41,7 +41,7 @@ fn drain(bind: u64, live: &[u64]) -> InboxRead {
 }
 
 async fn taken_by(storage: &Storage, drain: InboxRead) -> Vec<StanzaId> {
-    let drained = storage.drain_inbox(&jid(JULIET), drain).await.unwrap();
+    let drained = drain_inbox(storage, &jid(JULIET), drain).await.unwrap();
     drained.messages.into_iter().map(|message| message.id).collect()
 }
 

@@ -272,12 +272,6 @@ impl Feature {
     }
 }
 
-/// Whether a change or query with this first version is newer than release 0.6.0. The public enums of that release are
-/// exhaustive and cannot grow, so newer kinds belong in the tables of added kinds.
-pub const fn is_added(since: u16) -> bool {
-    since > 7
-}
-
 /// The version after `since` in the table of tasks or of route commands: a number, or the name of a [`Feature`].
 macro_rules! first_version {
     ($number:literal) => {

@@ -17,8 +17,8 @@
 //!
 //! 1. Rows and results: `error`, `keyspace`, `outcomes`, `reply`, the rows of `embedded` (`tree`, `rows`, `view`, `tx`), and the traits
 //!    of `concern`.
-//! 2. The files of `concerns/`, then their tables, `concerns.rs` and `concerns/added.rs`, with `request`. Deletion, usage and restores read the kinds of rows from
-//!    the table.
+//! 2. The files of `concerns/`, then their table, `concerns.rs`, with `request`. Deletion, usage and restores read the kinds of rows
+//!    from the table.
 //! 3. The backends, which implement the trait of `backend`.
 //! 4. `engine`, `storage`, `steps` and `sweep`.
 //!
@@ -70,7 +70,6 @@ pub use outcomes::{
     Changed, ContactChanged, DrainedRows, GroupMemberOutcome, GroupMembersChanged, GroupRostersUpdated,
     Imported, InvitationRefusal, ItemsChanged, OwnerOutcome, Purged, RoomCopiesStored, Swept, Withdrawal,
 };
-pub use reply::AddedOutcome;
 pub use reply::{Outcome, Refusal, Reply};
 pub use request::{Asked, Change, Paged, Question};
 pub use space::FreeSpace;

@@ -1,4 +1,4 @@
-//! The results of commands, with a permanent encoding (`tagged.rs`). A new type of result implements [`AddedOutcome`].
+//! The results of commands, with a permanent encoding (`tagged.rs`). A new type of result gets a row in [`Reply`] and in `outcomes!`.
 
 use althing_cluster::wire;
 use althing_proto::jid::BareJid;
@@ -52,55 +52,55 @@ tagged! {
     /// The result of a command.
     pub enum Reply {
         /// Whether the command found the rows that it was to change.
-        1 Done(bool), since 1;
+        1 Done(bool),
         /// The outcome of a roster change, or the reason why it is not allowed.
-        2 Roster(Result<Box<Changed>, RosterError>), since 1;
+        2 Roster(Result<Box<Changed>, RosterError>),
         /// The user has no account. Nothing was done.
-        3 UnknownUser(BareJid), since 1;
+        3 UnknownUser(BareJid),
         /// A name or value exceeds the store's limit. Nothing was done.
-        4 TooLarge(TooLarge), since 1;
+        4 TooLarge(TooLarge),
         /// The result is unknown, or no longer known.
-        6 Lost(()), since 1;
+        6 Lost(()),
         /// The user has reached a limit. Nothing was done.
-        20 Full(Full), since 1;
+        20 Full(Full),
         /// The document was replaced. The number counts its versions.
-        21 Revision(u64), since 1;
+        21 Revision(u64),
         /// The outcome of a change of privacy lists, or the reason why it is not allowed.
-        30 Privacy(Result<Box<PrivacyChanged>, PrivacyError>), since 1;
+        30 Privacy(Result<Box<PrivacyChanged>, PrivacyError>),
         /// For each owner, whether the message was stored.
-        50 OwnerOutcome(Vec<OwnerOutcome>), since 1;
+        50 OwnerOutcome(Vec<OwnerOutcome>),
         /// The numbers of the messages that are now pending for the session.
-        51 Drained(DrainedRows), since 1;
+        51 Drained(DrainedRows),
         /// A number of rows or messages.
-        52 Count(u32), since 1;
+        52 Count(u32),
         /// How many messages were deleted from an inbox, and where the next step continues.
-        53 Purged(Purged), since 1;
+        53 Purged(Purged),
         /// How many expired messages were deleted.
-        54 Swept(Swept), since 1;
+        54 Swept(Swept),
         /// The secret that is in use.
-        80 Secret([u8; 32]), since 1;
+        80 Secret([u8; 32]),
         /// Indexes of elements in the list that the command contained.
-        90 Indexes(Vec<u32>), since 1;
+        90 Indexes(Vec<u32>),
         /// Nothing was done, because of a backup that is being restored.
-        130 NotRestored(RestoreRefusal), since 1;
+        130 NotRestored(RestoreRefusal),
         /// The rows of the outboxes with the unavailable presence of a session.
-        250 Withdrawn(Vec<Withdrawal>), since 4;
+        250 Withdrawn(Vec<Withdrawal>),
         /// The outcome of a change of the members of a shared roster group.
-        322 GroupMember(GroupMemberOutcome), since 4;
+        322 GroupMember(GroupMemberOutcome),
         /// The roster items that a shared roster group has changed.
-        323 GroupRosters(GroupRostersUpdated), since 4;
+        323 GroupRosters(GroupRostersUpdated),
         /// The outcome of a change of several members of a shared roster group.
-        550 GroupMembers(GroupMembersChanged), since 5;
+        550 GroupMembers(GroupMembersChanged),
         /// The outcome of a change of pubsub items.
-        176 ItemsChanged(ItemsChanged), since 4;
+        176 ItemsChanged(ItemsChanged),
         /// The outcome of a step of a room for each outbox; `None` if the room has another revision.
-        270 RoomSent(Option<Vec<RoomCopiesStored>>), since 4;
+        270 RoomSent(Option<Vec<RoomCopiesStored>>),
         /// The result of each entry of an import.
-        340 Imported(Vec<Imported>), since 4;
+        340 Imported(Vec<Imported>),
         /// The change of the inviter's roster, or the reason why an invitation was not created or used.
-        310 Invitation(Result<Box<Option<Changed>>, InvitationRefusal>), since 4;
+        310 Invitation(Result<Box<Option<Changed>>, InvitationRefusal>),
         /// The changes of the rosters of two contacts, or the reason why they are not allowed.
-        440 Contact(Result<Box<ContactChanged>, RosterError>), since 5;
+        440 Contact(Result<Box<ContactChanged>, RosterError>),
     }
 }
 
@@ -114,25 +114,6 @@ pub trait Outcome: Sized + Send {
     /// # Errors
     /// The error that the reply contains instead.
     fn of_reply(reply: Reply) -> Result<Self, StorageError>;
-}
-
-/// Makes a type the result of a change that is newer than release 0.6.0: `impl AddedOutcome for Noted {}`. Its fields never change.
-///
-/// Its encoding travels in [`Reply::Indexes`], one byte per index, so it suits small results. It needs no number, because the
-/// sender of the change knows the type.
-pub trait AddedOutcome: Serialize + DeserializeOwned + Send {}
-
-impl<T: AddedOutcome> Outcome for T {
-    fn into_reply(self) -> Reply {
-        wire::encode(&self)
-            .map_or(Reply::Lost(()), |bytes| Reply::Indexes(bytes.into_iter().map(u32::from).collect()))
-    }
-
-    fn of_reply(reply: Reply) -> Result<Self, StorageError> {
-        let bytes: Option<Vec<u8>> =
-            Vec::<u32>::of_reply(reply)?.into_iter().map(|byte| u8::try_from(byte).ok()).collect();
-        bytes.and_then(|bytes| wire::decode(&bytes).ok()).ok_or(StorageError::Unknown)
-    }
 }
 
 macro_rules! outcomes {
@@ -221,6 +202,19 @@ impl Outcome for Option<u64> {
 }
 
 impl Reply {
+    /// The reply for a result without a row of its own: [`Reply::Indexes`] with one index for each byte of its encoding.
+    pub(crate) fn pack(outcome: &impl Serialize) -> Reply {
+        wire::encode(outcome)
+            .map_or(Reply::Lost(()), |bytes| Reply::Indexes(bytes.into_iter().map(u32::from).collect()))
+    }
+
+    /// The reverse of [`pack`](Self::pack).
+    pub(crate) fn unpack<T: DeserializeOwned>(self) -> Result<T, StorageError> {
+        let bytes: Option<Vec<u8>> =
+            Vec::<u32>::of_reply(self)?.into_iter().map(|byte| u8::try_from(byte).ok()).collect();
+        bytes.and_then(|bytes| wire::decode(&bytes).ok()).ok_or(StorageError::Unknown)
+    }
+
     /// The reply for an error that the request has caused; `None` for failures of the store itself.
     pub(crate) fn of(error: &StorageError) -> Option<Reply> {
         let bytes = |size: usize| u64::try_from(size).unwrap_or(u64::MAX);

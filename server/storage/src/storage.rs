@@ -58,9 +58,9 @@ fn take_position(
 
 /// Adds the current cause to a command, and the rules of the life cycle.
 fn wrap(command: Command) -> Command {
-    let has_life_cycle = command.has_life_cycle();
+    let needs_wrapper = command.needs_life_cycle_wrapper();
     let command = command.with_current_cause();
-    if has_life_cycle { WithLifeCycle::new(command).into() } else { command }
+    if needs_wrapper { WithLifeCycle::new(command).into() } else { command }
 }
 
 /// Whether the shares of an inbox apply to a message.

@@ -14,8 +14,8 @@ use althing_engine::core::store_retry::retry;
 use althing_modules::rooms;
 use althing_services::missing_keys;
 use althing_storage::{
-    Change, Command, DropUploads, ExtendedAction, GetUploads, ImportAction, ImportBindings, ImportData,
-    ImportNodeOptions, ImportProvisioned, Imported, LifeCycle, Query, SetPastDeletion, UpdateImport,
+    Change, Command, DropUploads, ExtendedAction, GetUploads, ImportAction, ImportData, Imported, LifeCycle,
+    Query, UpdateImport,
 };
 
 /// How long a change is repeated if the store does not accept it. This is shorter than the socket's timeout for a request.
@@ -32,18 +32,35 @@ fn check_version(node: &NodeContext, since: u16) -> anyhow::Result<()> {
 
 /// Whether an import asks this query. Any other one belongs to an export, which older command lines do not announce.
 pub(super) fn is_for_import(query: &Query) -> bool {
-    matches!(query, Query::GetImportState(_) | Query::ListImportMarks(_) | Query::CheckImportMarks(_))
-        || matches!(query.name(), "GetBindings" | "FindPerson" | "HaveIdsAgreed" | "IsGroupVisible")
-        || matches!(query.name(), "GetAddedNodeOptions" | "GetHistoryAtDeletion")
-        || matches!(query, Query::GetAccount(_) | Query::ListAccounts(_) | Query::GetGroupMembers(_))
-        || matches!(query, Query::ListDeletions(_) | Query::CheckPeer(_) | Query::LoadUngroupedRoster(_))
-        || matches!(query, Query::ListPlugins(_) | Query::GetPluginValue(_))
-        || matches!(query, Query::GetAccess(_) | Query::GetErasure(_) | Query::GetRoomTombstone(_))
-        || matches!(query, Query::ReadRoomRows(_) | Query::GetUploads(_) | Query::ListStoredDomains(_))
-        || matches!(
-            query,
-            Query::GetEntryLink(_) | Query::SummarizeAccounts(_) | Query::ListDirectoryGroups(_)
-        )
+    matches!(
+        query,
+        Query::CheckImportMarks(_)
+            | Query::CheckPeer(_)
+            | Query::FindPerson(_)
+            | Query::GetAccess(_)
+            | Query::GetAccount(_)
+            | Query::GetAddedNodeOptions(_)
+            | Query::GetBindings(_)
+            | Query::GetEntryLink(_)
+            | Query::GetErasure(_)
+            | Query::GetGroupMembers(_)
+            | Query::GetHistoryAtDeletion(_)
+            | Query::GetImportState(_)
+            | Query::GetPluginValue(_)
+            | Query::GetRoomTombstone(_)
+            | Query::GetUploads(_)
+            | Query::HaveIdsAgreed(_)
+            | Query::IsGroupVisible(_)
+            | Query::ListAccounts(_)
+            | Query::ListDeletions(_)
+            | Query::ListDirectoryGroups(_)
+            | Query::ListImportMarks(_)
+            | Query::ListPlugins(_)
+            | Query::ListStoredDomains(_)
+            | Query::LoadUngroupedRoster(_)
+            | Query::ReadRoomRows(_)
+            | Query::SummarizeAccounts(_)
+    )
 }
 
 /// Answers a query of the store.
@@ -73,19 +90,7 @@ async fn free_file_ids(node: &NodeContext, import: &UpdateImport) -> anyhow::Res
 pub(super) async fn import(node: &Arc<NodeContext>, command: &[u8]) -> anyhow::Result<Answer> {
     let command = Command::decode(command).context("the command and the node are from different releases")?;
     check_version(node, command.since())?;
-    if let Some(change) = ImportProvisioned::of(&command) {
-        return Ok(Answer::Imported { outcomes: run(node, change.clone()).await? });
-    }
-    if let Some(change) = ImportNodeOptions::of(&command) {
-        return Ok(Answer::Imported { outcomes: run(node, change.clone()).await? });
-    }
-    if let Some(change) = ImportBindings::of(&command) {
-        return Ok(Answer::Imported { outcomes: run(node, change.clone()).await? });
-    }
-    if let Some(change) = SetPastDeletion::of(&command) {
-        run(node, change.clone()).await?;
-        return Ok(Answer::Imported { outcomes: Vec::new() });
-    }
+
     let offered = node.stream_config();
     let (outcomes, steps): (_, Vec<_>) = match command {
         Command::Import(import) => {
@@ -110,8 +115,16 @@ pub(super) async fn import(node: &Arc<NodeContext>, command: &[u8]) -> anyhow::R
             let outcome = if run(node, change).await? { Imported::Added } else { Imported::Known };
             (vec![outcome], Vec::new())
         }
+        Command::ImportProvisioned(change) => (run(node, change).await?, Vec::new()),
+        Command::ImportNodeOptions(change) => (run(node, change).await?, Vec::new()),
+        Command::ImportBindings(change) => (run(node, change).await?, Vec::new()),
+        Command::SetPastDeletion(change) => {
+            run(node, change).await?;
+            (Vec::new(), Vec::new())
+        }
         _ => bail!("the change is not an import"),
     };
+
     let mut disabled = Vec::new();
     let (mut has_keys, mut changed_rooms) = (false, Vec::new());
     for ((owner, action), _) in

@@ -3,9 +3,9 @@
 //! A single row would make the nodes on PostgreSQL wait for each other, and a row per subject could never be deleted. Subjects are
 //! therefore hashed into a fixed number of buckets.
 //!
-//! Earlier releases use one shared row. Each bucket switches separately: the first command in [`WithLifeCycle`](crate::WithLifeCycle)
-//! creates its row above the shared value. From then on all commands use that row, including those of nodes that have not yet
-//! learned of the upgrade.
+//! Earlier releases use one shared row. Each bucket switches separately: the first command under the
+//! [life cycle](crate::WithLifeCycle) creates its row above the shared value. From then on all commands use that row, including log
+//! entries of earlier releases.
 
 use crate::concern::{Fault, ReadRows, Rows, Tx};
 use crate::keyspace::{Keyspace, RowContent, hash};

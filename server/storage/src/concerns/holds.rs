@@ -8,7 +8,7 @@ use super::directories::{CopiedProfile, EntryLink, LINKS, LinkAccount};
 use super::sign_on::{Binding, Suspension, SuspensionReason, read_binding, write_binding};
 use crate::concern::prelude::*;
 use crate::keyspace::{self, Keyspace};
-use crate::reply::AddedOutcome;
+use crate::reply::{Outcome, Reply};
 
 /// `0xca` user: when provisioning deactivated an account that has no [`Binding`] to record that in. If provisioning itself
 /// enables the account again, the row stays until the next change of the holds, so that a successor's id can still be recognized.
@@ -148,7 +148,15 @@ pub struct SetHolds {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemainingHolds(pub Option<Holds>);
 
-impl AddedOutcome for RemainingHolds {}
+impl Outcome for RemainingHolds {
+    fn into_reply(self) -> Reply {
+        Reply::pack(&self)
+    }
+
+    fn of_reply(reply: Reply) -> Result<Self, StorageError> {
+        reply.unpack()
+    }
+}
 
 impl Apply for SetHolds {
     type Outcome = RemainingHolds;

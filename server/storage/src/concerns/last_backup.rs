@@ -242,7 +242,6 @@ impl Lookup for GetBackupHead {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::concerns::added::AddedAnswer;
     use crate::conformance::on_every_backend;
     use crate::tagged::assert_golden;
     use crate::{Answer, Command, Query, Storage};
@@ -292,7 +291,7 @@ mod tests {
         let head = BackupHead { revision: 2, record_from: Some(1), state: vec![7] };
         assert_golden!(Command, [("053c0201010107", Command::from(SwapBackupHead(head.clone())))]);
         assert_golden!(Query, [("053c", Query::from(GetBackupHead))]);
-        assert_golden!(Answer, [("053c0201010107", Answer::from(AddedAnswer::GetBackupHead(head)))]);
+        assert_golden!(Answer, [("053c0201010107", Answer::GetBackupHead(head))]);
         let history = BackupHistory { requested: 2, enabled_at: Some(time), runs: Vec::new() };
         assert_golden!(Answer, [("020e02010700", Answer::GetBackupHistory(history))]);
     }

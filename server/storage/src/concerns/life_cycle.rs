@@ -1,12 +1,10 @@
 //! Applies the [`LifeCycle`] of an account to all kinds of rows, in the commit of the change that causes it.
 //!
-//! The commands that change accounts are older than the life cycle, and replicas of all releases must apply them alike. So they
-//! only note their change, and [`Storage`](crate::Storage) wraps them in [`WithLifeCycle`] once all nodes know it.
-
-use serde::{Deserializer, Serializer};
+//! A change only notes what has happened to the account. Changes since [`IMPLIED_SINCE`] always run under the life cycle. Older ones
+//! are also in logs from before it existed, and must replay without it. So they get it only inside [`WithLifeCycle`], in which
+//! [`Storage`](crate::Storage) wraps them.
 
 use super::accounts::{end_relation, update_generation};
-use super::added::AddedCommand;
 use super::events::{decode_change, encode_change};
 use crate::concern::prelude::*;
 use crate::keyspace::{Keyspace, RowContent};
@@ -14,6 +12,9 @@ use crate::reply::Reply;
 use crate::{Command, LifeCycle, MessageChange, MessageOwner, StoreMessage, keyspaces};
 
 pub(crate) const ROWS: &[Keyspace] = &[];
+
+/// The protocol version from which changes run under the life cycle without a wrapper. It is part of the log's format.
+const IMPLIED_SINCE: u16 = 8;
 
 fn apply_change(rows: &mut Tx<'_, '_>, user: &BareJid, change: LifeCycle) -> Result<(), Fault> {
     if !rows.has_account(user)? {
@@ -64,38 +65,13 @@ impl Apply for ApplyLifeCycle {
 /// their messages. Pubsub changes and outbox rows are numbered per bucket (`counters.rs`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WithLifeCycle {
-    pub(crate) change: Wrapped,
-}
-
-/// The content of [`WithLifeCycle`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Wrapped {
-    /// A command that is encoded within the wrapper.
-    Command(Box<Command>),
-    /// A change from `added.rs`, which is encoded in place of the wrapper.
-    Added(Box<AddedCommand>),
-}
-
-impl Serialize for Wrapped {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Wrapped::Command(command) => encode_change(command, serializer),
-            Wrapped::Added(added) => {
-                encode_change(&WithLifeCycle { change: Wrapped::Added(added.clone()) }.into(), serializer)
-            }
-        }
-    }
-}
-
-impl<'de> Deserialize<'de> for Wrapped {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        decode_change(deserializer).map(Wrapped::Command)
-    }
+    #[serde(serialize_with = "encode_change", deserialize_with = "decode_change")]
+    change: Box<Command>,
 }
 
 impl WithLifeCycle {
     pub(crate) fn new(command: Command) -> Self {
-        WithLifeCycle { change: Wrapped::Command(Box::new(command)) }
+        WithLifeCycle { change: Box::new(command) }
     }
 }
 
@@ -103,48 +79,42 @@ impl Apply for WithLifeCycle {
     type Outcome = Reply;
 
     fn check(&self) -> Result<(), StorageError> {
-        match &self.change {
-            Wrapped::Command(command) => Command::check(command),
-            Wrapped::Added(added) => added.check(),
-        }
+        Command::check(&self.change)
     }
 
     fn needed_space(&self) -> SpaceLevel {
-        match &self.change {
-            Wrapped::Command(command) => Command::needed_space(command),
-            Wrapped::Added(added) => added.needed_space(),
-        }
+        Command::needed_space(&self.change)
     }
 
     fn wants(&self, keys: &mut Vec<Vec<u8>>) {
-        match &self.change {
-            Wrapped::Command(command) => keys.extend(Command::wants(command)),
-            Wrapped::Added(added) => added.wants(keys),
-        }
+        keys.extend(Command::wants(&self.change));
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Reply, Refusal> {
+        self.change.apply_with_life_cycle(rows)
+    }
+}
+
+impl Command {
+    /// Makes the change, under the life cycle if it implies that.
+    pub(crate) fn apply_to(self, rows: &mut Tx<'_, '_>) -> Result<Reply, Refusal> {
+        if self.implies_life_cycle() { self.apply_with_life_cycle(rows) } else { self.apply_bare(rows) }
+    }
+
+    fn apply_with_life_cycle(self, rows: &mut Tx<'_, '_>) -> Result<Reply, Refusal> {
         rows.has_life_cycle = true;
-        let reply = match self.change {
-            Wrapped::Command(command) => command.apply_to(rows),
-            Wrapped::Added(added) => added.apply_to(rows),
-        }?;
+        let reply = self.apply_bare(rows)?;
         for (user, change) in std::mem::take(&mut rows.noted) {
             apply_change(rows, &user, change)?;
         }
         Ok(reply)
     }
-}
 
-impl Command {
     /// The command inside [`WithLifeCycle`] and [`CausedChange`](crate::CausedChange). A backend that treats some types of
-    /// commands specially must match on this. A change that is newer than release 0.6.0 has no variant of its own, and is returned as
-    /// [`Command::WithLifeCycle`]; [`name`](Self::name) identifies it.
+    /// commands specially must match on this.
     pub fn innermost(&self) -> &Command {
         match self {
-            Command::WithLifeCycle(WithLifeCycle { change: Wrapped::Command(command) }) => {
-                command.innermost()
-            }
+            Command::WithLifeCycle(wrapper) => wrapper.change.innermost(),
             Command::CausedChange(wrapper) => wrapper.change.innermost(),
             command => command,
         }
@@ -155,8 +125,13 @@ impl Command {
         self.since().max(self.innermost().since())
     }
 
+    /// Whether the command runs under the life cycle without [`WithLifeCycle`].
+    pub(crate) fn implies_life_cycle(&self) -> bool {
+        self.since() >= IMPLIED_SINCE
+    }
+
     /// Whether [`WithLifeCycle`] can alter the effect of the command.
-    pub(crate) fn has_life_cycle(&self) -> bool {
+    pub(crate) fn needs_life_cycle_wrapper(&self) -> bool {
         let is_for_absent =
             |message: &StoreMessage| message.owners.iter().any(MessageOwner::is_absent_recipient);
         match self {

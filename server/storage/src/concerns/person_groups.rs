@@ -133,7 +133,6 @@ impl Lookup for GetGroupReports {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::concerns::added::AddedAnswer;
     use crate::conformance::{account, jid};
     use crate::tagged::assert_golden;
     use crate::test_backends::on_every_backend;
@@ -176,9 +175,6 @@ mod tests {
         assert_golden!(Query, [("0529036a4064", Query::from(GetGroupReports { user: jid("j@d") }))]);
         let reports =
             GroupReports { claimed: GroupReport::Silent, provisioned: GroupReport::Listed(names("a")) };
-        assert_golden!(
-            Answer,
-            [("05290102010161", Answer::from(AddedAnswer::GetGroupReports(Box::new(reports))))]
-        );
+        assert_golden!(Answer, [("05290102010161", Answer::GetGroupReports(Box::new(reports)))]);
     }
 }

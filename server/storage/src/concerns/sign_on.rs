@@ -12,7 +12,7 @@ use super::accounts::{Account, CreateAccount, DISABLED, Identity, ListAccounts, 
 use crate::concern::prelude::*;
 use crate::concern::within;
 use crate::keyspace::{Keyspace, RowContent};
-use crate::reply::AddedOutcome;
+use crate::reply::{Outcome, Reply};
 
 pub use credentials::*;
 pub use people::*;
@@ -167,7 +167,15 @@ pub enum BindOutcome {
     Taken,
 }
 
-impl AddedOutcome for BindOutcome {}
+impl Outcome for BindOutcome {
+    fn into_reply(self) -> Reply {
+        Reply::pack(&self)
+    }
+
+    fn of_reply(reply: Reply) -> Result<Self, StorageError> {
+        reply.unpack()
+    }
+}
 
 impl Apply for BindAccount {
     type Outcome = BindOutcome;

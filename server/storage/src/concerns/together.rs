@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 
-use super::added::{AddedAnswer, AddedQuery};
 use crate::concern::prelude::*;
 use crate::keyspace::Keyspace;
 use crate::{Answer, Asked, Query};
@@ -26,15 +25,6 @@ pub struct Together {
 pub struct Answers {
     #[serde(skip)]
     pub(crate) answers: Vec<Answer>,
-    /// If this is set, the value only carries an answer from `added.rs`.
-    #[serde(skip)]
-    pub(super) added: Option<Box<AddedAnswer>>,
-}
-
-impl Answers {
-    pub(crate) fn new(answers: Vec<Answer>) -> Self {
-        Answers { answers, added: None }
-    }
 }
 
 impl Lookup for Together {
@@ -45,7 +35,8 @@ impl Lookup for Together {
     }
 
     fn read(&self, rows: &Rows) -> Result<Answers, Fault> {
-        self.queries.iter().map(|query| query.read(rows)).collect::<Result<_, _>>().map(Answers::new)
+        let answers = self.queries.iter().map(|query| query.read(rows)).collect::<Result<_, _>>()?;
+        Ok(Answers { answers })
     }
 }
 
@@ -55,15 +46,6 @@ impl Lookup for Together {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadBatch {
     pub(crate) queries: Vec<Bytes>,
-    /// If this is set, the value only carries a query from `added.rs`.
-    #[serde(skip)]
-    pub(super) added: Option<Box<AddedQuery>>,
-}
-
-impl ReadBatch {
-    pub(crate) fn new(queries: Vec<Bytes>) -> Self {
-        ReadBatch { queries, added: None }
-    }
 }
 
 impl Lookup for ReadBatch {
@@ -73,7 +55,7 @@ impl Lookup for ReadBatch {
         let (mut answers, mut bytes) = (Vec::new(), 0);
         for query in &self.queries {
             let query = match Query::decode(query) {
-                Ok(Query::ReadBatch(ReadBatch { added: None, .. })) | Err(_) => break,
+                Ok(Query::ReadBatch(_)) | Err(_) => break,
                 Ok(query) => query,
             };
             let Ok(answer) = query.read(rows)?.encode() else { break };

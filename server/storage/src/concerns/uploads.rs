@@ -640,7 +640,7 @@ mod tests {
         let due = FindDueUploads { after: Some([2; 16]), now: at(5) };
         let queries = [
             (hex("00be01ID"), Query::GetUploads(GetUploads { ids: vec![[2; 16]] })),
-            (hex("00bf036a406403010905"), Query::CheckUploadRoom(check)),
+            (hex("00bf036a406403010905"), Query::CheckUploadSpace(check)),
             (hex("00d201ID05"), Query::ListUploads(ListUploads { after: Some([2; 16]), now: at(5) })),
             (hex("00c001ID05"), Query::FindDueUploads(due)),
             (hex("00c101ID05"), Query::FindDueSlots(FindDueSlots { after: Some([2; 16]), now: at(5) })),
@@ -652,7 +652,7 @@ mod tests {
             (hex("00d201ID030400"), Answer::ListUploads(list)),
             (hex("00c101ID0000"), Answer::FindDueSlots(slots)),
             (hex("00be0101fb2c01016e01740705010601"), Answer::GetUploads(vec![Some(upload())])),
-            (hex("00bf0105"), Answer::CheckUploadRoom(UploadSpace::At(at(5)))),
+            (hex("00bf0105"), Answer::CheckUploadSpace(UploadSpace::At(at(5)))),
             (
                 hex("00c001ID01ID"),
                 Answer::FindDueUploads(DueUploads { ids: vec![[2; 16]], next: Some([2; 16]) }),

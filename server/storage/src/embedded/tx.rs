@@ -35,7 +35,7 @@ pub struct Tx<'a, 'v> {
     pub(crate) is_silent: bool,
     /// Whether a message that the change stores is worth a late push notification.
     pub(crate) owes_push: bool,
-    /// Whether the change is wrapped in [`WithLifeCycle`](crate::WithLifeCycle). If not, it must write what 0.4.0 writes.
+    /// Whether the change runs under the [life cycle](crate::WithLifeCycle). If not, it must write what 0.4.0 writes.
     pub(crate) has_life_cycle: bool,
     /// See [`note_change`](Self::note_change).
     pub(crate) noted: Vec<(BareJid, LifeCycle)>,

@@ -12,7 +12,6 @@ use super::remote::{MAX_FETCHED_BYTES, Remote};
 use super::store::Shared;
 use super::tables::{self, Wanted};
 use super::writers::Writing;
-use crate::concerns::added::AddedQuery;
 use crate::embedded::keys;
 use crate::embedded::rows::Rows;
 use crate::embedded::tree::RemoteTree as _;
@@ -49,30 +48,23 @@ impl Read {
 fn is_shallow(query: &Query) -> bool {
     match query {
         Query::Together(together) => together.queries.iter().all(is_shallow),
-        _ if query.added().is_some() => matches!(
-            query.added(),
-            Some(
-                AddedQuery::GetSignOn(_)
-                    | AddedQuery::GetTokenHolder(_)
-                    | AddedQuery::GetTokenHistory(_)
-                    | AddedQuery::GetBindings(_)
-                    | AddedQuery::GetDeactivation(_)
-                    | AddedQuery::GetGroupReports(_)
-                    | AddedQuery::GetAddedNodeOptions(_)
-            )
-        ),
         Query::CheckPeer(_)
         | Query::FindNewEvents(_)
         | Query::GetAccess(_)
         | Query::GetAccount(_)
         | Query::GetAccountIds(_)
+        | Query::GetAccountStatus(_)
+        | Query::GetAddedNodeOptions(_)
         | Query::GetApiKey(_)
         | Query::GetArchivePreferences(_)
+        | Query::GetBindings(_)
         | Query::GetConfiguredNode(_)
+        | Query::GetDeactivation(_)
         | Query::GetDirectoryState(_)
         | Query::GetEntryLink(_)
         | Query::GetEventLog(_)
         | Query::GetEventSwitch(_)
+        | Query::GetGroupReports(_)
         | Query::GetInboxSummary(_)
         | Query::GetInboxUsage(_)
         | Query::GetLastNumber(_)
@@ -87,12 +79,14 @@ fn is_shallow(query: &Query) -> bool {
         | Query::GetReadPosition(_)
         | Query::GetRosterItem(_)
         | Query::GetSend(_)
-        | Query::GetStanding(_)
+        | Query::GetSignOn(_)
         | Query::GetStream(_)
         // Most inboxes are empty.
         | Query::ListInbox(_)
         | Query::IsStreamClosed(_)
         | Query::GetTokenDevice(_)
+        | Query::GetTokenHistory(_)
+        | Query::GetTokenHolder(_)
         | Query::ListPrivate(_)
         | Query::ListPushBuckets(_)
         | Query::ListPushMarks(_)

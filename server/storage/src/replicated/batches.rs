@@ -49,7 +49,7 @@ pub(super) fn flatten(query: &Query) -> Vec<&Query> {
 pub(super) fn nest(query: &Query, answers: &mut std::vec::IntoIter<Answer>) -> Option<Answer> {
     let Query::Together(together) = query else { return answers.next() };
     let nested: Option<Vec<Answer>> = together.queries.iter().map(|part| nest(part, answers)).collect();
-    Some(Answer::Together(Answers::new(nested?)))
+    Some(Answer::Together(Answers { answers: nested? }))
 }
 
 /// As many of the first `parts` as fit into a request.
@@ -63,7 +63,7 @@ fn first_batch(parts: &[&Query]) -> Result<ReadBatch, StorageError> {
         }
         queries.push(query);
     }
-    Ok(ReadBatch::new(queries))
+    Ok(ReadBatch { queries })
 }
 
 #[cfg(test)]
@@ -97,8 +97,8 @@ mod tests {
     #[tokio::test]
     async fn a_batch_ends_before_a_damaged_or_nested_query() {
         let good = Query::from(GetLastNumber { user: jid(JULIET) }).encode().unwrap();
-        for bad in [Bytes::new(), Query::from(ReadBatch::new(Vec::new())).encode().unwrap()] {
-            let batch = ReadBatch::new(vec![good.clone(), bad, good.clone()]);
+        for bad in [Bytes::new(), Query::from(ReadBatch { queries: Vec::new() }).encode().unwrap()] {
+            let batch = ReadBatch { queries: vec![good.clone(), bad, good.clone()] };
             assert_eq!(Storage::memory().ask(batch).await.unwrap().len(), 1);
         }
     }
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn encodings_stay() {
         let parts = vec![Bytes::from_static(b"a")];
-        assert_golden!(Query, [("0019010161", Query::from(ReadBatch::new(parts.clone())))]);
+        assert_golden!(Query, [("0019010161", Query::from(ReadBatch { queries: parts.clone() }))]);
         assert_golden!(Answer, [("0019010161", Answer::ReadBatch(parts))]);
     }
 }

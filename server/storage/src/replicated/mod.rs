@@ -101,7 +101,6 @@ use althing_cluster::store_log::{StoreLog, StoreLogError};
 use async_trait::async_trait;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::concerns::added::AddedCommand;
 use super::embedded::Embedded;
 use super::{Answer, Command, Query, Reply, StorageBackend, StorageError};
 
@@ -361,8 +360,9 @@ pub(crate) fn is_in_order(command: &Command) -> bool {
             | Command::StoreReceipt(_)
             | Command::StoreOutbound(_)
             | Command::StoreMessageOnce(_)
+            | Command::StoreDeduplicated(_)
             | Command::ChangeStreams(_)
-    ) || matches!(command.innermost().added(), Some(AddedCommand::StoreDeduplicated(_)))
+    )
 }
 
 /// The error for a change or a query that nodes of an older release do not know.

@@ -107,7 +107,7 @@ impl Replicated {
         }
 
         let batch = match query {
-            Query::ReadBatch(batch) if query.added().is_none() => Some(batch),
+            Query::ReadBatch(batch) => Some(batch),
             _ => None,
         };
         let mut parts = match batch {
@@ -116,7 +116,8 @@ impl Replicated {
         };
         let own_parts = parts.len();
         parts.extend(waiting.iter().flat_map(|read| read.parts.iter().cloned()));
-        let Answer::ReadBatch(responses) = self.read_there(&ReadBatch::new(parts).into(), deadline).await?
+        let Answer::ReadBatch(responses) =
+            self.read_there(&ReadBatch { queries: parts }.into(), deadline).await?
         else {
             return self.read_there(query, deadline).await;
         };

@@ -215,14 +215,14 @@ fn golden_bytes_of_queries() {
     let privacy = |which| Query::LoadPrivacy(LoadPrivacy { owner: jid(), which });
     let samples = [
         ("0001036a4064", Query::GetAccount(GetAccount { user: jid() })),
-        ("0028036a4064", Query::GetStanding(GetAccountStatus { user: jid() })),
+        ("0028036a4064", Query::GetAccountStatus(GetAccountStatus { user: jid() })),
         ("0029016401036a406403", Query::ListDisabled(ListDisabled { list: list.clone() })),
         ("0002016401036a406403", Query::ListAccounts(list)),
         ("0003036a4064", Query::LoadRoster(LoadRoster { owner: jid() })),
         ("0004036a4064036a4064", Query::GetRosterItem(GetRosterItem { owner: jid(), contact: jid() })),
         ("0005036a4064016e016b", Query::GetPrivate(row)),
         ("0006036a4064016e01016bfb2c01", Query::ListPrivate(rows)),
-        ("0007036a40640907", Query::GetRosterNews(GetRosterUpdates { owner: jid(), version: 9, most: 7 })),
+        ("0007036a40640907", Query::GetRosterUpdates(GetRosterUpdates { owner: jid(), version: 9, most: 7 })),
         ("0014036a4064016e", Query::LoadDocument(LoadDocument { user: jid(), document: namespace() })),
         ("0015016402016b0109", {
             let word = Word { field: 2, text: key() };
@@ -279,7 +279,7 @@ fn golden_bytes_of_answers() {
         ("000100", Answer::GetAccount(None)),
         ("002a01036a4064", Answer::ListDeletions(vec![jid()])),
         ("00010101010101020103010104010201030101070102010305", Answer::GetAccount(Some(account))),
-        ("002801010101010201030101040102010301010701020103050109", Answer::GetStanding(Some(standing))),
+        ("002801010101010201030101040102010301010701020103050109", Answer::GetAccountStatus(Some(standing))),
         ("002901036a406401", Answer::ListDisabled(Page { rows: vec![jid()], more: true })),
         ("000201036a406401", Answer::ListAccounts(Page { rows: vec![jid()], more: true })),
         ("00030901036a406400000000000001", Answer::LoadRoster(roster)),
@@ -288,7 +288,7 @@ fn golden_bytes_of_answers() {
         ("000601016b017600", {
             Answer::ListPrivate(Page { rows: vec![("k".to_owned(), b"v".to_vec())], more: false })
         }),
-        ("0007000a0109036a406400", Answer::GetRosterNews(updates)),
+        ("0007000a0109036a406400", Answer::GetRosterUpdates(updates)),
         ("001e0901020102016e080503010201036a40640107010900001f", Answer::LoadPrivacy(lists)),
         ("001f0009", Answer::CheckPeer(judged)),
     ];

@@ -176,6 +176,10 @@ pub const VERSION_PLACES: &[(&str, &str)] = &[
     ("cluster/src/feature.rs", "the table"),
     ("server/storage/src/engine.rs", "implements `supports`"),
     ("server/storage/src/format.rs", "the ladder of formats"),
+    (
+        "server/storage/src/concerns/life_cycle.rs",
+        "a change's version says whether it implies the life cycle",
+    ),
     ("server/storage/src/embedded/rows.rs", "climbs to the format that a streamed snapshot needs"),
     ("server/storage/src/replicated/", "checks every change and query, whatever its type"),
     ("server/storage/src/postgres/store.rs", "checks every change, whatever its type"),

@@ -79,7 +79,7 @@ impl StorageBackend for DelayedStore {
                 handled: Some(_), ..
             }) => (None, Some(&self.delays.message_replies)),
             Command::PutPrivateWithQuota(_) => (Some(&self.delays.private_xml), None),
-            claim if claim.name() == "ClaimFromEnded" => {
+            Command::ClaimFromEnded(_) => {
                 self.delays.claim_count.fetch_add(1, Ordering::SeqCst);
                 (Some(&self.delays.claims), None)
             }

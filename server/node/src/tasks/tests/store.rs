@@ -94,7 +94,7 @@ impl StorageBackend for ObservedStore {
             match part {
                 Query::Together(together) => parts.extend(&together.queries),
                 Query::Login(_) => drop(self.of_logins.fetch_add(1, Ordering::SeqCst)),
-                Query::LoadRoster(_) | Query::GetRosterItem(_) | Query::GetRosterNews(_) => {
+                Query::LoadRoster(_) | Query::GetRosterItem(_) | Query::GetRosterUpdates(_) => {
                     self.of_rosters.fetch_add(1, Ordering::SeqCst);
                 }
                 _ => {}

@@ -47,9 +47,9 @@ pub(crate) fn decode_change<'de, D: Deserializer<'de>>(deserializer: D) -> Resul
 }
 
 impl Command {
-    /// The change with the [`current_cause`], if it can write events. Any change from `added.rs` may.
+    /// The change with the [`current_cause`], if it can write events. Any change that implies the life cycle may.
     pub(crate) fn with_current_cause(self) -> Command {
-        let has_events = self.added().is_some()
+        let has_events = self.implies_life_cycle()
             || matches!(
                 self,
                 Command::CreateAccount(_)

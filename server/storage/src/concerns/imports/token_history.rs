@@ -4,10 +4,9 @@
 use althing_proto::stanza_id::StanzaId;
 
 use super::OWNERS;
+use crate::Person;
 use crate::concern::prelude::*;
 use crate::concern::within;
-use crate::concerns::added::AddedCommand;
-use crate::{Command, Person};
 
 /// Maximum number of names that are listed or forgotten in one request.
 const NAMES_PER_REQUEST: usize = 200;
@@ -127,13 +126,6 @@ pub struct SetPastDeletion {
     pub deletion: Option<PastDeletion>,
 }
 
-impl SetPastDeletion {
-    /// The change in `command`, if it has this type.
-    pub fn of(command: &Command) -> Option<&Self> {
-        if let AddedCommand::SetPastDeletion(change) = command.added()? { Some(change) } else { None }
-    }
-}
-
 impl Apply for SetPastDeletion {
     type Outcome = bool;
     const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
@@ -231,7 +223,7 @@ mod tests {
     use super::*;
     use crate::conformance::{jid, on_every_backend};
     use crate::tagged::assert_golden;
-    use crate::{ListPastRestores, Query, Storage};
+    use crate::{Command, ListPastRestores, Query, Storage};
 
     on_every_backend!(a_domain_forgets_only_its_own_names);
 

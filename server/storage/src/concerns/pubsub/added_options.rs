@@ -3,9 +3,7 @@
 use althing_proto::pubsub::AccessModel;
 
 use super::{ConfigureNode, MAX_NODE_NAME_BYTES, NodeName, PubsubNode, check_sizes, node_key, within};
-use crate::Command;
 use crate::concern::prelude::*;
-use crate::concerns::added::AddedCommand;
 use crate::keyspace::{Keyspace, RowContent};
 use crate::outcomes::Imported;
 
@@ -78,13 +76,6 @@ pub struct ImportNodeOptions {
     pub access: AccessModel,
     /// The options.
     pub added: AddedNodeOptions,
-}
-
-impl ImportNodeOptions {
-    /// The change in `command`, if it has this type.
-    pub fn of(command: &Command) -> Option<&Self> {
-        if let AddedCommand::ImportNodeOptions(change) = command.added()? { Some(change) } else { None }
-    }
 }
 
 impl Apply for ImportNodeOptions {

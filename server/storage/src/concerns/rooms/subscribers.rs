@@ -20,7 +20,7 @@ use crate::concerns::messages::{
 use crate::concerns::privacy::PRIVACY;
 use crate::concerns::push::LEDGERS;
 use crate::outcomes::{OwnerOutcome, RoomCopiesStored};
-use crate::reply::AddedOutcome;
+use crate::reply::{Outcome, Reply};
 
 /// As [`CommitRoomAndSend`], and changes the accounts of subscribers. The outcome is `None` if the room has another revision.
 ///
@@ -90,7 +90,15 @@ pub struct StoredCopy {
     pub is_inbox_full: bool,
 }
 
-impl AddedOutcome for Option<RoomCopied> {}
+impl Outcome for Option<RoomCopied> {
+    fn into_reply(self) -> Reply {
+        Reply::pack(&self)
+    }
+
+    fn of_reply(reply: Reply) -> Result<Self, StorageError> {
+        reply.unpack()
+    }
+}
 
 impl CopiedText {
     fn each_copy<'a>(

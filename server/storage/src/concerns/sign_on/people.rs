@@ -9,10 +9,9 @@ use super::{
 use crate::concern::prelude::*;
 use crate::concern::within;
 use crate::concerns::accounts::{Account, CreateAccount, DISABLED, ListAccounts, SetCredentials};
-use crate::concerns::added::AddedCommand;
 use crate::keyspace::{ACCOUNTS, Keyspace, RowContent};
 use crate::outcomes::Imported;
-use crate::{Command, LifeCycle, MAX_PAGE};
+use crate::{LifeCycle, MAX_PAGE};
 
 /// `0xc8` user: the [`Provisioning`].
 pub(super) const PROVISIONING: Keyspace = Keyspace::of_users(0xc8, RowContent::Data);
@@ -237,13 +236,6 @@ impl Lookup for GetBindings {
 pub struct ImportBindings {
     pub user: BareJid,
     pub bindings: Box<Bindings>,
-}
-
-impl ImportBindings {
-    /// The change in `command`, if it has this type.
-    pub fn of(command: &Command) -> Option<&Self> {
-        if let AddedCommand::ImportBindings(change) = command.added()? { Some(change) } else { None }
-    }
 }
 
 impl Apply for ImportBindings {

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::Command;
 use crate::concern::prelude::*;
 use crate::concern::within;
-use crate::concerns::added::AddedCommand;
 use crate::concerns::holds::DEACTIVATIONS;
 use crate::concerns::person_groups::{
     GroupReport, GroupReports, MAX_REPORTED_GROUP_BYTES, REPORTS, size_of_names,
@@ -33,13 +31,6 @@ impl Provisioned {
 pub struct ImportProvisioned {
     pub user: BareJid,
     pub state: Box<Provisioned>,
-}
-
-impl ImportProvisioned {
-    /// The change in `command`, if it has this type.
-    pub fn of(command: &Command) -> Option<&Self> {
-        if let AddedCommand::ImportProvisioned(change) = command.added()? { Some(change) } else { None }
-    }
 }
 
 impl Apply for ImportProvisioned {

@@ -3,7 +3,6 @@
 use althing_proto::sasl::{DeviceId, UserAgent};
 
 use super::*;
-use crate::concerns::added::AddedAnswer;
 use crate::conformance::messages::{JULIET, ROMEO};
 use crate::conformance::{account, jid, with_users};
 use crate::tagged::assert_golden;
@@ -235,13 +234,13 @@ fn golden_bytes() {
     ];
     assert_golden!(Query, queries);
     let answers = [
-        ("044c01STATE", AddedAnswer::GetSignOn(Some(Box::new(state.clone())))),
-        ("044d01USER", AddedAnswer::FindPerson(Some(user()))),
-        ("044e01USERSTATE00", AddedAnswer::ListSignOns(Page { rows: vec![(user(), state)], more: false })),
-        ("044f01PERSON", AddedAnswer::GetTokenHolder(Some(person("1")))),
-        ("045001PASSWORD", AddedAnswer::ListDevicePasswords(vec![password(1)])),
+        ("044c01STATE", Answer::GetSignOn(Some(Box::new(state.clone())))),
+        ("044d01USER", Answer::FindPerson(Some(user()))),
+        ("044e01USERSTATE00", Answer::ListSignOns(Page { rows: vec![(user(), state)], more: false })),
+        ("044f01PERSON", Answer::GetTokenHolder(Some(person("1")))),
+        ("045001PASSWORD", Answer::ListDevicePasswords(vec![password(1)])),
     ];
-    assert_golden!(Answer, answers.map(|(text, answer)| (hex(text), Answer::from(answer))));
+    assert_golden!(Answer, answers.map(|(text, answer)| (hex(text), answer)));
     let outcomes = [
         ("005a0500USER", BindOutcome::Bound(user())),
         ("005a0101", BindOutcome::Unlinked),

@@ -1,4 +1,4 @@
-//! Benchmark of a large archive with each database engine: one user with many messages, pages from all parts of the
+//! Benchmark of a large archive: one user with many messages, pages from all parts of the
 //! archive, a backup and its restore. Prints the time and the largest growth of the process for each.
 //!
 //! `ALTHING_BENCH_MESSAGES=2000000 cargo bench -p althing-server --bench archive`; the default is 100,000 messages.
@@ -19,7 +19,7 @@ use althing_services::backup::file::{Head, Reader, Writer};
 use althing_storage::embedded::backup::FORMAT;
 use althing_storage::{
     Account, ArchiveDefault, ArchivePage, ArchiveQuery, BeginRestore, CreateAccount, EmbeddedOptions,
-    FinishRestore, MessageOwner, ReadArchive, RestoreRows, Storage, StorageEngine, StoreMessage,
+    FinishRestore, MessageOwner, ReadArchive, RestoreRows, Storage, StoreMessage,
 };
 
 /// Number of contacts, who write in turn.
@@ -177,17 +177,10 @@ async fn restore(storage: &Storage, file: &Path) {
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
-    for engine in [StorageEngine::Sled, StorageEngine::Fjall] {
-        println!("== {engine:?}");
-        run(EmbeddedOptions { engine, ..EmbeddedOptions::default() }).await;
-    }
-}
-
-async fn run(options: EmbeddedOptions) {
     let messages = std::env::var("ALTHING_BENCH_MESSAGES").ok().map_or(100_000, |text| text.parse().unwrap());
     // Below the target directory, because a temporary directory may be in memory, where a flush costs nothing.
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let storage = Storage::open_embedded(&dir.path().join("one"), options).unwrap();
+    let storage = Storage::open_embedded(&dir.path().join("one"), EmbeddedOptions::default()).unwrap();
     let credentials = Credentials::derive("secret", 4096, [7; 16]).unwrap();
     let account = Account { credentials, created: Timestamp::from_millis(0) };
     storage.run(CreateAccount { user: user(), account }).await.unwrap();
@@ -241,7 +234,7 @@ async fn run(options: EmbeddedOptions) {
     }
     println!("{} MiB on disk", storage.engine.size_on_disk().await.unwrap() >> 20);
     storage.close().await.unwrap();
-    let other = Storage::open_embedded(&dir.path().join("other"), options).unwrap();
+    let other = Storage::open_embedded(&dir.path().join("other"), EmbeddedOptions::default()).unwrap();
     restore(&other, &file).await;
     println!("{} MiB on disk", other.engine.size_on_disk().await.unwrap() >> 20);
     walk(&other, messages).await;

@@ -1,4 +1,4 @@
-//! Benchmark of stored messages with each database engine: storing and acknowledging them, pages of an archive, bytes
+//! Benchmark of stored messages: storing and acknowledging them, pages of an archive, bytes
 //! on disk.
 //!
 //! `cargo bench -p althing-server --bench messages`
@@ -14,8 +14,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_storage::{
     Account, AcknowledgeMessages, ArchiveDefault, ArchiveQuery, CreateAccount, DeliverySession,
-    EmbeddedOptions, InboxAck, InboxDelivery, InboxQuota, MessageOwner, ReadArchive, Storage, StorageEngine,
-    StoreMessage,
+    EmbeddedOptions, InboxAck, InboxDelivery, InboxQuota, MessageOwner, ReadArchive, Storage, StoreMessage,
 };
 
 use althing_cluster::routes::BindIndex;
@@ -96,16 +95,9 @@ async fn chat(storage: &Storage, tasks: u64, first: u64, count: u64, archive: bo
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
-    for engine in [StorageEngine::Sled, StorageEngine::Fjall] {
-        println!("== {engine:?}");
-        run(EmbeddedOptions { engine, ..EmbeddedOptions::default() }).await;
-    }
-}
-
-async fn run(options: EmbeddedOptions) {
     // Below the target directory, because a temporary directory may be in memory, where a flush costs nothing.
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let storage = Storage::open_embedded(dir.path(), options).unwrap();
+    let storage = Storage::open_embedded(dir.path(), EmbeddedOptions::default()).unwrap();
     let credentials = Credentials::derive("secret", 4096, [7; 16]).unwrap();
     let account = Account { credentials, created: Timestamp::from_millis(0) };
     for number in 0..USERS {

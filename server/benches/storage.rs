@@ -1,4 +1,4 @@
-//! Benchmark of the embedded store with each database engine: reading accounts, loading and changing rosters.
+//! Benchmark of the embedded store: reading accounts, loading and changing rosters.
 //!
 //! `cargo bench -p althing-server --bench storage`
 
@@ -13,7 +13,6 @@ use althing_proto::sasl::Credentials;
 use althing_proto::time::Timestamp;
 use althing_storage::{
     Account, ChangeRoster, CreateAccount, EmbeddedOptions, GetAccount, LoadRoster, RosterLimits, Storage,
-    StorageEngine,
 };
 
 const USERS: usize = 2_000;
@@ -56,16 +55,9 @@ where
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
-    for engine in [StorageEngine::Sled, StorageEngine::Fjall] {
-        println!("== {engine:?}");
-        run(EmbeddedOptions { engine, ..EmbeddedOptions::default() }).await;
-    }
-}
-
-async fn run(options: EmbeddedOptions) {
     // Below the target directory, because a temporary directory may be in memory, where a flush costs nothing.
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let storage = Storage::open_embedded(dir.path(), options).unwrap();
+    let storage = Storage::open_embedded(dir.path(), EmbeddedOptions::default()).unwrap();
     let credentials = Credentials::derive("secret", 4096, [7; 16]).unwrap();
     let account = Account { credentials, created: Timestamp::from_millis(0) };
 

@@ -59,10 +59,8 @@ impl Batch {
     }
 
     /// Writes the rows without making them survive a power failure.
-    ///
-    /// # Errors
-    /// An error of sled.
-    pub fn write_to(self, tree: &Tree) -> sled::Result<()> {
+    #[cfg(test)]
+    pub(crate) fn write_to(self, tree: &Tree) -> sled::Result<()> {
         tree.apply_batch(self.rows)
     }
 }
@@ -145,7 +143,7 @@ impl Database {
 
     /// Whether a write has failed or is still in progress. After a failure, a thread may wait forever for the missing
     /// data.
-    pub fn has_failed(&self) -> bool {
+    fn has_failed(&self) -> bool {
         self.unfinished.load(Ordering::Relaxed) > 0
     }
 

@@ -97,7 +97,6 @@ fn open_storage(config: &Config, database: Option<&Database>) -> anyhow::Result<
         Backend::Embedded => {
             ensure_alone(&config.node.data_dir)?;
             let options = EmbeddedOptions {
-                engine: config.storage.engine.into(),
                 cache_bytes: config.storage.cache_bytes(),
                 reserve_bytes: config.storage.reserve_bytes(),
                 ..EmbeddedOptions::default()

@@ -34,11 +34,8 @@ impl Accounts {
             bail!("storage.backend is \"memory\": its accounts exist only in the running node");
         }
         ensure_alone(&config.node.data_dir)?;
-        let options = EmbeddedOptions {
-            engine: config.storage.engine.into(),
-            cache_bytes: config.storage.cache_bytes(),
-            ..EmbeddedOptions::default()
-        };
+        let options =
+            EmbeddedOptions { cache_bytes: config.storage.cache_bytes(), ..EmbeddedOptions::default() };
         let dir = &config.node.data_dir;
         // The threads of the store are started here, so all its files belong to that user.
         let opened = as_node_user(dir, || {

@@ -133,16 +133,8 @@ impl Engine {
         self.group().is_none_or(|group| group.log.version() >= version)
     }
 
-    /// Makes all earlier releases with another [format](crate::format) refuse this store. PostgreSQL's number is raised before the
-    /// next change is written.
-    ///
-    /// # Errors
-    /// The disk is nearly full, or the store has failed.
-    pub async fn switch_format(&self) -> Result<(), StorageError> {
-        self.raise_format(LADDER.last()).await
-    }
-
-    /// As [`switch_format`](Self::switch_format), but only up to `step`. It has no effect on a store that has reached this step.
+    /// Makes the releases before `step` refuse this store, unless it has reached that [format](crate::format) already. PostgreSQL's
+    /// number is raised before the next change is written.
     ///
     /// # Errors
     /// The disk is nearly full, or the store has failed.
@@ -201,9 +193,9 @@ impl Engine {
         self.current_rows().await?.read_rows().await
     }
 
-    /// Whether this node's rows come with a record of changes. Only fjall keeps one.
+    /// Whether this node's rows come with a record of changes. PostgreSQL keeps none.
     pub fn records_changes(&self) -> bool {
-        self.backup_source().is_ok_and(|rows| rows.is_fjall())
+        self.backup_source().is_ok()
     }
 
     /// See [`Embedded::read_changes`]. It includes all changes that any node has answered so far.

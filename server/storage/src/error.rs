@@ -88,15 +88,6 @@ pub enum StorageError {
         /// What is wrong with the change, with the number of its kind.
         what: String,
     },
-    /// The store was converted to fjall, but the configuration says sled.
-    #[error(
-        "the store in this directory uses fjall, in {}: set storage.engine = \"fjall\"",
-        path.display()
-    )]
-    OtherEngine {
-        /// The directory of the fjall store.
-        path: PathBuf,
-    },
     /// Another process has the store open.
     #[error("another process is using the store {}; stop it, or give each node its own data directory", path.display())]
     Locked {

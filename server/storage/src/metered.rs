@@ -58,8 +58,7 @@ pub(crate) fn record_error(meter: &dyn Meter, error: &StorageError) {
         | StorageError::Busy
         | StorageError::WrongVersion { .. }
         | StorageError::LaterRelease { .. }
-        | StorageError::Locked { .. }
-        | StorageError::OtherEngine { .. } => meter.failed(),
+        | StorageError::Locked { .. } => meter.failed(),
         StorageError::Closed | StorageError::Unavailable { .. } | StorageError::Unknown => {
             meter.record_unavailable();
         }

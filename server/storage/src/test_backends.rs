@@ -36,10 +36,7 @@ macro_rules! on_every_backend {
     ($($part:ident),* $(,)?) => {
         crate::test_backends::on_every_backend!(@at memory, (crate::Storage::memory(), ()), [$($part)*]);
         crate::test_backends::on_every_backend!(
-            @at sled, crate::test_backends::fresh_embedded(crate::StorageEngine::Sled), [$($part)*]
-        );
-        crate::test_backends::on_every_backend!(
-            @at fjall, crate::test_backends::fresh_embedded(crate::StorageEngine::Fjall), [$($part)*]
+            @at fjall, crate::test_backends::fresh_embedded(), [$($part)*]
         );
         crate::test_backends::on_every_backend!(
             @at replicated, crate::replicated::fake::one_replica(), [$($part)*]
@@ -63,9 +60,8 @@ macro_rules! on_every_backend {
 
 pub(crate) use on_every_backend;
 
-pub(crate) fn fresh_embedded(engine: crate::StorageEngine) -> (Storage, Arc<tempfile::TempDir>) {
+pub(crate) fn fresh_embedded() -> (Storage, Arc<tempfile::TempDir>) {
     let directory = tempfile::tempdir().unwrap();
-    let options =
-        super::EmbeddedOptions { engine, cache_bytes: 8 << 20, ..super::EmbeddedOptions::default() };
+    let options = super::EmbeddedOptions { cache_bytes: 8 << 20, ..super::EmbeddedOptions::default() };
     (Storage::open_embedded(directory.path(), options).unwrap(), Arc::new(directory))
 }

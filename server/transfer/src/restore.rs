@@ -78,9 +78,8 @@ pub fn restore(
         .with_context(failed)?;
     let (config, runtime) =
         (Config::default(), Builder::new_multi_thread().worker_threads(1).enable_all().build()?);
-    let (engine, reserve_bytes) =
-        (config.storage.engine.into(), args.reserve_bytes.saturating_add(MARGIN_BYTES));
-    let options = EmbeddedOptions { engine, reserve_bytes, ..EmbeddedOptions::default() };
+    let reserve_bytes = args.reserve_bytes.saturating_add(MARGIN_BYTES);
+    let options = EmbeddedOptions { reserve_bytes, ..EmbeddedOptions::default() };
     let storage =
         runtime.block_on(async { Storage::open_embedded(folder.path(), options) }).with_context(failed)?;
     let unpacked = unpack(file, &args.targets, &storage, &runtime, observer).with_context(failed);

@@ -1,6 +1,5 @@
 """Restores of many parts: into each kind of store, across an outage, and between releases. `make test-backup`."""
 
-import contextlib
 import random
 import signal
 import subprocess
@@ -35,12 +34,11 @@ def assert_restored(node, backup):
     assert is_equal
 
 
-@pytest.mark.parametrize("store", ["fjall", "sled", "postgres"])
+@pytest.mark.parametrize("store", ["embedded", "postgres"])
 @pytest.mark.parametrize("state", ["running", "stopped"])
 def test_all_parts_arrive(tmp_path, store, state):
     backup = make_backup(tmp_path, mib=3)
-    embedded = contextlib.nullcontext(f"storage.engine = '{store}'")
-    with store_config(store) if store == "postgres" else embedded as config:
+    with store_config(store) as config:
         node = Node(tmp_path / "new", config)
         if state == "stopped":
             node.run("restore", backup)

@@ -56,10 +56,10 @@ enum Server {
 
 impl Server {
     /// Starts a server on an empty disk.
-    async fn start(nodes: usize, engine: &str, disk: &PowerDisk) -> Result<Server> {
+    async fn start(nodes: usize, disk: &PowerDisk) -> Result<Server> {
         // The writers are strangers to their receivers.
         let offline = "[offline]\nsender_percent = 100\nstrangers_percent = 100\n";
-        let storage = format!("{offline}[storage]\nengine = \"{engine}\"\ncache_mib = 8\n");
+        let storage = format!("{offline}[storage]\nbackend = \"embedded\"\ncache_mib = 8\n");
         if nodes == 1 {
             let overlay = format!("[node]\ndata_dir = \"{}/data\"\n{storage}", disk.path().display());
             return Ok(Server::One(Box::new(TestNode::start(&overlay).await?)));
@@ -212,7 +212,7 @@ async fn althing(node: &TestNode, arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-async fn cut_the_power_of(nodes: usize, engine: &str) -> Result<()> {
+async fn cut_the_power_of(nodes: usize) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let Some(disk) = PowerDisk::mount(directory.path(), DISK_MIB)? else {
         skip("needs a loop device");
@@ -222,7 +222,7 @@ async fn cut_the_power_of(nodes: usize, engine: &str) -> Result<()> {
     let file = directory.path().join("backup");
     let file = file.to_str().context("no text")?;
     let kept = back_up(file).await?;
-    let mut server = Server::start(nodes, engine, &disk).await?;
+    let mut server = Server::start(nodes, &disk).await?;
     althing(server.node(0), &["restore", file]).await?;
     server.lose_power(&disk, JoinSet::new()).await.context("after the restore")?;
     server.check(&kept.photos, &kept.letters).await.context("after the restore")?;
@@ -237,7 +237,7 @@ async fn cut_the_power_of(nodes: usize, engine: &str) -> Result<()> {
         let checked = server.check(&answered.photos, &answered.letters).await;
         checked.with_context(|| format!("cut {cut} of {cuts}"))?;
         eprintln!(
-            "{nodes} nodes with {engine}, cut {cut}: all {} answers are there, {:?}",
+            "{nodes} nodes, cut {cut}: all {} answers are there, {:?}",
             answered.count,
             began.elapsed()
         );
@@ -261,21 +261,16 @@ pub(crate) fn in_mount_namespace(test: &str, body: impl Future<Output = Result<(
     assert!(inside.env(INSIDE, "1").status().unwrap().success(), "see above");
 }
 
-fn run_inside(test: &str, nodes: usize, engine: &str) {
-    in_mount_namespace(test, cut_the_power_of(nodes, engine));
+fn run_inside(test: &str, nodes: usize) {
+    in_mount_namespace(test, cut_the_power_of(nodes));
 }
 
 #[test]
 fn a_node_has_all_that_it_answered_before_a_power_cut() {
-    run_inside("a_node_has_all_that_it_answered_before_a_power_cut", 1, "fjall");
-}
-
-#[test]
-fn a_node_with_sled_has_all_that_it_answered_before_a_power_cut() {
-    run_inside("a_node_with_sled_has_all_that_it_answered_before_a_power_cut", 1, "sled");
+    run_inside("a_node_has_all_that_it_answered_before_a_power_cut", 1);
 }
 
 #[test]
 fn three_nodes_have_all_that_they_answered_before_a_power_cut() {
-    run_inside("three_nodes_have_all_that_they_answered_before_a_power_cut", 3, "fjall");
+    run_inside("three_nodes_have_all_that_they_answered_before_a_power_cut", 3);
 }

@@ -285,9 +285,13 @@ def test_a_lagging_webhook(tmp_path):
 
 
 def test_a_failing_job(tmp_path):
-    with Node(tmp_path, 'storage.engine = "sled"') as node:
+    with Node(tmp_path) as node:
+        # The store creates files when its format is upgraded. After a restart, it only appends to its open journal.
+        node.until_logged("the storage format is upgraded")
+        node.end()
+        node.start()
         node.add_user()
-        # sled keeps its file open, whereas fjall creates new ones. The job that checks the free space needs the path.
+        # The job that checks the free space needs the path.
         moved = (tmp_path / "data").rename(tmp_path / "moved")
         until_level(node, "job", "warning")
         assert "disk_space" in node.run("health", "--socket", moved / "admin.sock")

@@ -24,7 +24,7 @@ from harness.disks import resize, small_disk
 from harness.endpoint import DOMAIN
 from harness.health import until_condition
 from harness.node import Cluster, Node
-from harness.postgres import both_stores, store_config
+from harness.postgres import both_stores, is_installed, store_config
 from harness.released import Node07, ReleasedNode, needs_0_7, needs_release
 from harness.sources import available, get_token
 from harness.wait import until
@@ -154,10 +154,9 @@ def test_a_chosen_time_has_a_deleted_user_and_a_destroyed_room(tmp_path, folder,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("store", both_stores())
-def test_postgresql_and_sled_get_bases(tmp_path, folder, store):
-    with store_config(store) as storage:
-        storage = storage or "storage.engine = 'sled'\n"
+@pytest.mark.skipif(not is_installed(), reason="needs PostgreSQL")
+def test_postgresql_gets_bases(tmp_path, folder):
+    with store_config("postgres") as storage:
         with Node(tmp_path / "old", storage + CONFIG + continuous(folder)) as old:
             ann = old.add_user("ann")
             url = upload(available(old, *ann), b"a picture")

@@ -136,9 +136,7 @@ def test_a_mistake_leaves_no_configuration(tmp_path):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-@pytest.mark.parametrize("engine", ["fjall", "sled"])
-def test_commands_of_root_leave_files_for_the_owner_of_the_directory(engine, monkeypatch):
-    monkeypatch.setenv("ALTHING__STORAGE__ENGINE", engine)
+def test_commands_of_root_leave_files_for_the_owner_of_the_directory():
     # Other users cannot enter pytest's directories.
     with tempfile.TemporaryDirectory() as name:
         home = pathlib.Path(name)

@@ -38,6 +38,7 @@ mod reload;
 mod running;
 mod rust_modules;
 mod silence;
+mod sled_store;
 mod socket;
 mod upload;
 mod web;

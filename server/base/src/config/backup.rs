@@ -31,7 +31,7 @@ section! {
     }
     added {
         /// Whether `destination` is a repository for continuous backups: a weekly base, and the changes of each minute. It covers at
-        /// least `keep` times `interval_hours`. PostgreSQL and sled get only a base in each interval.
+        /// least `keep` times `interval_hours`. PostgreSQL gets only a base in each interval.
         continuous: bool = false => Machine, Reload;
     }
 }

@@ -51,21 +51,12 @@ words! {
 }
 
 words! {
-    /// Engines that can keep the embedded store.
+    /// The values of `storage.engine`.
     StorageEngine {
-        /// sled.
+        /// Accepted with a warning. The store uses fjall all the same.
         Sled = "sled",
         /// fjall.
         Fjall = "fjall",
-    }
-}
-
-impl From<StorageEngine> for althing_storage::StorageEngine {
-    fn from(engine: StorageEngine) -> Self {
-        match engine {
-            StorageEngine::Sled => althing_storage::StorageEngine::Sled,
-            StorageEngine::Fjall => althing_storage::StorageEngine::Fjall,
-        }
     }
 }
 
@@ -85,9 +76,8 @@ section! {
         ca: Option<PathBuf> = None, like "\"/etc/althing/database-ca.pem\"" => Machine, Restart;
         /// Size of this node's PostgreSQL connection pool for reads. One additional connection is used for writes.
         readers: usize = 4, in 1..=64 => Machine, Restart;
-        /// Database engine of the embedded store: `fjall`, or `sled`, which needs more CPU time and disk space. At the
-        /// first start with `fjall`, the data of an existing sled store is copied. The old store stays on the disk until
-        /// you remove it. The only way back is a backup.
+        /// Database engine of the embedded store. It is always `fjall`; `sled` is accepted with a warning. A sled store of an
+        /// earlier release is converted when it is first opened, and stays on the disk as `store-sled.old` until you remove it.
         engine: StorageEngine = StorageEngine::Fjall => Machine, Restart;
         /// Cache size of the embedded store, in MiB.
         cache_mib: u64 = 128, in 8..=1048576 => Machine, Restart;

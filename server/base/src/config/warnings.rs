@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::validate::{Finding, finding};
-use super::{Config, ExternalService};
+use super::{Config, ExternalService, StorageEngine};
 
 /// The types of services that clients use for calls: those that XEP-0215 registers, and their forms over TLS (RFC 7064, RFC 7065).
 const CALL_SERVICES: [&str; 4] = ["stun", "stuns", "turn", "turns"];
@@ -22,6 +22,10 @@ impl Config {
         self.warn_about_proxy65(&mut found);
         self.warn_about_invitations(&mut found);
         self.warn_about_acme(&mut found);
+        if self.storage.engine == StorageEngine::Sled {
+            let what = "\"sled\" has no effect: a sled store is converted to fjall at startup";
+            found.push(finding("storage.engine", what, "\"fjall\", or remove the key"));
+        }
         // Only a domain from the store can cause this in a valid configuration.
         self.find_blocked_scripts(&mut found);
         self.sources.warn(&mut found);
@@ -251,6 +255,11 @@ mod tests {
         let found: String = after.weaker_logins_than(&load("")).iter().map(ToString::to_string).collect();
         assert!(found.contains("ann@localhost") && !found.contains("bot@localhost"), "{found}");
         assert!(after.weaker_logins_than(&after).is_empty());
+    }
+
+    #[test]
+    fn sled_is_accepted_with_a_warning() {
+        assert_one("storage.engine = 'sled'", "converted to fjall");
     }
 
     #[test]

@@ -70,7 +70,6 @@ impl ClusterPart {
         registry: &MetricsRegistry,
     ) -> anyhow::Result<Self> {
         let options = EmbeddedOptions {
-            engine: config.storage.engine.into(),
             cache_bytes: config.storage.cache_bytes(),
             reserve_bytes: config.storage.reserve_bytes(),
             ..EmbeddedOptions::default()

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
@@ -46,10 +46,7 @@ pub async fn write_last_point(node: Arc<NodeContext>) {
 
 /// Returns the number of uploaded files that the point lacks.
 async fn try_last_point(node: &Arc<NodeContext>) -> anyhow::Result<u64> {
-    ensure!(
-        node.storage.engine.records_changes(),
-        "this storage engine has only bases: run `althing drain` and `althing backup` before a planned move"
-    );
+    node.storage.engine.backup_source()?;
     let began = node.now();
     let result = timeout(LAST_POINT_TIMEOUT, continuous::run_duty(node, Duty::LastPoint)).await;
 

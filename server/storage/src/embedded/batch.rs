@@ -1,4 +1,4 @@
-//! The unit of a write, for all engines.
+//! The unit of a write.
 
 use std::collections::BTreeMap;
 

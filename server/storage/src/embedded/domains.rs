@@ -73,18 +73,9 @@ fn replaced(key: &[u8], old: &[u8], new: &[u8]) -> Vec<u8> {
 mod tests {
     use super::super::super::Storage;
     use super::super::super::conformance::{account, change, jid, named};
-    use super::super::tests::with_sled;
-    use super::super::{EmbeddedOptions, StorageEngine};
+    use super::super::tests::{OPTIONS, with_rows};
     use super::*;
     use crate::{CreateAccount, GetAccount, GetRosterItem, LoadRoster};
-
-    const OPTIONS: EmbeddedOptions = EmbeddedOptions {
-        engine: StorageEngine::Sled,
-        cache_bytes: 8 << 20,
-        readers: 1,
-        queue: 1_024,
-        reserve_bytes: 0,
-    };
 
     /// The rows are as the first release stored them for a domain that was configured in its ASCII form.
     #[tokio::test]
@@ -98,8 +89,8 @@ mod tests {
         let roster = storage.ask(LoadRoster { owner: jid(&juliet) }).await.unwrap();
         storage.close().await.unwrap();
 
-        with_sled(dir.path(), |_, tree| {
-            for row in tree.iter() {
+        with_rows(dir.path(), |tree| {
+            for row in Vec::from_iter(tree.iter()) {
                 let (key, value) = row.unwrap();
                 let old = replaced(&key, UNICODE.as_bytes(), b"xn--mnchen-3ya.example");
                 tree.remove(&key).unwrap();

@@ -8,8 +8,6 @@ use althing_cluster::wire::{WireError, split_tag};
 /// A failure of the engine, a row that does not decode, or a refused operation.
 #[derive(Debug)]
 pub enum Fault {
-    /// An error of sled.
-    Sled(sled::Error),
     /// An error of fjall.
     Fjall(fjall::Error),
     /// An error of the system, for a file beside those of the engine.
@@ -56,8 +54,7 @@ impl Fault {
     pub(crate) fn at(self, path: &Path, what: &'static str) -> StorageError {
         let path = path.to_owned();
         match self {
-            Fault::Sled(sled::Error::Io(error)) | Fault::Io(error) => StorageError::Io { path, what, error: error.to_string() },
-            Fault::Sled(error) => StorageError::Corrupt { path, what: error.to_string() },
+            Fault::Io(error) => StorageError::Io { path, what, error: error.to_string() },
             Fault::Fjall(fjall::Error::Io(error) | fjall::Error::Storage(fjall::LsmError::Io(error))) => {
                 StorageError::Io { path, what, error: error.to_string() }
             }
@@ -96,11 +93,5 @@ impl From<fjall::Error> for Fault {
 impl From<fjall::LsmError> for Fault {
     fn from(error: fjall::LsmError) -> Self {
         Fault::Fjall(error.into())
-    }
-}
-
-impl From<sled::Error> for Fault {
-    fn from(error: sled::Error) -> Self {
-        Fault::Sled(error)
     }
 }

@@ -2,21 +2,18 @@
 
 use crate::keyspace::{Keyspace, LockScope, RowContent};
 
-/// The directory of a sled store, below the data directory.
-pub(crate) const DIRECTORY: &str = "store";
+/// The directory of the store, below the data directory.
+pub(crate) const DIRECTORY: &str = "store-fjall";
 
-/// The directory of a fjall store, below the data directory.
-pub(crate) const FJALL_DIRECTORY: &str = "store-fjall";
+/// The directory of an earlier release's sled store, until it is converted.
+pub(crate) const SLED_DIRECTORY: &str = "store";
 
 /// The directory of the incomplete copy while a sled store is converted, and the new name of the old store after that.
 pub(crate) const COPY: &str = "store-fjall.new";
 pub(crate) const OLD: &str = "store-sled.old";
 
 /// All directories that can belong to a store.
-pub(crate) const FOLDERS: [&str; 4] = [DIRECTORY, FJALL_DIRECTORY, COPY, OLD];
-
-/// The file in the directory that sled locks.
-pub(crate) const DATABASE_FILE: &str = "db";
+pub(crate) const FOLDERS: [&str; 4] = [SLED_DIRECTORY, DIRECTORY, COPY, OLD];
 
 /// The file in the data directory that a running node locks.
 pub(crate) const LOCK_FILE: &str = "store.lock";

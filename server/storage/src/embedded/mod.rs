@@ -1,5 +1,4 @@
-//! The embedded store: a database engine (fjall or sled) below the data directory, one writer thread and some reader
-//! threads.
+//! The embedded store: a fjall database below the data directory, one writer thread and some reader threads.
 //!
 //! | file         | content                                                                       |
 //! |--------------|-------------------------------------------------------------------------------|
@@ -13,11 +12,10 @@
 //! | `reader`     | the threads that answer queries                                               |
 //! | `rows`       | the rows of a store, on disk or in memory                                     |
 //! | `recent`     | a cache of recently used rows, for changes and queries                        |
-//! | `disk`       | the files: engine, lock, format                                               |
+//! | `disk`       | the files: database, lock, format, and the conversion of a sled store         |
 //! | `tree`       | the sorted map that contains the rows                                         |
 //! | `lsm`        | what fjall needs as an engine                                                 |
 //! | `upkeep`     | the thread that notices failed compactions and frees disk space               |
-//! | `parts`      | splits large rows of sled into parts                                          |
 //! | `memory`     | the store in memory, without threads and files                                |
 //! | [`backup`]   | reads all rows for a backup, and restores them                                |
 //! | `record`     | the keys that have changed since the last piece of a continuous backup        |
@@ -46,7 +44,6 @@ pub(crate) mod keys;
 mod lsm;
 mod memory;
 mod options;
-mod parts;
 mod reader;
 mod recent;
 pub(crate) mod record;
@@ -82,6 +79,6 @@ pub use change_reader::ChangeReader;
 pub use disk::move_store;
 pub use disk::{discard, exists, lock_directory};
 pub use memory::Memory;
-pub use options::{EmbeddedOptions, StorageEngine};
+pub use options::EmbeddedOptions;
 pub use replica::EmbeddedReplica;
 pub use store::Embedded;

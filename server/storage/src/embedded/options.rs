@@ -1,19 +1,8 @@
 //! The options of an embedded store.
 
-/// Database engines for the embedded store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StorageEngine {
-    /// sled.
-    Sled,
-    /// fjall.
-    Fjall,
-}
-
 /// The options of an embedded store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EmbeddedOptions {
-    /// The engine that stores the rows.
-    pub engine: StorageEngine,
     /// Size of the engine's cache in bytes. Rows in the cache are read without access to the disk.
     pub cache_bytes: u64,
     /// Number of reader threads; at least one.
@@ -27,7 +16,6 @@ pub struct EmbeddedOptions {
 
 impl Default for EmbeddedOptions {
     fn default() -> Self {
-        let engine = StorageEngine::Fjall;
-        EmbeddedOptions { engine, cache_bytes: 128 << 20, readers: 2, queue: 16_384, reserve_bytes: 0 }
+        EmbeddedOptions { cache_bytes: 128 << 20, readers: 2, queue: 16_384, reserve_bytes: 0 }
     }
 }

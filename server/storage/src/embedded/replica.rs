@@ -118,11 +118,11 @@ impl Replica for EmbeddedReplica {
     }
 
     fn streams_rows(&self) -> bool {
-        self.store.is_fjall()
+        true
     }
 
     async fn stage_rows(&self) -> io::Result<Option<Box<dyn RowWriter>>> {
-        let Some(staging) = self.store.begin_staging().map_err(other)? else { return Ok(None) };
+        let staging = self.store.begin_staging().map_err(other)?;
         Ok(Some(Box::new(StagingWriter { store: self.store.clone(), staging, prepared: None })))
     }
 
@@ -148,7 +148,7 @@ impl RowReader for Reader {
     }
 
     fn progress(&self) -> Option<RowProgress> {
-        *self.progress.lock()
+        Some(*self.progress.lock())
     }
 
     async fn next(&mut self) -> io::Result<Option<Bytes>> {

@@ -12,8 +12,7 @@ use proptest::prelude::*;
 use super::super::conformance::{account, ask, jid, named, run};
 use super::chunk;
 use super::samples::{any_command, create, delete, keep, put, roster};
-use super::tests::with_sled;
-use super::tree::Tree;
+use super::tests::with_rows;
 use super::{Embedded, EmbeddedOptions, EmbeddedReplica, keys};
 use crate::concerns::accounts::{ACCOUNTS, DELETIONS, DELETIONS_PER_BATCH};
 use crate::concerns::messages::tests::assert_whole;
@@ -28,12 +27,7 @@ struct Node {
 }
 
 fn open(dir: &Path) -> (Arc<Embedded>, EmbeddedReplica) {
-    let options = EmbeddedOptions {
-        engine: crate::StorageEngine::Sled,
-        cache_bytes: 8 << 20,
-        readers: 1,
-        ..EmbeddedOptions::default()
-    };
+    let options = EmbeddedOptions { cache_bytes: 8 << 20, readers: 1, ..EmbeddedOptions::default() };
     let store = Arc::new(Embedded::open(dir, options).unwrap());
     (store.clone(), EmbeddedReplica::new(store))
 }
@@ -68,12 +62,9 @@ impl Node {
     /// All rows on disk.
     async fn end(self) -> Map {
         self.store.close().await.unwrap();
-        let mut rows = Map::new();
-        with_sled(self.dir.path(), |_, tree| {
-            let all = Tree::Sled(tree.clone());
-            rows.extend(all.iter().map(Result::unwrap).map(|(key, value)| (key.to_vec(), value.to_vec())));
-        });
-        rows
+        with_rows(self.dir.path(), |tree| {
+            tree.iter().map(Result::unwrap).map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
+        })
     }
 }
 
@@ -175,12 +166,12 @@ async fn a_deletion_in_steps_leaves_the_same_rows() {
     // A crash after the first batch of the deletion.
     cut.apply(before, 1).await;
     cut.store.close().await.unwrap();
-    with_sled(cut.dir.path(), |_, tree| {
+    with_rows(cut.dir.path(), |tree| {
         let user = jid(user);
         tree.remove(ACCOUNTS.of(&user)).unwrap();
         tree.remove(MAILBOXES.of(&user)).unwrap();
-        tree.insert(DELETIONS.of(&user), b"").unwrap();
-        tree.insert(keys::APPLIED_AFTER_MARK, &1_u64.to_be_bytes()).unwrap();
+        tree.insert(DELETIONS.of(&user), "").unwrap();
+        tree.insert(keys::APPLIED_AFTER_MARK, 1_u64.to_be_bytes().to_vec()).unwrap();
     });
     let cut = cut.restart().await;
     assert_eq!(cut.apply(after, 1).await[0], Reply::Lost(()), "it was applied before the crash");
@@ -214,17 +205,20 @@ async fn what_a_crash_let_through_is_not_applied_twice() {
     assert!(good.is_ok());
     node.store.close().await.unwrap();
     let romeo = ACCOUNTS.of(&jid("romeo@example.com"));
-    let mut kept = None;
-    with_sled(node.dir.path(), |_, tree| kept = tree.insert(&romeo, b"\xff\xff").unwrap());
+    let kept = with_rows(node.dir.path(), |tree| {
+        let kept = tree.get(&romeo).unwrap().unwrap();
+        tree.insert(romeo.clone(), vec![0xff; 2]).unwrap();
+        kept
+    });
     let node = node.restart().await;
     let encoded = commands.iter().map(|command| command.encode().unwrap()).collect();
     assert!(node.replica.apply(encoded, seal(2)).await.is_err(), "a damaged row stops the replica");
     assert!(matches!(node.store.failure(), Some(StorageError::Corrupt { .. })));
     assert!(node.replica.apply(Vec::new(), seal(3)).await.is_err(), "for good");
     assert!(node.store.close().await.is_err());
-    with_sled(node.dir.path(), |_, tree| {
+    with_rows(node.dir.path(), |tree| {
         assert!(tree.get(keys::APPLIED_AFTER_MARK).unwrap().is_some(), "a part was written");
-        tree.insert(&romeo, kept.unwrap()).unwrap();
+        tree.insert(romeo, kept).unwrap();
     });
     let (store, replica) = open(node.dir.path());
     let node = Node { dir: node.dir, store, replica };
@@ -315,16 +309,15 @@ async fn bytes_that_are_no_rows_are_refused() {
 }
 
 #[tokio::test]
-async fn one_snapshot_is_read_at_a_time_and_a_replacement_ends_it() {
+async fn a_replacement_ends_the_snapshots_that_are_being_read() {
     let node = Node::new();
     node.apply(&[create("juliet@example.com")], 1).await;
-    let reader = node.replica.read_rows().await.unwrap();
-    assert!(node.replica.read_rows().await.is_err());
-    drop(reader);
-    let mut reader = node.replica.read_rows().await.unwrap();
+    let readers = [node.replica.read_rows().await.unwrap(), node.replica.read_rows().await.unwrap()];
     let writer = node.replica.replace_rows().await.unwrap();
     writer.finish("2".into()).await.unwrap();
-    assert!(reader.next().await.is_err(), "its rows are gone");
+    for mut reader in readers {
+        assert!(reader.next().await.is_err(), "its rows are gone");
+    }
     assert_eq!(node.store.failure(), None);
 }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
 use super::batch::Batch;
-use super::disk::{Disk, Opened, guarded};
+use super::disk::{Disk, guarded};
 use super::fault::Fault;
 use super::lsm::{Lsm, StagedRows};
 use super::recent::RecentRows;
@@ -41,13 +41,8 @@ pub struct Rows {
     /// Locked for writing while a batch is applied, and for reading while several rows are read. Otherwise a range scan
     /// could see half of a batch.
     batch: RwLock<()>,
-    /// Locked for writing inside `batch`, and for reading by those who may hold `batch` already. Locking `batch` again
-    /// would wait behind the writer, which in turn waits for the first lock.
-    inside_batch: RwLock<()>,
     /// The open snapshots, oldest first.
     open: Mutex<Vec<Arc<Snapshot>>>,
-    /// Old values that exceed the limit in memory.
-    spill: Tree,
     /// The number of the next snapshot.
     snapshots: AtomicU64,
     /// Increases when a replacement of all rows begins, and when it ends. So the number is odd during a replacement.
@@ -71,13 +66,13 @@ pub(crate) struct OpenSnapshot {
 impl Rows {
     /// Opens or creates the database below `dir`, without the recovery after a crash.
     pub(super) fn open(dir: &Path, options: EmbeddedOptions, ladder: Ladder) -> Result<Self, StorageError> {
-        let Opened { path, disk, rows, spill } = Disk::open(dir, options, ladder)?;
-        let rows = Rows::new(path, rows, spill, Some(disk));
-        guarded(&rows.path, "empty", || {
-            rows.lsm().map_or(Ok(()), |lsm| lsm.drop_spilled(Unbounded))?;
-            rows.spill.clear()
+        let disk = Disk::open(dir, options, ladder)?;
+        let path = dir.join(keys::DIRECTORY);
+        guarded(&path, "empty", || {
+            disk.lsm.drop_spilled(Unbounded)?;
+            Tree::Fjall(disk.lsm.spill.clone()).clear()
         })?;
-        Ok(rows)
+        Ok(Rows::new(path, Tree::Fjall(disk.lsm.rows.clone()), Some(disk)))
     }
 
     /// Limits the record of changes to the rows that backups have.
@@ -92,15 +87,15 @@ impl Rows {
 
     /// An empty store in memory.
     pub(crate) fn in_memory() -> Self {
-        Rows::new(PathBuf::from("memory"), Tree::in_memory(), Tree::in_memory(), None)
+        Rows::new(PathBuf::from("memory"), Tree::in_memory(), None)
     }
 
     /// The rows of one transaction in PostgreSQL.
     pub(crate) fn remote(remote: Arc<dyn RemoteTree>) -> Self {
-        Rows::new(PathBuf::from("in PostgreSQL"), Tree::Remote(remote), Tree::in_memory(), None)
+        Rows::new(PathBuf::from("in PostgreSQL"), Tree::Remote(remote), None)
     }
 
-    fn new(path: PathBuf, tree: Tree, spill: Tree, disk: Option<Disk>) -> Self {
+    fn new(path: PathBuf, tree: Tree, disk: Option<Disk>) -> Self {
         Rows {
             path,
             tree,
@@ -109,12 +104,8 @@ impl Rows {
             is_backed_up: |_| true,
             open_changes: Mutex::default(),
             batch: RwLock::new(()),
-            inside_batch: RwLock::default(),
             open: Mutex::new(Vec::new()),
-            spill,
-            // The number of a snapshot is the prefix of its keys in `spill`. Keys that begin with a zero byte are
-            // reserved for the parts of large rows (`parts.rs`).
-            snapshots: AtomicU64::new(1 << 56),
+            snapshots: AtomicU64::new(0),
             replacements: AtomicU64::new(0),
             restoring: AtomicBool::new(false),
             failure: OnceLock::new(),
@@ -127,21 +118,19 @@ impl Rows {
         &self.tree
     }
 
-    /// The database, if its engine is fjall.
+    /// The database, if the rows are on disk.
     pub(super) fn lsm(&self) -> Option<&Lsm> {
-        self.disk.as_ref()?.lsm()
+        Some(&self.disk.as_ref()?.lsm)
     }
 
     /// Writes a batch completely or not at all, as seen by readers and after a crash.
     pub(crate) fn write(&self, mut batch: Batch) -> Result<(), Fault> {
-        if self.lsm().is_none() {
-            // Only fjall has an upkeep thread for this.
-            self.close_snapshots(|snapshot| !snapshot.is_wanted());
+        if let Some(lsm) = self.lsm() {
+            for snapshot in self.open_snapshots().iter().filter(|snapshot| snapshot.is_wanted()) {
+                snapshot.preserve(&batch, lsm)?;
+            }
+            self.add_record(&mut batch, lsm)?;
         }
-        for snapshot in self.open_snapshots().iter().filter(|snapshot| snapshot.is_wanted()) {
-            snapshot.preserve(&batch, &self.tree, self.lsm())?;
-        }
-        self.add_record(&mut batch)?;
 
         // Locked until the cache has the batch too, so that no reader finds an older row there than in the tree.
         let mut recent = self.recent.lock();
@@ -154,21 +143,20 @@ impl Rows {
     }
 
     fn write_tree(&self, batch: &Batch) -> Result<(), Fault> {
-        let lock = || (self.batch.write(), self.inside_batch.write());
-        match (&self.tree, &self.disk) {
+        let lock = || self.batch.write();
+        match (&self.tree, self.lsm()) {
             (Tree::Memory(rows), _) => {
                 let _writing = lock();
                 tree::write(rows, batch);
                 Ok(())
             }
-            (tree, Some(disk)) => disk.apply(tree, batch, lock),
+            (_, Some(lsm)) => lsm.apply(batch, lock),
             (_, None) => Err(Fault::Row("the rows have no database".to_owned())),
         }
     }
 
-    /// Adds the rows that record the changes of `batch`, if the engine is fjall.
-    fn add_record(&self, batch: &mut Batch) -> Result<(), Fault> {
-        let Some(lsm) = self.lsm() else { return Ok(()) };
+    /// Adds the rows that record the changes of `batch`.
+    fn add_record(&self, batch: &mut Batch, lsm: &Lsm) -> Result<(), Fault> {
         match &mut *self.record.lock() {
             Some(record) => record.extend(batch, lsm),
             unloaded => unloaded.insert(Record::load(lsm, self.is_backed_up)?).extend(batch, lsm),
@@ -211,18 +199,19 @@ impl Rows {
         if self.is_replacing() {
             return Err(Fault::Replacing);
         }
+        let lsm = self.lsm().ok_or(Fault::Superseded)?;
         let mark = self.mark()?;
         self.close_snapshots(|snapshot| !snapshot.is_wanted());
+
+        // There is one backup at a time. Streams to replicas run for hours, one for each member that is being filled.
         let mut open = self.open.lock();
-        // Streams run for hours, one for each member that is being filled.
-        let is_streamed = purpose == Purpose::Replica && self.lsm().is_some();
-        if !is_streamed && open.iter().any(|snapshot| snapshot.purpose == purpose) {
+        if purpose == Purpose::Backup && open.iter().any(|snapshot| snapshot.purpose == purpose) {
             return Err(Fault::Superseded);
         }
+
         let id = self.snapshots.fetch_add(1, Ordering::Relaxed);
-        let oldest = open.first().map_or(id, |snapshot| snapshot.id);
         let (snapshot, progress) =
-            Snapshot::begin(Undo::begin(id, oldest, self.spill.clone()), purpose, self.lsm());
+            Snapshot::begin(Undo::begin(id, Tree::Fjall(lsm.spill.clone())), purpose, lsm);
         open.push(Arc::new(snapshot));
         Ok(OpenSnapshot { id, progress, mark })
     }
@@ -257,17 +246,8 @@ impl Rows {
     /// The next rows of a snapshot; `None` after the last.
     pub(crate) fn next_of_snapshot(&self, id: u64) -> Result<Option<Bytes>, Fault> {
         let snapshot = self.open_snapshots().into_iter().find(|snapshot| snapshot.id == id);
-        let next = snapshot.ok_or(Fault::Superseded)?.next(self.lsm(), |cursor| {
-            // sled writes a large row in parts.
-            let _reading = self.lsm().is_none().then(|| self.batch.read());
-            CurrentRows::read(&self.tree, cursor)
-        });
-        if let Err(Fault::Sled(error)) = &next {
-            // Reading a snapshot also deletes old values. After a failed write the next flush could wait forever, so
-            // the store must not write any more.
-            let _remembered = self.fail(Fault::Sled(error.clone()));
-        }
-        next
+        let (snapshot, lsm) = snapshot.zip(self.lsm()).ok_or(Fault::Superseded)?;
+        snapshot.next(lsm, |cursor| CurrentRows::read(&self.tree, cursor))
     }
 
     /// The position in the log of the store's Raft group up to which the rows have the changes; `None` for an empty
@@ -350,7 +330,7 @@ impl Rows {
 
     /// Returns when everything written before is on disk.
     pub(crate) fn flush(&self) -> Result<(), Fault> {
-        self.disk.as_ref().map_or(Ok(()), Disk::flush)
+        self.lsm().map_or(Ok(()), Lsm::flush)
     }
 
     /// Whether the releases before `step` refuse these rows.
@@ -370,7 +350,7 @@ impl Rows {
 
     /// Whether threads may wait forever for data that could not be written.
     pub(crate) fn is_stuck(&self) -> bool {
-        self.disk.as_ref().is_some_and(Disk::has_failed)
+        self.lsm().is_some_and(Lsm::has_failed)
     }
 
     /// The failure after which the store refuses all writes.
@@ -403,7 +383,7 @@ impl Rows {
 
     /// Bytes on disk.
     pub(crate) fn size_on_disk(&self) -> Result<u64, Fault> {
-        self.disk.as_ref().map_or(Ok(0), Disk::size)
+        self.lsm().map_or(Ok(0), Lsm::size)
     }
 
     /// Reads several rows as of the same moment, between two batches.

@@ -1,6 +1,6 @@
 //! A snapshot that is being read while the writer continues.
 //!
-//! A snapshot of fjall's own would keep every replaced table for hours, so old values are copied instead (`undo.rs`). On fjall, the
+//! A snapshot of fjall's own would keep every replaced table for hours, so old values are copied instead (`undo.rs`). The
 //! writer only lists the keys that it changes. The reader or the upkeep thread looks up their old values a moment later, so the writer
 //! waits neither for the disk nor for the reader.
 
@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use super::batch::Batch;
 use super::fault::Fault;
 use super::lsm::{FrozenRows, Lsm, TableBytes};
-use super::tree::Tree;
 use super::undo::{CurrentRows, Undo};
 
 /// Maximum memory of the listed keys, in bytes. Beyond it, the writer looks up their old values itself.
@@ -40,8 +39,8 @@ pub(super) struct Snapshot {
     changed: Mutex<Option<Changed>>,
 }
 
-/// How far a snapshot is read; `None` unless the engine is fjall.
-pub(super) type SharedProgress = Mutex<Option<RowProgress>>;
+/// How far a snapshot is read.
+pub(super) type SharedProgress = Mutex<RowProgress>;
 
 /// Rows whose old values are not saved yet.
 struct Changed {
@@ -52,10 +51,9 @@ struct Changed {
 
 impl Snapshot {
     /// Begins a snapshot of the current rows. It is wanted until the returned progress is dropped.
-    pub(super) fn begin(undo: Undo, purpose: Purpose, lsm: Option<&Lsm>) -> (Self, Arc<SharedProgress>) {
-        let progress = Arc::new(Mutex::new(
-            lsm.map(|lsm| RowProgress { done_bytes: 0, total_bytes: lsm.table_bytes(b"").total() }),
-        ));
+    pub(super) fn begin(undo: Undo, purpose: Purpose, lsm: &Lsm) -> (Self, Arc<SharedProgress>) {
+        let progress =
+            Arc::new(Mutex::new(RowProgress { done_bytes: 0, total_bytes: lsm.table_bytes(b"").total() }));
         let reader = Arc::downgrade(&progress);
         (Snapshot { id: undo.id(), purpose, reader, undo: Some(undo).into(), changed: None.into() }, progress)
     }
@@ -71,11 +69,7 @@ impl Snapshot {
     }
 
     /// Preserves the values that the writer is about to replace by `batch`.
-    pub(super) fn preserve(&self, batch: &Batch, tree: &Tree, lsm: Option<&Lsm>) -> Result<(), Fault> {
-        let Some(lsm) = lsm else {
-            let mut undo = self.undo.lock();
-            return undo.as_mut().map_or(Ok(()), |undo| undo.save(batch.keys(), |key| tree.get(key)));
-        };
+    pub(super) fn preserve(&self, batch: &Batch, lsm: &Lsm) -> Result<(), Fault> {
         let is_full = {
             let mut changed = self.changed.lock();
             let changed =
@@ -107,7 +101,7 @@ impl Snapshot {
     /// The next chunk; `None` after the last. `read` returns the current rows after a key.
     pub(super) fn next(
         &self,
-        lsm: Option<&Lsm>,
+        lsm: &Lsm,
         read: impl Fn(Option<&[u8]>) -> Result<CurrentRows, Fault>,
     ) -> Result<Option<Bytes>, Fault> {
         let mut guard = self.undo.lock();
@@ -122,18 +116,16 @@ impl Snapshot {
             self.save_changed(&mut guard)?;
             let undo = guard.as_mut().ok_or(Fault::Superseded)?;
             let Some(chunk) = undo.revert(current)? else { continue };
-            if let Some(tables) = lsm.map(|lsm| lsm.table_bytes(undo.cursor().unwrap_or_default())) {
-                self.update_progress(|progress| done_bytes(progress, chunk.len(), tables));
-            }
+            let tables = lsm.table_bytes(undo.cursor().unwrap_or_default());
+            self.update_progress(|progress| done_bytes(progress, chunk.len(), tables));
             return Ok(Some(chunk));
         }
     }
 
     fn update_progress(&self, done_bytes: impl FnOnce(&RowProgress) -> u64) {
-        if let Some(reader) = self.reader.upgrade()
-            && let Some(progress) = &mut *reader.lock()
-        {
-            progress.done_bytes = done_bytes(progress);
+        if let Some(reader) = self.reader.upgrade() {
+            let mut progress = reader.lock();
+            progress.done_bytes = done_bytes(&progress);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of snapshots on fjall: reading one under writes, and receiving one beside the current rows.
+//! Tests of snapshots: reading one under writes, and receiving one beside the current rows.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -199,13 +199,14 @@ proptest! {
         };
         rows.write(batch_of(first.concat())).unwrap();
         let expected: Vec<_> = rows.tree().iter().map(Result::unwrap).collect();
-        let undo = Undo::begin(7, 7, super::tree::Tree::Fjall(rows.lsm().unwrap().spill.clone()));
+        let lsm = rows.lsm().unwrap();
+        let undo = Undo::begin(7, super::tree::Tree::Fjall(lsm.spill.clone()));
         let undo = if spills { undo.without_memory() } else { undo };
-        let (snapshot, _wanted) = Snapshot::begin(undo, Purpose::Replica, rows.lsm());
+        let (snapshot, _wanted) = Snapshot::begin(undo, Purpose::Replica, lsm);
         let meanwhile = std::cell::RefCell::new(meanwhile);
         let write = || {
             let batch = batch_of(meanwhile.borrow_mut().pop().unwrap_or_default());
-            snapshot.preserve(&batch, rows.tree(), rows.lsm()).unwrap();
+            snapshot.preserve(&batch, lsm).unwrap();
             rows.write(batch).unwrap();
         };
         let read = |cursor: Option<&[u8]>| {
@@ -213,7 +214,7 @@ proptest! {
             CurrentRows::read(rows.tree(), cursor).inspect(|_| write())
         };
         let mut found = Vec::new();
-        while let Some(chunk) = snapshot.next(rows.lsm(), read).unwrap() {
+        while let Some(chunk) = snapshot.next(lsm, read).unwrap() {
             prop_assert!(chunk.len() <= chunk::MAX_CHUNK);
             for (key, value) in chunk::rows(&chunk).unwrap() {
                 found.push((chunk.slice_ref(key), chunk.slice_ref(value)));

@@ -12,6 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, oneshot};
 
 use super::fault::Fault;
+use super::lsm::Lsm;
 use super::options::EmbeddedOptions;
 use super::reader::{self, Read, Readers};
 use super::rows::Rows;
@@ -99,20 +100,20 @@ impl Embedded {
             threads.push(spawn(dir, "store-read", &rows, move |rows| reader::run(rows, read_queue))?);
             reads.push(read);
         }
+
         let space = Arc::new(DiskSpace::new(dir, options.reserve_bytes));
+        space.set_compaction_bytes(rows.lsm().map_or(0, Lsm::compaction_bytes));
         let (stop, stopped) = std::sync::mpsc::channel();
-        if let Some(lsm) = rows.lsm() {
-            space.set_compaction_bytes(lsm.compaction_bytes());
-            let space = Arc::clone(&space);
-            threads.push(spawn(dir, "store-upkeep", &rows, move |rows| {
-                set_priority();
-                upkeep::run(rows, &space, &stopped);
-            })?);
-            threads.push(spawn(dir, "store-sync", &rows, move |rows| {
-                set_priority();
-                upkeep::write_back(rows, &woken);
-            })?);
-        }
+        let watched = Arc::clone(&space);
+        threads.push(spawn(dir, "store-upkeep", &rows, move |rows| {
+            set_priority();
+            upkeep::run(rows, &watched, &stopped);
+        })?);
+        threads.push(spawn(dir, "store-sync", &rows, move |rows| {
+            set_priority();
+            upkeep::write_back(rows, &woken);
+        })?);
+
         let queues = Queues { writes, reads: Readers::new(reads), staging: None, _upkeep: stop };
         Ok(Embedded {
             rows: Arc::downgrade(&rows),
@@ -205,19 +206,11 @@ impl Embedded {
         answer.await.unwrap_or_else(|_| Err(self.gone()))
     }
 
-    /// Whether the store is open, and its engine is fjall.
-    pub(crate) fn is_fjall(&self) -> bool {
-        self.rows.upgrade().is_some_and(|rows| rows.lsm().is_some())
-    }
-
-    /// Starts a thread that receives a snapshot, and ends an earlier one. `None` unless the engine is fjall.
-    pub(super) fn begin_staging(&self) -> Result<Option<Staging>, StorageError> {
+    /// Starts a thread that receives a snapshot, and ends an earlier one.
+    pub(super) fn begin_staging(&self) -> Result<Staging, StorageError> {
         let mut queues = self.queues.write();
         let queues = queues.as_mut().ok_or(StorageError::Closed)?;
         let rows = self.rows.upgrade().ok_or(StorageError::Closed)?;
-        if rows.lsm().is_none() {
-            return Ok(None);
-        }
         rows.failure().map_or(Ok(()), Err)?;
         let (staging, run) = Staging::new(self.disk());
         queues.staging = Some(staging.requests.clone());
@@ -227,7 +220,7 @@ impl Embedded {
             priority::lower();
             run(rows);
         })?);
-        Ok(Some(staging))
+        Ok(staging)
     }
 
     /// The reason why a thread has not answered.

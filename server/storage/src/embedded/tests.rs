@@ -7,21 +7,19 @@ use althing_proto::time::Timestamp;
 use super::super::conformance::messages::{JULIET, archived, ids, keep, message};
 use super::super::conformance::{account, ask, change, jid, named, run, with_users};
 use super::super::{Roster, Storage, StorageError};
+use super::rows::Rows;
+use super::tree::Tree;
 use super::{Embedded, EmbeddedOptions, keys};
 use crate::concerns::accounts::{ACCOUNTS, DELETIONS, DELETIONS_PER_BATCH};
 use crate::concerns::private::row_key;
+use crate::format::LADDER;
 use crate::{
     CreateAccount, DeletePrivate, GetAccount, GetPrivate, ListAccounts, ListPrivate, LoadRoster, PutPrivate,
-    SetCredentials, SetDisabled, StorageEngine,
+    SetCredentials, SetDisabled,
 };
 
-const OPTIONS: EmbeddedOptions = EmbeddedOptions {
-    engine: StorageEngine::Sled,
-    cache_bytes: 8 << 20,
-    readers: 1,
-    queue: 1_024,
-    reserve_bytes: 0,
-};
+pub(super) const OPTIONS: EmbeddedOptions =
+    EmbeddedOptions { cache_bytes: 8 << 20, readers: 1, queue: 1_024, reserve_bytes: 0 };
 
 fn open(dir: &Path) -> Result<Storage, StorageError> {
     Storage::open_embedded(dir, OPTIONS)
@@ -31,13 +29,12 @@ fn failure(dir: &Path) -> StorageError {
     open(dir).err().expect("the store must not open")
 }
 
-/// Opens the files of a closed store with sled directly.
-pub(crate) fn with_sled(dir: &Path, change: impl FnOnce(&sled::Db, &sled::Tree)) {
-    althing_cluster::durable::await_release(&dir.join(keys::DIRECTORY).join(keys::DATABASE_FILE)).unwrap();
-    let db = sled::Config::new().path(dir.join(keys::DIRECTORY)).flush_every_ms(None).open().unwrap();
-    let tree = db.open_tree(keys::TREE).unwrap();
-    change(&db, &tree);
-    db.flush().unwrap();
+/// Gives direct access to the rows of a closed store, without the recovery after a crash.
+pub(crate) fn with_rows<T>(dir: &Path, access: impl FnOnce(&Tree) -> T) -> T {
+    let rows = Rows::open(dir, OPTIONS, LADDER).unwrap();
+    let result = access(rows.tree());
+    rows.flush().unwrap();
+    result
 }
 
 /// Fills a store: an account, two items of its roster, a private row.
@@ -84,29 +81,6 @@ async fn a_restart_finds_everything() {
     assert!(storage.engine.size_on_disk().await.unwrap() > 0);
 }
 
-/// At the first start with fjall the rows of a sled store are copied. After that sled does not open the old state.
-#[tokio::test]
-async fn the_store_of_sled_is_taken_over_by_fjall() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = open(dir.path()).unwrap();
-    let roster = fill(&storage).await;
-    storage.close().await.unwrap();
-    // An incomplete copy, as a crash leaves it.
-    std::fs::create_dir(dir.path().join("store-fjall.new")).unwrap();
-
-    let options = EmbeddedOptions { engine: StorageEngine::Fjall, ..OPTIONS };
-    for _ in 0..2 {
-        let storage = Storage::open_embedded(dir.path(), options).unwrap();
-        assert_filled(&storage, &roster).await;
-        storage.close().await.unwrap();
-    }
-    assert!(dir.path().join("store-sled.old").exists() && !dir.path().join("store-fjall.new").exists());
-    assert_eq!(
-        failure(dir.path()),
-        StorageError::OtherEngine { path: dir.path().join(keys::FJALL_DIRECTORY) }
-    );
-}
-
 /// A copy of the files at the moment of the answer has the state that a killed process leaves.
 #[tokio::test]
 async fn what_was_answered_survives_a_kill() {
@@ -115,19 +89,12 @@ async fn what_was_answered_survives_a_kill() {
     let roster = fill(&storage).await;
 
     let left = tempfile::tempdir().unwrap();
-    std::fs::create_dir(left.path().join(keys::DIRECTORY)).unwrap();
-    for entry in std::fs::read_dir(dir.path().join(keys::DIRECTORY)).unwrap() {
-        let entry = entry.unwrap();
-        if entry.file_type().unwrap().is_file() {
-            std::fs::copy(entry.path(), left.path().join(keys::DIRECTORY).join(entry.file_name())).unwrap();
-        }
-    }
-    std::fs::copy(dir.path().join(keys::LOCK_FILE), left.path().join(keys::LOCK_FILE)).unwrap();
+    copy_all(dir.path(), left.path());
     drop(storage);
     assert_filled(&open(left.path()).unwrap(), &roster).await;
 }
 
-fn copy_all(from: &Path, to: &Path) {
+pub(super) fn copy_all(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
@@ -144,9 +111,8 @@ fn copy_all(from: &Path, to: &Path) {
 /// follow without a gap.
 #[tokio::test]
 async fn a_restart_without_a_flush_loses_only_the_last_messages() {
-    let options = EmbeddedOptions { engine: StorageEngine::Fjall, ..OPTIONS };
     let (dir, left) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let storage = Storage::open_embedded(dir.path(), options).unwrap();
+    let storage = open(dir.path()).unwrap();
     with_users(&storage).await;
     keep(&storage, 1..=20).await;
     for number in 21..=40 {
@@ -160,7 +126,7 @@ async fn a_restart_without_a_flush_loses_only_the_last_messages() {
     }
     copy_all(dir.path(), left.path());
     drop(storage);
-    let storage = Storage::open_embedded(left.path(), options).unwrap();
+    let storage = open(left.path()).unwrap();
     let found = archived(&storage, JULIET).await;
     let count = found.len() as u64;
     assert!((20..=40).contains(&count) && found == ids(1..=count), "{count} messages");
@@ -172,18 +138,17 @@ async fn a_restart_without_a_flush_loses_only_the_last_messages() {
 /// are affected.
 #[tokio::test]
 async fn a_torn_journal_opens_with_all_that_came_before() {
-    let options = EmbeddedOptions { engine: StorageEngine::Fjall, ..OPTIONS };
     let (dir, left) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let storage = Storage::open_embedded(dir.path(), options).unwrap();
+    let storage = open(dir.path()).unwrap();
     fill(&storage).await;
     // The last change is torn, so its flush has not ended.
-    let flushed = Path::new(keys::FJALL_DIRECTORY).join("flushed");
+    let flushed = Path::new(keys::DIRECTORY).join("flushed");
     let count = std::fs::read(dir.path().join(&flushed)).unwrap();
     storage.run(CreateAccount { user: jid("romeo@example.com"), account: account(2) }).await.unwrap();
     copy_all(dir.path(), left.path());
     std::fs::write(left.path().join(flushed), count).unwrap();
     drop(storage);
-    let journals = std::fs::read_dir(left.path().join(keys::FJALL_DIRECTORY)).unwrap();
+    let journals = std::fs::read_dir(left.path().join(keys::DIRECTORY)).unwrap();
     let mut journals = journals.map(|entry| entry.unwrap().path());
     let journal = journals.find(|path| path.extension().is_some_and(|kind| kind == "jnl")).unwrap();
     let whole = std::fs::read(&journal).unwrap();
@@ -193,7 +158,7 @@ async fn a_torn_journal_opens_with_all_that_came_before() {
         let mut torn = whole.clone();
         torn[from..].fill(0);
         std::fs::write(&journal, torn).unwrap();
-        let storage = Storage::open_embedded(left.path(), options).unwrap();
+        let storage = open(left.path()).unwrap();
         let juliet = jid("juliet@example.com");
         assert_eq!(storage.ask(GetAccount { user: juliet }).await, Ok(Some(account(1))), "from {from}");
         storage.close().await.unwrap();
@@ -223,8 +188,7 @@ async fn a_second_process_is_kept_out() {
 #[tokio::test]
 async fn another_format_is_refused_untouched() {
     let dir = tempfile::tempdir().unwrap();
-    open(dir.path()).unwrap().close().await.unwrap();
-    with_sled(dir.path(), |db, _| drop(db.insert(keys::FORMAT, &99_u32.to_be_bytes()).unwrap()));
+    Rows::open(dir.path(), OPTIONS, LADDER).unwrap().lsm().unwrap().set_format(99_u32.to_be_bytes()).unwrap();
     let path = dir.path().join(keys::DIRECTORY);
     let refused = StorageError::WrongVersion { path, found: 99, expected: crate::format::CURRENT };
     assert_eq!(failure(dir.path()), refused);
@@ -232,38 +196,16 @@ async fn another_format_is_refused_untouched() {
 }
 
 #[tokio::test]
-async fn the_format_is_raised_by_the_switch_and_survives_a_change_of_engine() {
+async fn the_format_is_raised_by_the_switch() {
     let dir = tempfile::tempdir().unwrap();
-    let expect_format = |format: u32| {
-        with_sled(dir.path(), |db, _| {
-            assert_eq!(db.get(keys::FORMAT).unwrap().unwrap(), format.to_be_bytes())
-        });
-    };
+    let has_reached = |step| Rows::open(dir.path(), OPTIONS, LADDER).unwrap().has_reached(step);
     open(dir.path()).unwrap().close().await.unwrap();
-    expect_format(3);
-    let storage = open(dir.path()).unwrap();
-    storage.engine.switch_format().await.unwrap();
-    storage.close().await.unwrap();
-    open(dir.path()).unwrap().close().await.unwrap();
-    expect_format(crate::format::CURRENT);
-    let fjall = EmbeddedOptions { engine: StorageEngine::Fjall, ..OPTIONS };
-    assert!(super::recovery::open(dir.path(), fjall).unwrap().has_reached(crate::format::LADDER.last()));
-}
+    assert!(!has_reached(LADDER.steps()[1]));
 
-#[tokio::test]
-async fn damaged_files_are_reported() {
-    for name in ["db", "conf"] {
-        let dir = tempfile::tempdir().unwrap();
-        let storage = open(dir.path()).unwrap();
-        fill(&storage).await;
-        storage.close().await.unwrap();
-        let file = dir.path().join(keys::DIRECTORY).join(name);
-        let size = std::fs::metadata(&file).unwrap().len();
-        std::fs::write(&file, vec![0xa5; usize::try_from(size).unwrap()]).unwrap();
-        let error = failure(dir.path());
-        assert!(matches!(error, StorageError::Corrupt { .. }), "{name}: {error}");
-        assert!(error.to_string().contains(dir.path().to_str().unwrap()), "{error}");
-    }
+    let storage = open(dir.path()).unwrap();
+    storage.engine.raise_format(LADDER.last()).await.unwrap();
+    storage.close().await.unwrap();
+    assert!(has_reached(LADDER.last()));
 }
 
 #[tokio::test]
@@ -284,7 +226,7 @@ async fn a_damaged_row_hurts_nobody_else() {
     fill(&storage).await;
     storage.run(CreateAccount { user: romeo.clone(), account: account(2) }).await.unwrap();
     storage.close().await.unwrap();
-    with_sled(dir.path(), |_, tree| drop(tree.insert(ACCOUNTS.of(&romeo), b"\xff\xff").unwrap()));
+    with_rows(dir.path(), |tree| tree.insert(ACCOUNTS.of(&romeo), vec![0xff; 2]).unwrap());
 
     let storage = open(dir.path()).unwrap();
     let error = storage.ask(GetAccount { user: romeo.clone() }).await.unwrap_err();
@@ -309,11 +251,11 @@ async fn an_interrupted_deletion_ends_at_the_next_start() {
     let roster = fill(&storage).await;
     storage.close().await.unwrap();
     let romeo = jid("romeo@example.net");
-    with_sled(dir.path(), |_, tree| {
+    with_rows(dir.path(), |tree| {
         for number in 0..DELETIONS_PER_BATCH + 1 {
-            tree.insert(row_key(&romeo, "urn:a", &number.to_string()), b"old").unwrap();
+            tree.insert(row_key(&romeo, "urn:a", &number.to_string()), "old").unwrap();
         }
-        tree.insert(DELETIONS.of(&romeo), b"").unwrap();
+        tree.insert(DELETIONS.of(&romeo), "").unwrap();
     });
 
     let storage = open(dir.path()).unwrap();
@@ -365,12 +307,12 @@ async fn on_a_full_disk_only_what_frees_space_is_done() {
     let juliet = jid("juliet@example.com");
     let storage = open(dir.path()).unwrap();
     let roster = fill(&storage).await;
+    let since = Some(Timestamp::from_millis(5));
+    assert_eq!(storage.run(SetDisabled { user: juliet.clone(), since }).await, Ok(true));
     storage.close().await.unwrap();
     // More than the size of any disk.
     let options = EmbeddedOptions { reserve_bytes: u64::MAX, ..OPTIONS };
     let storage = Storage::open_embedded(dir.path(), options).unwrap();
-    let since = Some(Timestamp::from_millis(5));
-    assert_eq!(storage.run(SetDisabled { user: juliet.clone(), since }).await, Ok(true), "nobody has looked");
     assert!(storage.engine.free_space().await.unwrap().unwrap().is_low);
     let refused = storage.run(SetDisabled { user: juliet.clone(), since: None }).await;
     assert!(matches!(refused, Err(StorageError::NoRoom { .. })), "{refused:?}");

@@ -1,11 +1,11 @@
-//! A sorted map of rows: in memory, a tree of a database engine, or the rows of a transaction in PostgreSQL.
+//! A sorted map of rows: in memory, a keyspace of fjall, or the rows of a transaction in PostgreSQL.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Deref, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use althing_cluster::{durable, wire};
+use althing_cluster::wire;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
@@ -13,7 +13,6 @@ use serde::de::DeserializeOwned;
 use super::batch::Batch;
 use super::fault::Fault;
 use super::lsm::{LsmTree, Scan};
-use super::parts;
 use crate::keyspace::Key;
 
 /// Rows sorted by key. A clone refers to the same rows.
@@ -21,8 +20,6 @@ use crate::keyspace::Key;
 pub(crate) enum Tree {
     /// A map in memory. Its rows are lost with the last clone.
     Memory(Arc<RwLock<BTreeMap<Bytes, Bytes>>>),
-    /// A tree of a sled database.
-    Sled(sled::Tree),
     /// A keyspace of a fjall database.
     Fjall(LsmTree),
     /// The rows that a transaction has fetched from PostgreSQL. They are written by the transaction only.
@@ -97,10 +94,6 @@ impl Tree {
         Ok(match self {
             _ if key.as_ref().len() > MAX_KEY_BYTES => None,
             Tree::Memory(rows) => rows.read().get(key.as_ref()).cloned(),
-            Tree::Sled(tree) => match tree.get(&key)? {
-                Some(first) => Some(parts::join(tree, key.as_ref(), &first)?),
-                None => None,
-            },
             Tree::Fjall(tree) => tree.keyspace().get(key)?.map(|value| Bytes::copy_from_slice(&value)),
             Tree::Remote(remote) => remote.get(key.as_ref())?,
         })
@@ -121,7 +114,6 @@ impl Tree {
         Ok(match self {
             _ if key.as_ref().len() > MAX_KEY_BYTES => false,
             Tree::Memory(rows) => rows.read().contains_key(key.as_ref()),
-            Tree::Sled(tree) => tree.contains_key(key)?,
             Tree::Fjall(tree) => tree.keyspace().contains_key(key)?,
             Tree::Remote(remote) => remote.get(key.as_ref())?.is_some(),
         })
@@ -145,11 +137,7 @@ impl Tree {
 
     /// Whether the tree has no rows.
     pub(crate) fn is_empty(&self) -> bool {
-        match self {
-            Tree::Memory(rows) => rows.read().is_empty(),
-            Tree::Sled(tree) => tree.is_empty(),
-            Tree::Fjall(_) | Tree::Remote(_) => self.iter().next().is_none(),
-        }
+        self.iter().next().is_none()
     }
 
     /// All rows.
@@ -177,13 +165,11 @@ impl Tree {
 
     /// The rows whose keys begin with `prefix`.
     pub(crate) fn scan_prefix(&self, prefix: impl AsRef<[u8]>) -> Rows<'_> {
-        match self {
-            _ if prefix.as_ref().len() > MAX_KEY_BYTES => Rows::None,
-            Tree::Memory(_) | Tree::Fjall(_) | Tree::Remote(_) => {
-                self.rest_of_prefix(prefix.as_ref(), Bound::Included(prefix.as_ref()))
-            }
-            Tree::Sled(_) if prefix.as_ref().is_empty() => self.iter(),
-            Tree::Sled(tree) => Rows::Sled(tree.scan_prefix(prefix), tree),
+        let prefix = prefix.as_ref();
+        if prefix.len() > MAX_KEY_BYTES {
+            Rows::None
+        } else {
+            self.rest_of_prefix(prefix, Bound::Included(prefix))
         }
     }
 
@@ -203,11 +189,6 @@ impl Tree {
             Tree::Remote(remote) => Rows::Remote(
                 remote.range(range.start_bound().map(K::as_ref), range.end_bound().map(K::as_ref)),
             ),
-            Tree::Sled(tree) => {
-                let (from, to) = bounds();
-                let from = if from == Bound::Unbounded { Bound::Included(parts::FIRST.into()) } else { from };
-                Rows::Sled(tree.range((from, to)), tree)
-            }
             Tree::Fjall(tree) => {
                 let (from, to) = bounds();
                 // The rows after a key that is too long are those after its beginning.
@@ -222,7 +203,6 @@ impl Tree {
         let (key, value) = (key.into(), value.into());
         match self {
             Tree::Memory(rows) => drop(rows.write().insert(key, value)),
-            Tree::Sled(tree) => self.write_one(tree, &key, Some(&value))?,
             Tree::Fjall(tree) => tree.write([&*key], || tree.keyspace().insert(&*key, &*value))?,
             Tree::Remote(_) => return Err(without_transaction()),
         }
@@ -233,34 +213,15 @@ impl Tree {
     pub(crate) fn remove(&self, key: impl AsRef<[u8]>) -> Result<(), Fault> {
         match self {
             Tree::Memory(rows) => drop(rows.write().remove(key.as_ref())),
-            Tree::Sled(tree) => self.write_one(tree, key.as_ref(), None)?,
             Tree::Fjall(tree) => tree.keyspace().remove(key.as_ref())?,
             Tree::Remote(_) => return Err(without_transaction()),
         }
         Ok(())
     }
 
-    fn write_one(&self, tree: &sled::Tree, key: &[u8], value: Option<&[u8]>) -> Result<(), Fault> {
-        let mut batch = durable::Batch::default();
-        parts::write(tree, &mut batch, key, value)?;
-        Ok(batch.write_to(tree)?)
-    }
-
-    /// Whether a value that was read during a write may consist of old and new parts.
-    pub(crate) fn may_be_mixed(&self, value: Option<&[u8]>) -> bool {
-        matches!(self, Tree::Sled(_)) && value.is_some_and(|value| value.len() >= parts::PART_BYTES)
-    }
-
-    /// Deletes all rows.
+    /// Deletes all rows, one by one: if fjall clears a keyspace at once, the rows may return after a crash.
     pub(crate) fn clear(&self) -> Result<(), Fault> {
-        match self {
-            Tree::Memory(rows) => rows.write().clear(),
-            Tree::Sled(tree) => tree.clear()?,
-            // Rows are deleted one by one: if fjall clears a keyspace at once, the rows may return after a crash.
-            Tree::Fjall(_) => self.iter().keys().try_for_each(|key| self.remove(key?))?,
-            Tree::Remote(_) => return Err(without_transaction()),
-        }
-        Ok(())
+        self.iter().keys().try_for_each(|key| self.remove(key?))
     }
 }
 
@@ -358,8 +319,6 @@ fn copy_bounds(start: Bound<&[u8]>, end: Bound<&[u8]>) -> Bounds {
 pub(crate) enum Rows<'a> {
     /// The remaining range.
     Memory(&'a RwLock<BTreeMap<Bytes, Bytes>>, Bounds),
-    /// See [`Tree::Sled`].
-    Sled(sled::Iter, &'a sled::Tree),
     /// See [`Tree::Fjall`].
     Fjall(Scan<'a>),
     /// See [`Tree::Remote`].
@@ -393,7 +352,6 @@ impl Iterator for Rows<'_> {
                 bounds.0 = Bound::Excluded(row.0.clone());
                 Some(Ok(row))
             }
-            Rows::Sled(rows, tree) => count_scanned(rows.next()).map(|found| row(tree, found)),
             Rows::Fjall(rows) => count_scanned(rows.next()),
             Rows::Remote(rows) => rows.step(false),
             Rows::None => None,
@@ -409,7 +367,6 @@ impl DoubleEndedIterator for Rows<'_> {
                 bounds.1 = Bound::Excluded(row.0.clone());
                 Some(Ok(row))
             }
-            Rows::Sled(rows, tree) => count_scanned(rows.next_back()).map(|found| row(tree, found)),
             Rows::Fjall(rows) => count_scanned(rows.next_back()),
             Rows::Remote(rows) => rows.step(true),
             Rows::None => None,
@@ -427,11 +384,6 @@ fn count_scanned<T>(row: Option<T>) -> Option<T> {
 /// The number of rows that this process has read in range scans of an embedded database since the last call.
 pub fn take_scanned_rows() -> u64 {
     SCANNED_ROWS.swap(0, Ordering::Relaxed)
-}
-
-fn row(tree: &sled::Tree, row: sled::Result<(sled::IVec, sled::IVec)>) -> Result<Row, Fault> {
-    let (key, first) = row?;
-    Ok((Bytes::copy_from_slice(&key), parts::join(tree, &key, &first)?))
 }
 
 fn first(rows: &BTreeMap<Bytes, Bytes>, bounds: &Bounds) -> Option<Row> {
@@ -466,37 +418,29 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
-        /// The engines return the same rows for any range and prefix, from either end.
+        /// fjall and the map return the same rows for any range and prefix, from either end.
         #[test]
         fn all_answer_alike(
             keys in prop::collection::btree_set(prop::collection::vec(prop_oneof![Just(1), Just(2), Just(255)], 1..4), 0..30),
             ranges in prop::collection::vec((bound(), bound(), prop::collection::vec(any::<bool>(), 0..9)), 1..20),
             prefix in prop::collection::vec(prop_oneof![Just(1), Just(255)], 0..3),
         ) {
-            let db = sled::Config::new().temporary(true).flush_every_ms(None).open().unwrap();
             let dir = tempfile::tempdir().unwrap();
             let other = fjall::Database::builder(dir.path()).open().unwrap();
             let rows = other.keyspace("rows", fjall::KeyspaceCreateOptions::default).unwrap();
-            let trees = [Tree::in_memory(), Tree::Sled(db.open_tree("rows").unwrap()), Tree::Fjall(rows.into())];
+            let trees = [Tree::in_memory(), Tree::Fjall(rows.into())];
             for key in keys {
                 trees.iter().for_each(|tree| tree.insert(key.clone(), "value").unwrap());
             }
             let all = |tree: &Tree| tree.scan_prefix(&prefix).map(Result::unwrap).collect::<Vec<_>>();
             for (from, to, ends) in ranges {
-                let bounds = (from.clone().map(Bytes::from), to.clone().map(Bytes::from));
                 let read = |tree: &Tree| {
-                    // sled panics for such ranges.
-                    if !in_range(&bounds) && matches!(tree, Tree::Sled(_)) {
-                        return vec![None; ends.len()];
-                    }
                     let mut rows = tree.range((from.clone(), to.clone()));
                     let ends = ends.iter().map(|back| if *back { rows.next_back() } else { rows.next() });
                     ends.map(|row| row.transpose().unwrap()).collect::<Vec<_>>()
                 };
-                for other in &trees[1..] {
-                    prop_assert_eq!(all(&trees[0]), all(other));
-                    prop_assert_eq!(read(&trees[0]), read(other));
-                }
+                prop_assert_eq!(all(&trees[0]), all(&trees[1]));
+                prop_assert_eq!(read(&trees[0]), read(&trees[1]));
             }
         }
     }
@@ -512,11 +456,10 @@ mod tests {
     /// Clients choose parts of the keys, and an attribute can have 64 KiB.
     #[test]
     fn a_key_that_is_too_long_belongs_to_no_row() {
-        let db = sled::Config::new().temporary(true).flush_every_ms(None).open().unwrap();
         let dir = tempfile::tempdir().unwrap();
         let other = fjall::Database::builder(dir.path()).open().unwrap();
         let rows = other.keyspace("rows", fjall::KeyspaceCreateOptions::default).unwrap();
-        for tree in [Tree::in_memory(), Tree::Sled(db.open_tree("rows").unwrap()), Tree::Fjall(rows.into())] {
+        for tree in [Tree::in_memory(), Tree::Fjall(rows.into())] {
             ["a", "b", "c"].into_iter().for_each(|key| tree.insert(key, "value").unwrap());
             let long = [b"b".as_slice(), &[b'x'; 70_000]].concat();
             assert!(tree.get(&long).unwrap().is_none() && !tree.contains_key(&long).unwrap());

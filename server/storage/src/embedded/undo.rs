@@ -1,8 +1,8 @@
 //! Old values of rows that are changed while a snapshot is being read. For the first write of a row that the reader has not reached
 //! yet, the old value is stored here, and the reader uses it instead of the current one.
 //!
-//! Up to [`MAX_HELD`] bytes are kept in memory, the rest in a separate tree. A value is deleted when the reader has passed it. fjall
-//! instead drops whole tables of them when the snapshot has ended.
+//! Up to [`MAX_HELD`] bytes are kept in memory, the rest in a separate tree. A value in memory is deleted when the reader has passed
+//! it. Those on disk are dropped in whole tables when the snapshot has ended.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -50,9 +50,6 @@ impl CurrentRows {
 pub(crate) struct Undo {
     /// The number of the snapshot. It is the prefix of its keys in `spill`.
     id: u64,
-    /// The number of the oldest open snapshot. Values of earlier ones in `spill` are no longer needed, and are deleted
-    /// when this snapshot advances.
-    oldest: u64,
     /// The last key that was read.
     cursor: Option<Bytes>,
     done: bool,
@@ -68,11 +65,10 @@ pub(crate) struct Undo {
 type Past = Result<(Bytes, Option<Bytes>), Fault>;
 
 impl Undo {
-    /// Begins a snapshot of the current rows. `oldest` is the number of the oldest open snapshot, possibly this one.
-    pub(crate) fn begin(id: u64, oldest: u64, spill: Tree) -> Self {
+    /// Begins a snapshot of the current rows.
+    pub(crate) fn begin(id: u64, spill: Tree) -> Self {
         Undo {
             id,
-            oldest,
             cursor: None,
             done: false,
             held: BTreeMap::new(),
@@ -157,7 +153,7 @@ impl Undo {
             }
         }
         self.done = end.is_none() && !is_cut;
-        self.pass(last.or_else(|| self.cursor.clone()).unwrap_or_default())?;
+        self.pass(last.or_else(|| self.cursor.clone()).unwrap_or_default());
         Ok(bytes)
     }
 
@@ -180,8 +176,8 @@ impl Undo {
         merge(held, spilled)
     }
 
-    /// Moves the cursor to `key`, and deletes the old values up to it.
-    fn pass(&mut self, key: Bytes) -> Result<(), Fault> {
+    /// Moves the cursor to `key`, and deletes the old values in memory up to it.
+    fn pass(&mut self, key: Bytes) {
         let ahead = self.held.split_off(key.as_ref());
         let behind = std::mem::replace(&mut self.held, ahead);
         let mut freed = 0;
@@ -189,14 +185,7 @@ impl Undo {
             freed += key.len() + old.map_or(0, |old| old.len()) + ENTRY;
         }
         self.held_bytes = self.held_bytes.saturating_sub(freed);
-        if !matches!(self.spill, Tree::Fjall(_)) {
-            let left = self.spill.range(..self.oldest.to_be_bytes());
-            for passed in left.chain(self.spill.range(self.spill_key(b"")..=self.spill_key(&key))) {
-                self.spill.remove(passed?.0)?;
-            }
-        }
         self.cursor = Some(key);
-        Ok(())
     }
 
     fn spill_key(&self, key: &[u8]) -> Vec<u8> {
@@ -294,7 +283,7 @@ mod tests {
             };
             first.into_iter().for_each(|writes| apply(&mut Vec::new(), writes));
             let expected = all(&tree);
-            let undo = Undo::begin(7, 7, spill.clone());
+            let undo = Undo::begin(7, spill.clone());
             let mut open = vec![(Undo { max_held, ..undo }, Map::new(), expected)];
             for writes in meanwhile {
                 apply(&mut open, writes);
@@ -305,7 +294,7 @@ mod tests {
                 }
                 // A second snapshot begins while the first is read.
                 if open.len() < 2 {
-                    let undo = Undo::begin(8, 7, spill.clone());
+                    let undo = Undo::begin(8, spill.clone());
                     open.push((Undo { max_held, ..undo }, Map::new(), all(&tree)));
                 }
             }
@@ -319,29 +308,28 @@ mod tests {
     }
 
     #[test]
-    fn what_was_passed_costs_nothing() {
+    fn what_was_passed_costs_no_memory() {
         let (tree, spill) = (Tree::in_memory(), Tree::in_memory());
         tree.insert("a", "1").unwrap();
-        let undo = Undo::begin(7, 7, spill.clone());
+        let undo = Undo::begin(7, spill.clone());
         let mut undo = Undo { max_held: ENTRY + 2, ..undo };
         let both = Batch::from([("a".into(), None), ("b".into(), Some("2".into()))]);
         undo.save_replaced(&tree, &both).unwrap();
         assert_eq!((undo.held.len(), spill.iter().count()), (1, 1));
         undo.next(&tree).unwrap().unwrap();
-        assert_eq!((undo.held.len(), undo.held_bytes, spill.iter().count()), (0, 0, 0));
+        assert_eq!((undo.held.len(), undo.held_bytes), (0, 0));
     }
 
     #[test]
-    fn what_an_earlier_snapshot_left_is_not_read_and_goes() {
+    fn what_an_earlier_snapshot_left_is_not_read() {
         let (tree, spill) = (Tree::in_memory(), Tree::in_memory());
         tree.insert("a", "1").unwrap();
-        let left = Undo::begin(7, 7, spill.clone());
+        let left = Undo::begin(7, spill.clone());
         let batch = Batch::from([("a".into(), Some("2".into()))]);
         Undo { max_held: 0, ..left }.save_replaced(&tree, &batch).unwrap();
         tree.insert("a", "2").unwrap();
-        let mut undo = Undo::begin(8, 8, spill.clone());
+        let mut undo = Undo::begin(8, spill);
         let chunk = undo.next(&tree).unwrap().unwrap();
         assert_eq!(chunk::rows(&chunk).unwrap(), [(&b"a"[..], &b"2"[..])]);
-        assert!(spill.is_empty());
     }
 }

@@ -107,7 +107,7 @@ pub const WORDS: &[WordRule] = &[
         NET_PLACES,
         "only listeners, streams, the port for probes and links hold sockets",
     ),
-    word("sled", CODE, SLED_PLACES, "only the store knows its engine"),
+    word("sled", CODE, SLED_PLACES, "sled only keeps Raft logs, and stores that are yet to be converted"),
     word(
         "openraft",
         CODE,
@@ -162,12 +162,12 @@ const FAULT_PLACES: &[&str] = &[
     "server/net/src/tls.rs",
 ];
 const SLED_PLACES: &[&str] = &[
-    "server/storage/src/sled/",
-    "server/storage/src/embedded/",
-    "server/storage/src/test_backends.rs",
+    "server/storage/src/embedded/disk",
+    "server/storage/src/embedded/keys.rs",
     "cluster/src/raft/log_store",
     "server/base/src/config/log_filter.rs",
     "server/base/src/config/node.rs",
+    "server/base/src/config/warnings.rs",
     "cluster/src/durable/",
 ];
 

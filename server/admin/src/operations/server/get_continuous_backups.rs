@@ -53,7 +53,7 @@ pub struct BackupRepository {
     pub restorable_at: Option<Time>,
     /// The seconds since then. Null if that time is missing or in the future.
     pub age_s: Option<u64>,
-    /// Whether each minute with changes gets a point. False with PostgreSQL and sled, which get only bases.
+    /// Whether each minute with changes gets a point. False with PostgreSQL, which gets only bases.
     pub has_minute_points: bool,
     /// The number of uploaded files that are not in the repository yet.
     pub pending_files: u64,

@@ -12,7 +12,7 @@ use super::*;
 use crate::concern::decode;
 use crate::conformance::messages::{JULIET, ROMEO, id, message};
 use crate::conformance::{account, jid};
-use crate::embedded::tests::with_sled;
+use crate::embedded::tests::with_rows;
 use crate::keyspace::number_in;
 use crate::*;
 use crate::{Command, CreateAccount, DeleteAccount, EmbeddedOptions, Storage};
@@ -205,12 +205,7 @@ pub(crate) fn assert_whole(rows: &BTreeMap<Vec<u8>, Vec<u8>>) {
 #[tokio::test]
 async fn what_nobody_has_any_more_is_gone_from_the_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let options = EmbeddedOptions {
-        engine: crate::StorageEngine::Sled,
-        cache_bytes: 8 << 20,
-        readers: 1,
-        ..EmbeddedOptions::default()
-    };
+    let options = EmbeddedOptions { cache_bytes: 8 << 20, readers: 1, ..EmbeddedOptions::default() };
     let storage = Storage::open_embedded(dir.path(), options).unwrap();
     for user in [ROMEO, JULIET] {
         storage.run(CreateAccount { user: jid(user), account: account(1) }).await.unwrap();
@@ -236,7 +231,7 @@ async fn what_nobody_has_any_more_is_gone_from_the_disk() {
     storage.close().await.unwrap();
     let kinds = |dir: &std::path::Path| {
         let mut kinds = BTreeMap::new();
-        with_sled(dir, |_, tree| {
+        with_rows(dir, |tree| {
             for key in tree.iter().keys() {
                 *kinds.entry(char::from(key.unwrap()[0])).or_insert(0) += 1;
             }

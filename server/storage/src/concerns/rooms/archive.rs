@@ -190,11 +190,7 @@ impl ReadRoomArchive {
         let key = |number| numbered_key(&MESSAGES, &self.room, number);
         let messages = rows.tree().range(key(numbers.start)..key(numbers.end)).map(|row| {
             let (key, value) = row?;
-            if rows.tree().may_be_mixed(Some(&value)) {
-                rows.read(&key)
-            } else {
-                decode(&key, &value).map(Some)
-            }
+            decode(&key, &value).map(Some)
         });
         self.fill_page(rows, messages)
     }

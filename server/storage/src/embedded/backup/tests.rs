@@ -11,7 +11,7 @@ use super::super::super::conformance::messages::{JULIET, drain_inbox, id, messag
 use super::super::super::conformance::{account, change, jid, named, run};
 use super::super::super::{EmbeddedOptions, PrivacyLimits, RosterUpdates, Storage};
 use super::super::EmbeddedReplica;
-use super::super::tests::with_sled;
+use super::super::tests::with_rows;
 use super::*;
 use crate::StorageError;
 use crate::embedded::Embedded;
@@ -23,15 +23,8 @@ use crate::{
 };
 
 fn open(dir: &std::path::Path) -> Storage {
-    Storage::open_embedded(
-        dir,
-        EmbeddedOptions {
-            engine: crate::StorageEngine::Sled,
-            cache_bytes: 8 << 20,
-            ..EmbeddedOptions::default()
-        },
-    )
-    .unwrap()
+    Storage::open_embedded(dir, EmbeddedOptions { cache_bytes: 8 << 20, ..EmbeddedOptions::default() })
+        .unwrap()
 }
 
 fn drain(bind: u64, live: &[u64]) -> InboxRead {
@@ -88,15 +81,13 @@ async fn put_back(storage: &Storage, id: u64, parts: Vec<Bytes>) {
 }
 
 fn rows(dir: &std::path::Path) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut found = Vec::new();
-    with_sled(dir, |_, tree| {
+    with_rows(dir, |tree| {
         let rows = tree.iter().map(|row| row.map(|(key, value)| (key.to_vec(), value.to_vec())).unwrap());
         // Records of streams, rows about the store itself, and versions of rosters differ between servers.
         let is_of_the_server = |key: &[u8]| matches!(key[0], b't' | b'm');
         let is_version = |key: &[u8]| key[0] == b'h' || key[0] == b'r' && user(key).is_some();
-        found = rows.filter(|(key, _)| !is_of_the_server(key) && !is_version(key)).collect();
-    });
-    found
+        rows.filter(|(key, _)| !is_of_the_server(key) && !is_version(key)).collect()
+    })
 }
 
 #[tokio::test]
@@ -134,8 +125,7 @@ async fn rows_that_found_a_cluster_lose_their_sessions_and_nothing_else() {
     assert_ne!(rows(one.path()), rows(other.path()));
     // Twice, as after a crash.
     for _ in 0..2 {
-        let options = EmbeddedOptions { engine: crate::StorageEngine::Sled, ..EmbeddedOptions::default() };
-        let store = Arc::new(Embedded::open(one.path(), options).unwrap());
+        let store = Arc::new(Embedded::open(one.path(), EmbeddedOptions::default()).unwrap());
         EmbeddedReplica::new(Arc::clone(&store)).clear_sessions().await.unwrap();
         store.close().await.unwrap();
         assert_eq!(rows(one.path()), rows(other.path()));

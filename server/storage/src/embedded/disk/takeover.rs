@@ -1,47 +1,60 @@
-//! Converts a sled store at the first start with `storage.engine = "fjall"`. Either all rows are copied, or nothing has
-//! changed.
+//! Converts a sled store of an earlier release to fjall. After a crash at any point, the next start continues.
 //!
-//! The copy has a temporary name until it is complete and on disk. The old store is then renamed, so that no release
-//! opens it by mistake: it lacks all later changes.
+//! | folders after a crash           | the next start         |
+//! |---------------------------------|------------------------|
+//! | `store`, `store-fjall.new`      | copies all rows again  |
+//! | `store`, `store-fjall`          | renames the sled store |
+//! | `store-sled.old`, `store-fjall` | has nothing to do      |
+//!
+//! The copy has its temporary name until it is complete and on disk. The sled store is renamed before the first change, so that no
+//! release opens it by mistake.
+//!
+//! Rows are copied as they are. That includes the marks of an interrupted deletion, restore or snapshot installation, which
+//! `recovery.rs` then finds in the copy.
 
 use std::fs::{self, File};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::super::super::StorageError;
-use super::super::batch::Batch;
-use super::super::keys::{COPY, OLD};
-use super::super::{EmbeddedOptions, parts};
-use super::{Database, Disk, OpenDatabase, folder, guarded, io, wrong_format};
-use crate::StorageEngine;
-use crate::format::Ladder;
+use althing_cluster::durable;
 
-/// Number of rows in one batch of the copy.
-const ROWS_PER_BATCH: usize = 2_000;
+use super::sled_store::{Row, SledStore};
+use super::{guarded, io, open_database, write_format};
+use crate::StorageError;
+use crate::embedded::batch::Batch;
+use crate::embedded::fault::Fault;
+use crate::embedded::keys::{COPY, DIRECTORY, OLD, SLED_DIRECTORY};
+use crate::format::{Ladder, Step};
+
+/// A batch of the copy is written when it has this many bytes.
+const BATCH_BYTES: usize = 1 << 20;
 
 /// Time between two log messages about the progress.
-const PROGRESS: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Copies the rows of a sled store, if there is one and fjall is configured.
-pub(crate) fn prepare(
+/// Converts the sled store below `dir`, if there is one. `was_used` says whether the lock file records the use of a store.
+pub(super) fn convert(
     dir: &Path,
-    lock: &File,
-    options: EmbeddedOptions,
+    was_used: bool,
+    cache_bytes: u64,
     ladder: Ladder,
 ) -> Result<(), StorageError> {
-    let (old, new) = (folder(dir, StorageEngine::Sled), folder(dir, StorageEngine::Fjall));
-    if options.engine == StorageEngine::Sled {
-        return if new.exists() { Err(StorageError::OtherEngine { path: new }) } else { Ok(()) };
-    }
-    let was_used = lock.metadata().map_err(|error| io(dir, "read", &error))?.len() > 0;
-    if !was_used || !old.exists() {
+    let old = dir.join(SLED_DIRECTORY);
+    if !old.exists() {
         return Ok(());
     }
-    if !new.exists() {
-        copy(dir, &old, options, ladder).inspect_err(|_| drop(fs::remove_dir_all(dir.join(COPY))))?;
-        rename(dir, &dir.join(COPY), &new)?;
+
+    if !dir.join(DIRECTORY).exists() {
+        let store = SledStore::open(&old, was_used, cache_bytes, ladder)?;
+        if let Err(error) = copy(dir, store.rows(), store.step, cache_bytes) {
+            // The copy may have filled the disk. If it cannot be removed, the next start tries again.
+            let _left = durable::remove_folder(&dir.join(COPY));
+            return Err(error);
+        }
+        rename(dir, COPY, DIRECTORY)?;
     }
-    rename(dir, &old, &dir.join(OLD))?;
+
+    rename(dir, SLED_DIRECTORY, OLD)?;
     tracing::info!(
         directory = %dir.join(OLD).display(),
         "the store now uses fjall; the old store is kept as a backup until you remove it"
@@ -49,46 +62,52 @@ pub(crate) fn prepare(
     Ok(())
 }
 
-fn copy(dir: &Path, old: &Path, options: EmbeddedOptions, ladder: Ladder) -> Result<(), StorageError> {
-    let copy = dir.join(COPY);
-    if copy.exists() {
-        fs::remove_dir_all(&copy).map_err(|error| io(&copy, "remove", &error))?;
-    }
-    let sled = EmbeddedOptions { engine: StorageEngine::Sled, ..options };
-    let OpenDatabase { database: from, rows, .. } = Database::open(old, sled)?;
-    let format = match guarded(old, "read", || from.format())?.unwrap_or_default() {
-        parts::FORMAT_VERSION => ladder.first().embedded,
-        found => ladder.find(found).ok_or_else(|| wrong_format(old, found, ladder))?.embedded,
-    };
-    super::durable::create_private(&copy).map_err(|error| io(&copy, "create", &error))?;
-    let OpenDatabase { database: to, rows: copied, .. } = Database::open(&copy, options)?;
-    // The folder of the copy serves as its lock file. No other process uses it, because it has just been
-    // created.
-    let lock = File::open(&copy).map_err(|error| io(&copy, "open", &error))?;
-    let to = Disk::new(to, lock, ladder);
-    guarded(old, "copy", || {
-        let (mut batch, mut count, mut shown) = (Batch::new(), 0_u64, Instant::now());
-        for row in rows.iter() {
+/// Writes `rows` to a new database in the folder [`COPY`]. It is on disk and closed when this returns.
+fn copy(
+    dir: &Path,
+    rows: impl Iterator<Item = Result<Row, Fault>>,
+    step: Step,
+    cache_bytes: u64,
+) -> Result<(), StorageError> {
+    let path = dir.join(COPY);
+    durable::remove_folder(&path).map_err(|error| io(&path, "remove", &error))?;
+    let lsm = open_database(&path, cache_bytes)?;
+
+    guarded(&dir.join(SLED_DIRECTORY), "copy", || {
+        let mut batch = Batch::new();
+        let mut batch_bytes = 0;
+        let mut count = 0_u64;
+        let mut reported = Instant::now();
+        for row in rows {
             let (key, value) = row?;
-            batch.insert(key[..].into(), Some(value[..].into()));
             count += 1;
-            if batch.len() == ROWS_PER_BATCH {
-                to.apply(&copied, &std::mem::take(&mut batch), || ())?;
+            batch_bytes += key.len() + value.len();
+            batch.insert(key.into(), Some(value.into()));
+            if batch_bytes >= BATCH_BYTES {
+                lsm.apply(&std::mem::take(&mut batch), || ())?;
+                batch_bytes = 0;
             }
-            if shown.elapsed() >= PROGRESS {
+
+            if reported.elapsed() >= PROGRESS_INTERVAL {
                 tracing::info!(rows = count, "migrating the store from sled");
-                shown = Instant::now();
+                reported = Instant::now();
             }
         }
-        to.apply(&copied, &batch, || ())?;
-        to.database.set_format(format)?;
+
+        lsm.apply(&batch, || ())?;
+        write_format(&lsm, step.embedded)?;
         tracing::info!(rows = count, "store migrated from sled");
         Ok(())
     })
 }
 
-fn rename(dir: &Path, from: &Path, to: &Path) -> Result<(), StorageError> {
-    fs::rename(from, to)
+/// Durably renames a folder of `dir`.
+fn rename(dir: &Path, from: &str, to: &str) -> Result<(), StorageError> {
+    let to = dir.join(to);
+    fs::rename(dir.join(from), &to)
         .and_then(|()| File::open(dir)?.sync_all())
-        .map_err(|error| io(from, "rename", &error))
+        .map_err(|error| io(&to, "create", &error))
 }
+
+#[cfg(test)]
+mod tests;

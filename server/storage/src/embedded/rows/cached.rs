@@ -38,12 +38,7 @@ impl Rows {
 
     /// Reads a row from the tree, and caches it if the cache still has this version.
     fn load(&self, key: &[u8], version: Option<u64>) -> Result<Option<Value>, Fault> {
-        let mut value = self.tree.value(key)?;
-        if self.tree.may_be_mixed(value.as_deref()) {
-            // The caller may be reading several rows between two batches.
-            let _reading = self.inside_batch.read();
-            value = self.tree.value(key)?;
-        }
+        let value = self.tree.value(key)?;
         if let Some(mut recent) = self.try_recent_at(version) {
             recent.add(key, value.as_deref());
         }

@@ -98,7 +98,7 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
-    /// Roles are never stored with a session, so an older node accepts only those of `xmpp.admins`.
+    /// Roles are never stored with a session, so a change of the configuration applies to existing sessions.
     fn roles(&self, node: &NodeContext) -> Option<Roles> {
         match (&self.login.user, &self.groups) {
             (None, _) => Some(Roles::of_link(self.login.is_read_only)),

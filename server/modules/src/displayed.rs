@@ -115,11 +115,7 @@ fn follow_marker(message: &Stanza, view: &View<'_>) -> Verdict {
     };
     let is_of_user = user.node().is_some() && node.serves(user.domain().as_str());
     let is_redundant = view.session.is_some_and(|session| is_marker_enough(&node, session, message, &with));
-    if !is_conversation
-        || !is_of_user
-        || is_redundant
-        || !node.storage.engine.supports(ProtocolFeature::ReadPositions)
-    {
+    if !is_conversation || !is_of_user || is_redundant {
         return Verdict::Pass;
     }
     let (id, is_of_application) = (id.to_owned(), view.session.is_none());

@@ -1,10 +1,6 @@
 //! The modules. Each one is a file or folder, implements one specification and has one line in the registry below.
 //! `CONTRIBUTING.md`, "Add a XEP", explains how to add a module.
 
-use althing_cluster::feature::Feature as ProtocolFeature;
-use althing_engine::core::context::NodeContext;
-use althing_proto::stanza::{StanzaCondition, StanzaError};
-
 pub use althing_engine::core::module::{Discovered, Feature, Module, Spec, Stage, is_info};
 pub use archive::metadata_at_bind as archive_metadata;
 pub use archive::preferences::read as read_archive_preferences;
@@ -101,18 +97,6 @@ pub const ADMIN_POSITION: usize = Position::commands as usize + 1;
 /// Returns the beginning of a text: at most `most` bytes, and only whole characters.
 fn truncate_to_bytes(text: &str, most: usize) -> &str {
     &text[..text.floor_char_boundary(most)]
-}
-
-/// Whether rooms and the upload service may answer in the legacy namespaces of XEP-0313 and XEP-0363.
-///
-/// Plug-ins are asked on the sender's node. A node of an earlier release does not know these namespaces, so it would pass a request
-/// on without asking them.
-fn check_legacy_namespaces(node: &NodeContext) -> Result<(), StanzaError> {
-    if node.links.supports(ProtocolFeature::LegacyNamespaces) {
-        return Ok(());
-    }
-    let text = "this namespace is available when all nodes run the same release";
-    Err(StanzaError::new(StanzaCondition::ServiceUnavailable, text))
 }
 
 #[cfg(test)]

@@ -281,7 +281,7 @@ impl Connection {
         first: Vec<u8>,
     ) -> Opened {
         let seed = node.random::<32>().ok_or_else(|| io::Error::other("no randomness"))?;
-        let machine = StreamMachine::new(node.login_config(), transport, seed, start.opened)
+        let machine = StreamMachine::new(node.stream_config(), transport, seed, start.opened)
             .with_registration_offers(node.config().registration_offers());
         let pressure = Arc::new(Pressure::new(node.bounds.mailbox_bytes.clone()));
         let outbox = Rc::new(Outbox::new(

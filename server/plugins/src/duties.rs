@@ -19,7 +19,6 @@ use tokio::time::{Instant, sleep};
 
 use althing_base::runtime::rate_limit::{Bucket, Rate};
 use althing_cluster::backoff::Backoff;
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::jid::{self, BareJid};
@@ -483,9 +482,6 @@ impl Consumer<'_> {
 pub async fn purge_values(node: Arc<NodeContext>) {
     let mut seen = Vec::new();
     let round = async || {
-        if !node.storage.engine.supports(Feature::Plugins) {
-            return Ok(Next::Interval);
-        }
         let removed = node.storage.ask(ListRemovedPlugins).await?;
         for plugin in
             std::mem::replace(&mut seen, removed.clone()).into_iter().filter(|id| removed.contains(id))

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::module::Module;
 use althing_engine::core::pipeline::{View, Wanted};
@@ -20,8 +19,6 @@ use crate::requests::MODULE;
 use crate::runtime::{Program, Runtime};
 
 const MAX_SOURCE_BYTES: usize = 1 << 20;
-/// The same without [`Feature::LargePlugins`].
-const OLD_MAX_SOURCE_BYTES: usize = 256 << 10;
 /// Most of an operation's 30 s, so that the CPU limit decides about a plug-in even on a busy node.
 const TIMEOUT: Duration = Duration::from_secs(25);
 
@@ -49,12 +46,6 @@ pub async fn inspect(node: &Arc<NodeContext>, candidate: Candidate<'_>) -> Resul
         return Err(format!(
             "a plug-in can have at most {} KiB of source: minify it",
             MAX_SOURCE_BYTES >> 10
-        ));
-    }
-    if source.len() > OLD_MAX_SOURCE_BYTES && !node.storage.engine.supports(Feature::LargePlugins) {
-        return Err(format!(
-            "a plug-in can have at most {} KiB of source until all nodes are upgraded",
-            OLD_MAX_SOURCE_BYTES >> 10
         ));
     }
     let (catalog, diagnostics) = ((node.state::<Api>().catalog)(), Arc::new(Diagnostics::new(name)));
@@ -109,15 +100,6 @@ pub async fn inspect(node: &Arc<NodeContext>, candidate: Candidate<'_>) -> Resul
         }
     }
     Ok(Arc::unwrap_or_clone(description))
-}
-
-impl Description {
-    /// Whether its manifest or one of its routes names `scope`. A node that does not know the scope cannot load such a plug-in.
-    pub fn names_scope(&self, scope: &str) -> bool {
-        let needs_it =
-            |handler: &Handler| matches!(handler, Handler::Route { scope: Some(own), .. } if own == scope);
-        self.scopes().iter().any(|own| own == scope) || self.handlers.iter().any(needs_it)
-    }
 }
 
 /// PURE: finds the calls `plugin.api.name(` that would fail. Other spellings are checked when they run.

@@ -13,8 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use althing_cluster::feature::Feature;
-use althing_cluster::task::{DescribePlugins, ReloadPlugins};
+use althing_cluster::task::DescribePlugins;
 use althing_engine::assembly::stream_config;
 use althing_engine::core::cached_tables::CachedTable;
 use althing_engine::core::context::NodeContext;
@@ -39,13 +38,11 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The installed plug-ins. While they are unknown, stanzas and logins wait, so that nothing slips past a hook.
 pub static TABLE: CachedTable = CachedTable {
     unready_reason: Some("the plug-ins have not been loaded yet"),
-    older_task: Some(|| ReloadPlugins {}.into()),
     on_unknown: |node| {
         engine_hooks::replace(node, Some(Arc::new(Unknown)));
         althing_engine::routing::bots::expect_replacement(node);
     },
-    on_unsupported: |node| put_in_force(node, PluginSet::default()),
-    ..CachedTable::new("plugins", Feature::Plugins, Duration::from_secs(5), |node| Box::pin(load(node)))
+    ..CachedTable::new("plugins", Duration::from_secs(5), |node| Box::pin(load(node)))
 };
 
 /// The plug-ins of a node.

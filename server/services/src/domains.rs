@@ -9,14 +9,12 @@ use std::time::Duration;
 
 use anyhow::bail;
 use parking_lot::{Mutex, MutexGuard};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 use althing_base::config::{Config, OwnSettings, RefusedDomain};
 use althing_base::tls::ServedCertificate;
 use althing_cluster::boxed;
-use althing_cluster::feature::Feature;
 use althing_cluster::incidents::Incident;
-use althing_cluster::task::ReloadDomains;
 use althing_engine::assembly::stream_config;
 use althing_engine::core::cached_tables::CachedTable;
 use althing_engine::core::context::NodeContext;
@@ -31,8 +29,7 @@ use althing_storage::{
 /// The added domains, the settings of all domains, and the blocked remote domains.
 pub static TABLE: CachedTable = CachedTable {
     unready_reason: Some("the added domains have not been loaded yet"),
-    older_task: Some(|| ReloadDomains {}.into()),
-    ..CachedTable::new("domains", Feature::AddedDomains, Duration::from_secs(5), |node| Box::pin(load(node)))
+    ..CachedTable::new("domains", Duration::from_secs(5), |node| Box::pin(load(node)))
 };
 
 /// The stored domains, as this node knows them.
@@ -67,11 +64,6 @@ pub async fn are_known_soon(node: &NodeContext) -> bool {
     TABLE.is_known_soon(node).await
 }
 
-/// Whether all nodes know added domains.
-pub fn is_supported(node: &NodeContext) -> bool {
-    node.storage.engine.supports(TABLE.feature)
-}
-
 /// The stored domains, and the names of the isolated ones.
 ///
 /// # Errors
@@ -79,8 +71,8 @@ pub fn is_supported(node: &NodeContext) -> bool {
 pub async fn read(storage: &Storage) -> Result<(Vec<StoredDomain>, Vec<String>), StorageError> {
     // In this order, a domain that is being added is never seen without its isolation.
     let stored = storage.ask(ListStoredDomains).await?;
-    let may_be_isolated = !stored.is_empty() && storage.engine.supports(Feature::IsolatedDomains);
-    Ok((stored, if may_be_isolated { storage.ask(ListIsolatedDomains).await? } else { Vec::new() }))
+    let isolated = if stored.is_empty() { Vec::new() } else { storage.ask(ListIsolatedDomains).await? };
+    Ok((stored, isolated))
 }
 
 /// The values that domains have instead of the server's settings, by domain.
@@ -88,9 +80,6 @@ pub async fn read(storage: &Storage) -> Result<(Vec<StoredDomain>, Vec<String>),
 /// # Errors
 /// The store does not respond.
 pub async fn read_settings(storage: &Storage) -> Result<BTreeMap<String, OwnSettings>, StorageError> {
-    if !storage.engine.supports(Feature::DomainSettings) {
-        return Ok(BTreeMap::new());
-    }
     Ok(storage.ask(ListDomainSettings).await?.into_iter().collect())
 }
 
@@ -117,9 +106,6 @@ async fn load(node: &Arc<NodeContext>) -> Result<(), StorageError> {
 
 /// Reads the blocked remote domains, and adds them to `federation.block`.
 async fn reload_blocks(node: &NodeContext) -> Result<(), StorageError> {
-    if !node.storage.engine.supports(Feature::SpamControl) {
-        return Ok(());
-    }
     let blocks = node.storage.ask(ListServerBlocks).await?;
     let _replacing = lock(node);
     if node.config().stored_blocks() != blocks {
@@ -233,11 +219,6 @@ async fn end_sessions(node: &NodeContext) {
         let error = StreamError::new(StreamCondition::HostGone, "this server no longer serves the domain");
         boxed::spawn(async move { session.end(EndReason::Error(error)).await });
     }
-}
-
-/// Reads the domains if the cluster can have any. Returns whether they were read.
-pub async fn try_reload(node: &Arc<NodeContext>) -> bool {
-    TABLE.reload(node).await.inspect_err(|error| debug!(%error, "cannot read the domains")) == Ok(true)
 }
 
 /// Reads the domains at intervals, until the task is dropped.

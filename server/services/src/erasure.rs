@@ -172,9 +172,6 @@ async fn run(
     mut position: Position,
     is_preview: bool,
 ) -> Result<(Removed, Option<Position>), RoomError> {
-    if !node.storage.engine.supports(Feature::Erasure) {
-        return Err(RoomError::OlderNode);
-    }
     let config = Arc::clone(&node.config());
     // A removed domain keeps its rooms.
     let stored = node.storage.ask(ListStoredDomains).await?;
@@ -224,9 +221,7 @@ impl Erasure<'_> {
             Position::Account if self.is_preview => Position::Rooms { after: None, begun: None },
             Position::DestroyedRooms(_) if self.is_preview => Position::Items(Bytes::new()),
             Position::Sessions => {
-                if node.storage.engine.supports(Feature::ErasureRecords) {
-                    node.storage.run(RecordErasure { user: user.clone(), now: node.now() }).await?;
-                }
+                node.storage.run(RecordErasure { user: user.clone(), now: node.now() }).await?;
                 disable_account(node, user).await?;
                 life_cycle::apply(node, user, LifeCycle::Erased).await?;
                 Position::Archives(Bytes::new())

@@ -14,9 +14,8 @@ use tracing::{debug, info};
 
 use althing_base::config::Backend;
 use althing_base::metrics::Direction;
-use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
-use althing_cluster::task::{ReadHistory, ReadUsage};
+use althing_cluster::task::ReadUsage;
 use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
 use althing_proto::stanza::{Kind, MessageType};
@@ -186,21 +185,11 @@ async fn usage_of(node: &NodeContext, member: NodeId) -> Option<Usage> {
     if member == node.node_id {
         return Some(usage(node));
     }
-    if !node.links.peer_supports(member, Feature::UsageReports) {
-        let samples = samples_of(node, member).await?;
-        let mut usage = Usage { name: node.links.name(member), ..Usage::default() };
-        for sample in samples {
-            usage.record(sample);
-        }
-        return Some(usage);
-    }
-    match node.links.request(member, ReadUsage {}, ANSWER_TIMEOUT).await {
-        Ok(bytes) => wire::decode(&bytes).ok(),
-        Err(_) => None,
-    }
+    let reply = node.links.request(member, ReadUsage {}, ANSWER_TIMEOUT).await.ok()?;
+    wire::decode(&reply).ok()
 }
 
-/// This node's samples of the last half hour, as nodes of 0.4.0 request them.
+/// This node's samples of the last half hour. A node of 0.9.0 requests them while it does not know this node's protocol version.
 pub fn of_node(node: &NodeContext) -> Vec<Sample> {
     let sample = |&Period { start_s, sessions, messages, measured, delay_s, .. }: &Period| Sample {
         time_s: start_s + INTERVAL_S,
@@ -210,13 +199,6 @@ pub fn of_node(node: &NodeContext) -> Vec<Sample> {
         delay_s,
     };
     state(node).recent.iter().map(sample).collect()
-}
-
-async fn samples_of(node: &NodeContext, member: NodeId) -> Option<Vec<Sample>> {
-    match node.links.request(member, ReadHistory {}, ANSWER_TIMEOUT).await {
-        Ok(bytes) => wire::decode(&bytes).ok(),
-        Err(_) => None,
-    }
 }
 
 /// Records the history, and the last hour of the objectives. Runs until it is dropped.

@@ -38,9 +38,6 @@ async fn separate_new_domains(node: &Arc<NodeContext>, done: &mut BTreeSet<Strin
     if due.is_empty() {
         return Ok(Next::Interval);
     }
-    if !node.storage.engine.supports(Feature::IsolatedDomains) {
-        return Ok(Next::NotReady);
-    }
     leave_mixed_groups(node).await?;
     for service in config.xmpp.domains.iter().filter_map(|domain| config.pubsub_service(domain)) {
         end_separated_subscriptions(node, &BareJid::new(&service)?).await?;

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use althing_cluster::feature::Feature;
 use althing_engine::core::cached_tables::CachedTable;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::DomainPart;
@@ -15,20 +14,16 @@ use althing_storage::{GetMissingKeys, StorageError};
 pub const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The missing keys of each domain.
-pub static TABLE: CachedTable =
-    CachedTable::new("scram_keys", Feature::Imports, INTERVAL, |node| Box::pin(load(node)));
+pub static TABLE: CachedTable = CachedTable::new("scram_keys", INTERVAL, |node| Box::pin(load(node)));
 
 /// Runs until it is dropped.
 pub async fn run(node: Arc<NodeContext>) {
     TABLE.follow(node).await;
 }
 
-/// Asks the store and changes the offer. Returns `false` if the cluster cannot have imported accounts, since it has older nodes.
-pub async fn refresh(node: &NodeContext) -> Result<bool, StorageError> {
-    if !node.storage.engine.supports(TABLE.feature) {
-        return Ok(false);
-    }
-    TABLE.load_with(node, load(node)).await.map(|()| true)
+/// Asks the store and changes the offer.
+pub async fn refresh(node: &NodeContext) -> Result<(), StorageError> {
+    TABLE.load_with(node, load(node)).await
 }
 
 async fn load(node: &NodeContext) -> Result<(), StorageError> {

@@ -61,7 +61,7 @@ pub struct Objectives {
 pub struct Report {
     /// The sums of the nodes that responded.
     pub objectives: Objectives,
-    /// The names of the running nodes that did not respond, or that run an older release.
+    /// The names of the running nodes that did not respond.
     pub silent_nodes: Vec<String>,
 }
 

@@ -13,21 +13,20 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
 use althing_base::metrics::Dropped;
-use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::ExpireMessages;
 use althing_cluster::wire;
 use althing_engine::auth::policy::{Ability, allows};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
-use althing_engine::core::shares::{Listing, hand_out, workers};
+use althing_engine::core::shares::{divide, hand_out, is_lister, workers};
 use althing_engine::routing::rooms::host_of;
 use althing_modules::invitations;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    Due, FindDue, FindDueAmong, FindOldSends, ForgetSends, ListMailboxes, ReadReports, RemoveReport,
-    Reporter, StorageError, SweepPace, SweepRules, Swept,
+    FindDueAmong, FindOldSends, ForgetSends, ListMailboxes, ReadReports, RemoveReport, Reporter,
+    StorageError, SweepPace, SweepRules, Swept,
 };
 
 /// Time from the beginning of one round to the next, at least and at most.
@@ -114,7 +113,7 @@ async fn round_if_due(
     if !is_sweeper(node) {
         return Ok(Next::NotReady);
     }
-    if listing(node).is_none() {
+    if !is_lister(node) {
         return Ok(Next::Interval);
     }
     let (began, accounts) = (Instant::now(), last.as_ref().map_or(0, |last| last.accounts));
@@ -137,7 +136,7 @@ async fn round_if_due(
     Ok(Next::After(MIN_ROUND_INTERVAL.saturating_sub(began.elapsed())))
 }
 
-/// Runs one round of message expiry for the shares that this node lists. `accounts` carries the number of accounts to the next round.
+/// Runs one round of message expiry, if this node lists the accounts. `accounts` carries the number of accounts to the next round.
 ///
 /// # Errors
 /// The error of the store.
@@ -160,40 +159,13 @@ fn schedule(listed: u32, expected: u32, per_account: Duration) -> Duration {
     interval(all, per_account).mul_f64(PACED_PART * f64::from(listed) / f64::from(all))
 }
 
-fn has_shares(node: &NodeContext) -> bool {
-    node.storage.engine.supports(Feature::RetentionShares)
-}
-
 fn is_sweeper(node: &NodeContext) -> bool {
-    let scope = if has_shares(node) { Scope::Share } else { Scope::OneNode };
-    scope.includes(node)
-}
-
-fn listing(node: &NodeContext) -> Option<Listing> {
-    let listing = if has_shares(node) { Listing::of(node) } else { Some(Listing::Own) };
-    listing.filter(|_| is_sweeper(node))
+    Scope::Share.includes(node)
 }
 
 /// The number of nodes that expire messages.
 fn sweepers(node: &NodeContext) -> u32 {
-    if has_shares(node) { workers(node).len() as u32 } else { 1 }
-}
-
-/// The accounts of the next page that may have expired messages, and the size of that page.
-async fn list_page(
-    node: &NodeContext,
-    domain: String,
-    after: Option<BareJid>,
-    rules: SweepRules,
-) -> Result<(Due, u32), StorageError> {
-    if !has_shares(node) {
-        let due = node.storage.ask(FindDue { domain, after, rules, look: ACCOUNTS_PER_PAGE }).await?;
-        return Ok((due, ACCOUNTS_PER_PAGE));
-    }
-    let page =
-        node.storage.ask(ListMailboxes { domain, after, limit: ACCOUNTS_PER_PAGE * sweepers(node) }).await?;
-    let (next, listed) = (page.rows.last().filter(|_| page.more).cloned(), page.rows.len() as u32);
-    Ok((Due { users: page.rows, next }, listed))
+    workers(node).len() as u32
 }
 
 /// One node's accounts of a page. Nodes of different releases exchange it: fields never change.
@@ -209,10 +181,10 @@ pub struct ExpiryShare {
 
 /// Executes [`ExpireMessages`].
 pub async fn expire_share(node: &NodeContext, share: &ExpiryShare) -> Result<Swept, StorageError> {
-    let (began, rules, mut users) = (Instant::now(), share.rules, share.users.clone());
-    if has_shares(node) {
-        users = node.storage.ask(FindDueAmong { users, rules }).await?;
-    }
+    let began = Instant::now();
+    let rules = share.rules;
+    let users = node.storage.ask(FindDueAmong { users: share.users.clone(), rules }).await?;
+
     let pace = SweepPace {
         period: share.period,
         deadline: began.checked_add(share.time_left),
@@ -282,7 +254,7 @@ async fn delete_old_reports(node: &NodeContext, now: Timestamp) -> anyhow::Resul
 async fn forget_sends(node: &NodeContext, now: Timestamp) -> anyhow::Result<Next> {
     let before = Timestamp::from_millis(now.as_millis().saturating_sub(SEND_RETENTION.as_secs() * 1_000));
     let mut query = FindOldSends { before, after: None };
-    while node.storage.engine.supports(Feature::SendRecords) {
+    loop {
         let old = node.storage.ask(query.clone()).await?;
         for sends in old.chunks(SENDS_PER_CHANGE) {
             node.storage.run(ForgetSends { sends: sends.to_vec() }).await?;
@@ -306,19 +278,23 @@ async fn round(
     for domain in domains {
         let mut after = None;
         loop {
-            let Some(listing) = listing(node) else { return Ok(all) };
+            if !is_lister(node) || !is_sweeper(node) {
+                return Ok(all);
+            }
             // A slow round gives way to one that applies new limits to all accounts.
             if per_account == INTERVAL_PER_ACCOUNT && rules_of_domains(node, now) != initial_rules {
                 return Ok(all);
             }
+
             let rules = node.config().sweep_rules(&domain, now);
-            let (due, listed) = list_page(node, domain.clone(), after, rules).await?;
-            all.accounts += listed;
+            let limit = ACCOUNTS_PER_PAGE * sweepers(node);
+            let page = node.storage.ask(ListMailboxes { domain: domain.clone(), after, limit }).await?;
+            after = if page.more { page.rows.last().cloned() } else { None };
+            all.accounts += page.rows.len() as u32;
+
             let period = schedule(all.accounts, expected, per_account).saturating_sub(began.elapsed());
             let time_left = deadline.saturating_duration_since(Instant::now());
-            let is_shared = has_shares(node);
-            let host = |user: &BareJid| if is_shared { host_of(node, user) } else { node.node_id };
-            let shares = listing.divide(node, due.users, host).into_iter();
+            let shares = divide(node, page.rows, |user| host_of(node, user)).into_iter();
             let sweeps = shares
                 .map(|(host, users)| expire_on(node, host, ExpiryShare { users, rules, period, time_left }));
             for swept in join_all(sweeps).await {
@@ -326,7 +302,7 @@ async fn round(
                 all.inbox += swept.inbox;
                 all.archive += swept.archive;
             }
-            after = due.next;
+
             if after.is_none() {
                 break;
             }

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use althing_cluster::boxed;
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_modules::rooms::operator::RoomError;
 use althing_modules::rooms::purge::{self, Purge};
@@ -159,9 +158,6 @@ async fn run(
     mut position: Position,
     mode: Mode<'_>,
 ) -> Result<(Removed, Option<Position>), RoomError> {
-    if !node.storage.engine.supports(Feature::Erasure) {
-        return Err(RoomError::OlderNode);
-    }
     let deadline = Instant::now() + WORK_TIME;
     let mut work = Work { node, sender, mode, deadline, removed: Removed::default() };
     loop {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use althing_base::config::Config;
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_modules::rooms::operator::list_service;
@@ -27,8 +26,8 @@ const SAMPLED_ROOMS: usize = 20;
 pub async fn run(node: Arc<NodeContext>) {
     let mut searched: Option<(Arc<Config>, Instant)> = None;
     let round = async || {
-        let (config, engine) = (Arc::clone(&node.config()), &node.storage.engine);
-        if !node.lease.holds() || !engine.supports(Feature::DataDomains) || engine.is_restoring() {
+        let config = Arc::clone(&node.config());
+        if !node.lease.holds() || node.storage.engine.is_restoring() {
             searched = None;
             return Ok(Next::NotReady);
         }

@@ -75,11 +75,7 @@ fn text(report: &HealthReport) -> String {
         let _ = writeln!(out, "\n{:10}{name}: {summary}\n          {fix}", severity.name());
     }
     if !report.silent_nodes.is_empty() {
-        let _ = writeln!(
-            out,
-            "\nNot responding, or running an older release: {}",
-            report.silent_nodes.join(", ")
-        );
+        let _ = writeln!(out, "\nNot responding: {}", report.silent_nodes.join(", "));
     }
     out
 }

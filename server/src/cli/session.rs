@@ -75,9 +75,7 @@ fn list(args: ListArgs) -> anyhow::Result<()> {
     all_silent.sort_unstable();
     all_silent.dedup();
     for member in all_silent {
-        note(format_args!(
-            "{member} has not reported its sessions: it is not responding, or runs an older release"
-        ));
+        note(format_args!("{member} has not reported its sessions: it is not responding"));
     }
     Ok(())
 }

@@ -147,7 +147,7 @@ struct AccountUsage<'a> {
     state: AccountState<'a>,
 }
 
-/// An account, without details while a node of an older release runs.
+/// An account, without details if they cannot be read.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum ShownAccount<'a> {
@@ -246,8 +246,7 @@ fn list(access: &mut Connection, args: &UserListArgs) -> anyhow::Result<()> {
         limit: Limit(Limit::MAX),
         ..ListUsers::default()
     };
-    // Without details while a node of an older release runs, unless they are requested.
-    if args.long || !is_json && std::io::stdout().is_terminal() && access.details(&[]).is_ok() {
+    if args.long || !is_json && std::io::stdout().is_terminal() {
         let found = access.list(&search)?;
         return print_details(access, &found, is_json);
     }

@@ -32,8 +32,8 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name, own, writer};
 use althing_services::backup::partial::PartialFile;
 use althing_storage::{
-    AccountStatus, AddedNodeOptions, ArchiveQuery, Bindings, GetAccountIds, GetAccountStatus,
-    GetAddedNodeOptions, GetArchivePreferences, GetEntryLink, GetInboxMessage, GetNodeOptions, ItemChoice,
+    AccountStatus, ArchiveQuery, Bindings, GetAccountIds, GetAccountStatus, GetAddedNodeOptions,
+    GetArchivePreferences, GetBindings, GetEntryLink, GetInboxMessage, GetNodeOptions, ItemChoice,
     ListAccounts, ListInbox, ListPluginValues, ListPrivate, ListPubsubNodes, ListSubscriptions, LoadDocument,
     LoadPrivacy, LoadRoster, LoadUngroupedRoster, MAX_PAGE, NodeName, Provisioned, PubsubItem, PubsubNode,
     ReadArchive, ReadItems, UploadId, ValueOwner, WhichList,
@@ -123,7 +123,6 @@ impl fmt::Display for Counts {
 /// Writes an export, and closes the store. It also fails if the export was written, but lacks uploaded files.
 pub fn export(mut store: Store, args: &Selection, destination: Destination<'_>) -> anyhow::Result<()> {
     if let Some(domain) = &args.domain {
-        store.require_extensions()?;
         ensure!(
             store.settings.hosts.contains_key(domain.as_str()),
             "{domain} is not a domain of this server: `althing domain list` shows all"
@@ -140,11 +139,7 @@ pub fn export(mut store: Store, args: &Selection, destination: Destination<'_>) 
         }
     };
     store.note(format!("exported {counts}"));
-    if !store.settings.has_extensions {
-        store.note(
-            "not exported: account ids, directory links, and which contacts come from groups; upgrade all nodes first",
-        );
-    } else if counts.group_contacts > 0 && counts.groups == 0 {
+    if counts.group_contacts > 0 && counts.groups == 0 {
         store.note("not exported: the shared roster groups that some contacts come from; --groups adds them");
     }
     store.server.close()?;
@@ -170,7 +165,7 @@ fn write_all(
     let kinds = kinds.into_iter().filter(|(_, is_exported)| *is_exported).map(|(kind, _)| kind.to_owned());
     let targets =
         kinds.chain(only.into_iter().chain(&args.room).chain(&args.domain).map(BareJid::to_string)).collect();
-    // An older node does not know this request. After any other error, the first query fails too.
+    // A store that is open only for queries refuses this. After any other error, the first query fails too.
     drop(store.server.perform(Action::BeginExport { targets }));
     let mut export = Export::new(store, out);
     export.out.begin_document()?;
@@ -189,7 +184,7 @@ fn write_all(
     if args.rooms {
         export.all_rooms(None)?;
     }
-    if args.groups || has_all_accounts && export.store.settings.has_extensions {
+    if args.groups || has_all_accounts {
         export.groups()?;
     }
     export.out.end()?;
@@ -410,10 +405,11 @@ impl<'a, 'o> Export<'a, 'o> {
             account.set(name!("disabled"), "true");
             account.set(name!("disabled-since"), since.to_xep0082());
         }
-        if self.store.settings.has_extensions && !self.is_personal {
+        if !self.is_personal {
             self.add_identity(user, &mut account)?;
         }
-        if let Some(mut bindings) = self.store.bindings(user)?.filter(|it| **it != Bindings::default()) {
+        let mut bindings = self.store.ask(GetBindings { user: user.clone() })?;
+        if *bindings != Bindings::default() {
             if let Some(binding) = &mut bindings.oidc {
                 // Each refresh changes it, although the exported data stays the same.
                 binding.revision = 0;
@@ -491,7 +487,7 @@ impl<'a, 'o> Export<'a, 'o> {
     /// Writes the contacts from whom the user has withdrawn presence, which the imported groups would share again.
     fn contacts(&mut self, user: &BareJid, items: &[RosterItem]) -> anyhow::Result<Vec<Element>> {
         let listed = items.iter().filter(|item| item.listed);
-        if self.is_personal || !self.store.settings.has_extensions {
+        if self.is_personal {
             return Ok(listed.map(item_element).collect());
         }
         let ungrouped = self.store.ask(LoadUngroupedRoster { owner: user.clone() })?;
@@ -568,10 +564,7 @@ impl<'a, 'o> Export<'a, 'o> {
         }
         let names: Vec<NodeName> =
             nodes.iter().map(|(node, _)| NodeName { owner: user.clone(), node: node.clone() }).collect();
-        let added = match self.store.has_added_node_options()? {
-            true => self.store.ask(GetAddedNodeOptions { nodes: names.clone() })?,
-            false => vec![AddedNodeOptions::default(); names.len()],
-        };
+        let added = self.store.ask(GetAddedNodeOptions { nodes: names.clone() })?;
         let options = self.store.ask(GetNodeOptions { nodes: names })?;
         self.out.start("pubsub", ns::PUBSUB_OWNER, &[])?;
         for (((name, node), options), added) in nodes.iter().zip(options).zip(added) {

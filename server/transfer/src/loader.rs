@@ -433,7 +433,6 @@ impl<'a> Loader<'a> {
         };
         let draft = match config {
             Some(config) => {
-                let config = self.supported_room_config(origin, config)?;
                 let stored = if exists {
                     self.store.list(ReadRoomRows::new(&jid, RoomPart::Settings))?
                 } else {

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 
 use althing_base::config::OwnSettings;
-use althing_cluster::feature::Feature;
 use althing_modules::rooms::operator::Change;
 use althing_modules::rooms::subscriptions::Subscriber;
 use althing_modules::upload::Absence;
@@ -30,33 +29,8 @@ pub trait Server {
         false
     }
 
-    /// Whether all nodes know bindings. Until then, no account has one.
-    fn has_bindings(&mut self) -> anyhow::Result<bool> {
-        Ok(true)
-    }
-
-    /// Whether all nodes know holds.
-    fn has_holds(&mut self) -> anyhow::Result<bool> {
-        Ok(true)
-    }
-
-    /// Whether all nodes know the added options of pubsub nodes.
-    fn has_added_node_options(&mut self) -> anyhow::Result<bool> {
-        Ok(true)
-    }
-
-    /// Whether all nodes know the rules for occupants among the options of rooms.
-    fn has_occupant_rules(&mut self) -> anyhow::Result<bool> {
-        Ok(true)
-    }
-
     /// Whether all nodes can forget the deletion of an account.
     fn has_deleted_names(&mut self) -> anyhow::Result<bool> {
-        Ok(true)
-    }
-
-    /// Whether all nodes know plug-ins.
-    fn has_plugins(&mut self) -> anyhow::Result<bool> {
         Ok(true)
     }
 
@@ -127,26 +101,6 @@ pub(crate) struct LocalStore {
 impl Server for LocalStore {
     fn settings(&mut self) -> anyhow::Result<ImportSettings> {
         Ok(self.settings.clone())
-    }
-
-    fn has_bindings(&mut self) -> anyhow::Result<bool> {
-        Ok(self.storage.engine.supports(Feature::SignOn))
-    }
-
-    fn has_holds(&mut self) -> anyhow::Result<bool> {
-        Ok(self.storage.engine.supports(Feature::Holds))
-    }
-
-    fn has_added_node_options(&mut self) -> anyhow::Result<bool> {
-        Ok(self.storage.engine.supports(Feature::NotificationTypes))
-    }
-
-    fn has_occupant_rules(&mut self) -> anyhow::Result<bool> {
-        Ok(self.storage.engine.supports(Feature::RoomOccupantRules))
-    }
-
-    fn has_plugins(&mut self) -> anyhow::Result<bool> {
-        Ok(self.storage.engine.supports(Feature::Plugins))
     }
 
     fn ask(&mut self, query: Query) -> anyhow::Result<Answer> {

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use althing_base::config::{Config, DomainService};
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 
 /// The parts of the configuration that an import depends on. The running node has to tell them, since its file may have changed.
@@ -41,13 +40,11 @@ pub struct ImportSettings {
     pub roster_items: usize,
     /// `limits.pubsub_items`.
     pub pubsub_items: usize,
-    /// Whether an import has to wait until other nodes notice it: `cluster.enabled`, unless the node can notify all of them.
+    /// Whether an import has to wait until other nodes notice it, because no running node notifies them.
     pub is_cluster: bool,
-    /// The settings of each of `domains`. A node of an older release sends none.
-    #[serde(default)]
+    /// The settings of each of `domains`.
     pub hosts: BTreeMap<String, HostSettings>,
-    /// Whether all nodes can export and import account identities, directory links and whole domains.
-    #[serde(default)]
+    /// Always `true`. Without it, the command line of 0.9.0 omits account identities, directory links and whole domains.
     pub has_extensions: bool,
 }
 
@@ -117,10 +114,7 @@ impl ImportSettings {
 
     /// The settings of a running node.
     pub fn of_node(node: &NodeContext) -> Self {
-        let has_extensions = node.storage.engine.supports(Feature::ExtendedImport);
-        let is_cluster =
-            node.config().cluster.enabled && !node.storage.engine.supports(Feature::CachedTables);
-        ImportSettings { has_extensions, is_cluster, ..Self::of(&node.config()) }
+        ImportSettings { is_cluster: false, ..Self::of(&node.config()) }
     }
 
     /// Adds a domain to these settings only, for a dry run.

@@ -13,10 +13,10 @@ use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    AccountId, Asked, Bindings, DiskFile, ExtendedImport, FindPerson, GetAccess, GetBindings,
-    GetDeactivation, GetGroupReports, GroupReport, IN_BUCKET, Imported, IsGroupVisible, ListDeletions,
-    ListPlugins, ListUploadsOf, Paged, PluginHead, Provisioned, Provisioning, ReadRoomRows, RoomPart,
-    UpdateImport, Upload, UploadId,
+    AccountId, Asked, Bindings, DiskFile, ExtendedImport, FindPerson, GetAccess, GetDeactivation,
+    GetGroupReports, GroupReport, IN_BUCKET, Imported, IsGroupVisible, ListDeletions, ListPlugins,
+    ListUploadsOf, Paged, PluginHead, Provisioned, Provisioning, ReadRoomRows, RoomPart, UpdateImport,
+    Upload, UploadId,
 };
 
 use crate::observer::{Observer, Progress};
@@ -47,14 +47,6 @@ pub struct Store {
     pub settings: ImportSettings,
     pub(super) observer: Observer,
     kept_alive_at: Instant,
-    /// The result of [`Server::has_bindings`], once it is needed.
-    has_bindings: Option<bool>,
-    /// The same for [`Server::has_holds`].
-    has_holds: Option<bool>,
-    /// The same for [`Server::has_added_node_options`].
-    has_added_node_options: Option<bool>,
-    /// The same for [`Server::has_occupant_rules`].
-    has_occupant_rules: Option<bool>,
     /// The plug-ins whose values are transferred. If it is not set, all are read when they are needed.
     pub(super) plugins: Option<Vec<PluginHead>>,
 }
@@ -67,10 +59,6 @@ impl Store {
             server,
             observer,
             kept_alive_at: Instant::now(),
-            has_bindings: None,
-            has_holds: None,
-            has_added_node_options: None,
-            has_occupant_rules: None,
             plugins: None,
         })
     }
@@ -81,15 +69,6 @@ impl Store {
 
     pub(super) fn begin_step(&self) -> Progress {
         (self.observer.on_step)()
-    }
-
-    /// Fails unless all nodes can move directory links and whole domains.
-    pub(super) fn require_extensions(&self) -> anyhow::Result<()> {
-        ensure!(
-            self.settings.has_extensions,
-            "a node runs an older release, which cannot move domains or directory links: upgrade all nodes first"
-        );
-        Ok(())
     }
 
     /// Answers a query.
@@ -118,39 +97,8 @@ impl Store {
         }))
     }
 
-    /// The bindings of an account; `None` while a node runs a release without them.
-    pub(super) fn bindings(&mut self, user: &BareJid) -> anyhow::Result<Option<Box<Bindings>>> {
-        let is_supported = self.has_bindings.map_or_else(|| self.server.has_bindings(), Ok)?;
-        self.has_bindings = Some(is_supported);
-        is_supported.then(|| self.ask(GetBindings { user: user.clone() })).transpose()
-    }
-
-    pub(super) fn has_holds(&mut self) -> anyhow::Result<bool> {
-        let is_supported = self.has_holds.map_or_else(|| self.server.has_holds(), Ok)?;
-        Ok(*self.has_holds.insert(is_supported))
-    }
-
-    pub(super) fn has_added_node_options(&mut self) -> anyhow::Result<bool> {
-        let is_supported =
-            self.has_added_node_options.map_or_else(|| self.server.has_added_node_options(), Ok)?;
-        Ok(*self.has_added_node_options.insert(is_supported))
-    }
-
-    pub(super) fn has_occupant_rules(&mut self) -> anyhow::Result<bool> {
-        let is_supported = self.has_occupant_rules.map_or_else(|| self.server.has_occupant_rules(), Ok)?;
-        Ok(*self.has_occupant_rules.insert(is_supported))
-    }
-
-    /// Whether all nodes know room subscriptions. They have no query to try, but the same protocol version as holds.
-    pub(super) fn has_room_subscriptions(&mut self) -> anyhow::Result<bool> {
-        self.has_holds()
-    }
-
     /// SCIM's hold and groups. Claimed groups are left out, like the grant that keeps them current.
     pub(super) fn provisioned(&mut self, user: &BareJid) -> anyhow::Result<Provisioned> {
-        if !self.has_holds()? {
-            return Ok(Provisioned::default());
-        }
         let groups = match self.ask(GetGroupReports { user: user.clone() })?.provisioned {
             GroupReport::Listed(groups) => Some(groups),
             GroupReport::Unknown | GroupReport::Silent => None,
@@ -159,15 +107,15 @@ impl Store {
     }
 
     pub(super) fn plugins(&mut self) -> anyhow::Result<&[PluginHead]> {
-        if self.plugins.is_none() && self.server.has_plugins()? {
+        if self.plugins.is_none() {
             self.plugins = Some(self.ask(ListPlugins)?);
         }
         Ok(self.plugins.get_or_insert_default())
     }
 
-    /// Whether non-members see a group. Visible groups have the same protocol version as bindings.
+    /// Whether non-members see a group.
     pub(super) fn is_group_visible(&mut self, key: &str) -> anyhow::Result<bool> {
-        Ok(self.server.has_bindings()? && self.ask(IsGroupVisible { name: key.to_owned() })?)
+        self.ask(IsGroupVisible { name: key.to_owned() })
     }
 
     /// The account other than `user` that the person in `bindings` has here.

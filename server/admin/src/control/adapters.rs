@@ -22,6 +22,7 @@ use althing_services::backup::last;
 use althing_services::backup::settings::Settings;
 use althing_services::backup::source::read_piece;
 use althing_services::backup::space::DataDisk;
+use althing_storage::embedded::backup::LARGE_PART_BYTES;
 use althing_storage::{GroupName, Query, RestoreRows};
 use althing_transfer::ImportSettings;
 
@@ -53,14 +54,14 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
         Request::Operation { name, .. } if name == "poll_background_writes" => {
             let node = &gate.read_only().context;
             let is_done = background_writes::poll(node);
-            if is_done && node.storage.engine.supports(Feature::Events) {
+            if is_done {
                 // Readers see an event or an audit record once it has its number.
                 althing_services::events::flush(node).await?;
             }
             Answer::Operation { output: is_done.into() }
         }
         Request::Operation { name, .. } if name == restore::GET_PART_BYTES => {
-            Answer::Operation { output: restore::part_bytes(&gate.read_only().context).into() }
+            Answer::Operation { output: LARGE_PART_BYTES.into() }
         }
         Request::Operation { name, input } if name == restore::IS_REFUSED => {
             let head = serde_json::from_value(input.0)?;

@@ -6,14 +6,12 @@ use anyhow::bail;
 
 use althing_base::config::{Backend, Config};
 use althing_cluster::boxed;
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_proto::time::Timestamp;
 use althing_services::backup::file::Head;
 use althing_services::backup::settings::missing_hosts;
 use althing_services::backup::unused::find_use;
 use althing_services::erasure;
-use althing_storage::embedded::backup::{LARGE_PART_BYTES, PART_BYTES};
 use althing_storage::format::{LADDER, Step};
 use althing_storage::{
     BeginRestore, DiscardUnusedAccounts, Engine, FinishRestore, PastRestore, RestoreRows, StorageError,
@@ -31,11 +29,6 @@ pub const GET_SETTINGS: &str = "get_backup_settings";
 
 /// The operation that returns whether the node permanently refuses the backup with this head. Errors on the admin socket have no type.
 pub const IS_REFUSED: &str = "is_restore_refused";
-
-pub(super) fn part_bytes(node: &NodeContext) -> usize {
-    // The releases with this feature limit their Raft log by bytes.
-    if node.storage.engine.supports(Feature::LongLog) { LARGE_PART_BYTES } else { PART_BYTES }
-}
 
 /// The format of a backup that fits this release and this configuration.
 ///
@@ -98,17 +91,13 @@ pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::R
         node.storage.engine.backup_source()?;
     }
 
-    let can_discard = node.storage.engine.supports(Feature::UnusedAccounts);
     let begun = run(node, BeginRestore { id }).await;
     if matches!(begun, Ok(true)) && is_running(node) {
-        // The refused load makes each node notice the restore. Any table would do, but older nodes react only for this one.
+        // The refused load makes each node notice the restore. Any table would do.
         althing_plugins::reload_everywhere(node).await;
     }
     match begun {
-        Err(error)
-            if can_discard
-                && matches!(error.downcast_ref::<StorageError>(), Some(StorageError::Backup { .. })) =>
-        {
+        Err(error) if matches!(error.downcast_ref::<StorageError>(), Some(StorageError::Backup { .. })) => {
             if let Some(reason) = find_use(node).await? {
                 let reason = if supports_rollback(&config) {
                     format!("{reason} (to roll this server back, stop it and add --rollback)")
@@ -146,9 +135,7 @@ pub fn supports_rollback(config: &Config) -> bool {
 
 /// Adds the time of this restore to its rows.
 async fn record_restore(node: &NodeContext, id: u64, head: &Head) -> anyhow::Result<()> {
-    if let Some(backup_time) = Timestamp::from_xep0082(&head.made)
-        && node.storage.engine.supports(Feature::PastRestores)
-    {
+    if let Some(backup_time) = Timestamp::from_xep0082(&head.made) {
         let rows = PastRestore { time: node.now(), backup_time }.to_row().map_err(anyhow::Error::msg)?;
         run(node, RestoreRows { id, rows }).await?;
     }

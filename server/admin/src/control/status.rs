@@ -25,7 +25,7 @@ pub struct ClusterStatus {
     pub sessions: usize,
     /// The reason why the node does not accept clients yet, as text for the operator.
     pub waiting_for: Option<String>,
-    /// The target number of replicas. Null until all members run a release that records it.
+    /// The target number of replicas. Null until the node has found its cluster.
     #[serde(default)]
     pub replicas: Option<u8>,
     /// How many replicas may still fail; negative without quorum. Null if the node is not part of a cluster.

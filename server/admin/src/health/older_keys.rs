@@ -76,8 +76,8 @@ fn plugin_condition(name: &str, origin: Option<&str>) -> Condition {
         Some(origin) => {
             let option = if origin == name { String::new() } else { format!(" --name {name}") };
             format!(
-                "Once all nodes are upgraded, run `althing plugin add {origin}{option}`. This replaces its source with \
-                 the bundled one, and keeps its settings and data."
+                "Run `althing plugin add {origin}{option}`. This replaces its source with the bundled one, and keeps its \
+                 settings and data."
             )
         }
         None => format!(

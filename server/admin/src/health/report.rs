@@ -15,7 +15,7 @@ pub struct HealthReport {
     pub status: HealthStatus,
     /// The current conditions, the most severe first.
     pub conditions: Vec<Condition>,
-    /// Members whose own conditions are unknown, because they are not responding or run an older release.
+    /// Members whose own conditions are unknown, because they are not responding.
     pub silent_nodes: Vec<String>,
 }
 

@@ -11,7 +11,6 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use althing_base::config::{Config, ConsoleRole, HeldRole};
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::store_retry;
 use althing_engine::core::timers::scaled;
@@ -275,17 +274,11 @@ async fn write(
     failure: Option<ErrorKind>,
     is_forced: bool,
 ) -> Result<(), StorageError> {
-    if !node.storage.engine.supports(Feature::Events) {
-        // A node without a lease may not know the versions of the other members yet.
-        return if node.lease.holds() { Ok(()) } else { Err(StorageError::Busy) };
-    }
     if !is_forced && !node.storage.ask(GetEventSwitch).await?.contains(EventKind::Audit) {
         return Ok(());
     }
     let Some(kind) = failure else { return node.storage.run(record).await };
-    let change = RecordFailedAction { record, outcome: kind.name().to_owned() };
-    let is_known = node.storage.engine.supports(Feature::FailedActions);
-    if is_known { node.storage.run(change).await } else { Ok(()) }
+    node.storage.run(RecordFailedAction { record, outcome: kind.name().to_owned() }).await
 }
 
 fn give_up(node: &NodeContext, error: &StorageError) {

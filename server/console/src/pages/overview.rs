@@ -68,10 +68,7 @@ async fn show(visit: Visit) -> Answer {
 fn coverage(report: &HealthReport) -> Html {
     if !report.silent_nodes.is_empty() {
         let names = report.silent_nodes.join(", ");
-        ui::notice(
-            Tone::Plain,
-            format!("No health report from {names}: not responding, or running an older release."),
-        )
+        ui::notice(Tone::Plain, format!("No health report from {names}: not responding."))
     } else if report.status == HealthStatus::Ok {
         ui::notice(Tone::Good, "Nothing needs attention.")
     } else {
@@ -104,7 +101,7 @@ fn objective_tiles(last_hour: &objectives::Report) -> Html {
             (objective("Logins without a server error", "logins", last_hour.objectives.logins))
         }
         @if !silent_nodes.is_empty() {
-            p.muted { "These two figures omit " (silent_nodes) ": not responding, or running an older release." }
+            p.muted { "These two figures omit " (silent_nodes) ": not responding." }
         }
     }
 }

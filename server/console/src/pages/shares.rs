@@ -79,7 +79,7 @@ pub(super) fn card(shares: &Shares) -> Html {
         p.muted {
             "A line marks the node's target. With the embedded store, replicas leave work to the other nodes."
             @if !unknown.is_empty() {
-                " The shares exclude " (unknown.join(", ")) " (down, not responding, or older than 0.9.0)."
+                " The shares exclude " (unknown.join(", ")) " (down or not responding)."
             }
         }
     };

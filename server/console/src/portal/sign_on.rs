@@ -18,7 +18,6 @@ use althing_admin::operations::console::{hash_of, new_secret};
 use althing_admin::operations::server::check_sign_on::{TrialLogin, callback_path, send_result};
 use althing_base::runtime::rate_limit::network;
 use althing_base::runtime::shares::{Holder, Shares};
-use althing_cluster::feature::Feature;
 use althing_engine::auth::password_forms::{read_result, result_url};
 use althing_engine::auth::sign_on::tickets;
 use althing_engine::auth::sources::oidc::{Attempt, Callback, Provider, Verified};
@@ -102,15 +101,8 @@ fn attempt_cookie(state: &str) -> String {
 }
 
 fn provider(exchange: &Exchange) -> Result<Arc<Provider>, Error> {
-    let provider = provider_of(&exchange.node, &exchange.domain)
-        .ok_or_else(|| Error::not_found("This domain has no single sign-on. Log in with your password."))?;
-    if !exchange.node.storage.engine.supports(Feature::SignOn) {
-        log_failure(exchange, "single sign-on is available once all nodes run this release");
-        return Err(Error::unavailable(
-            "Single sign-on will be available when the server's upgrade is complete.",
-        ));
-    }
-    Ok(provider)
+    provider_of(&exchange.node, &exchange.domain)
+        .ok_or_else(|| Error::not_found("This domain has no single sign-on. Log in with your password."))
 }
 
 /// Sends the browser to the provider.

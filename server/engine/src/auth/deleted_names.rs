@@ -30,10 +30,6 @@ const ROSTERS_PER_REQUEST: usize = 500;
 /// The error of the store.
 pub async fn record(node: &NodeContext, user: &BareJid) -> Result<(), StorageError> {
     let storage = &node.storage;
-    if !storage.engine.supports(Feature::TokenHistory) {
-        return Ok(());
-    }
-
     let deletion = PastDeletion::new(node.now(), holder_of(node, user).await?.as_ref());
     if storage.engine.supports(Feature::DeletedNames) {
         storage.run(SetPastDeletion { user: user.clone(), deletion: Some(deletion) }).await.map(drop)
@@ -57,9 +53,6 @@ async fn holder_of(node: &NodeContext, user: &BareJid) -> Result<Option<Person>,
 /// # Errors
 /// The store does not respond.
 pub async fn last_deletion(node: &NodeContext, user: &BareJid) -> Result<Option<PastDeletion>, StorageError> {
-    if !node.storage.engine.supports(Feature::TokenHistory) {
-        return Ok(None);
-    }
     Ok(node.storage.ask(GetTokenHistory { user: user.clone() }).await?.deletion)
 }
 

@@ -12,8 +12,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use tracing::warn;
 
-use althing_cluster::feature::Feature;
-use althing_cluster::link::LinkError;
 use althing_cluster::routes::{BindIndex, Route};
 use althing_cluster::task::{
     ClusterTask, DescribeSessions, EndRevokedSession, EndTokenSession, FindDeviceSessions, Reply,
@@ -119,11 +117,9 @@ struct AccountSession {
 /// # Errors
 /// The error of the store.
 pub async fn list(node: &NodeContext, user: &BareJid) -> Result<Option<DeviceList>, StorageError> {
-    let stored = match node.storage.engine.supports(Feature::TokenDevices) {
-        true => node.storage.ask(ListTokenDevices { user: user.clone() }).await?,
-        false => Some(Vec::new()),
+    let Some(stored) = node.storage.ask(ListTokenDevices { user: user.clone() }).await? else {
+        return Ok(None);
     };
-    let Some(stored) = stored else { return Ok(None) };
     let mut sessions = find_sessions(node, user).await;
     let mut asked = Vec::new();
     for session in &mut sessions {
@@ -219,9 +215,6 @@ pub async fn revoke(
     user: &BareJid,
     device: Option<DeviceId>,
 ) -> Result<Revoked, StorageError> {
-    if !node.storage.engine.supports(Feature::TokenDevices) {
-        return Ok(Revoked::default());
-    }
     let devices = node.storage.run(RevokeDevices { user: user.clone(), device, now: node.now() }).await?;
     let change = device.map_or(LifeCycle::CredentialsRevoked, LifeCycle::DeviceRevoked);
     let mut others = 0;
@@ -258,8 +251,7 @@ pub(super) async fn end_sessions(
             Ok(Reply::EndRevokedSession(SessionFound::Done) | Reply::EndTokenSession(true)) => {
                 ended.sessions += 1
             }
-            // An older release does not know which sessions have login tokens.
-            Ok(_) | Err(LinkError::TooOld { .. }) => {}
+            Ok(_) => {}
             Err(_) => ended.unanswered += 1,
         }
     }
@@ -317,12 +309,7 @@ async fn find_sessions(node: &NodeContext, user: &BareJid) -> Vec<AccountSession
     });
     let replies = join_all(asked).await;
     for (member, reply) in members.into_iter().zip(replies) {
-        let found = match reply {
-            Ok(found) => found,
-            // An older release has no logins with tokens.
-            Err(LinkError::TooOld { .. }) => Vec::new(),
-            Err(_) => continue,
-        };
+        let Ok(found) = reply else { continue };
         for session in sessions.iter_mut().filter(|session| session.route.node == member) {
             session.device = found.iter().find(|(index, _)| *index == session.route.index).map(|(_, id)| *id);
             session.is_known = true;

@@ -2,16 +2,13 @@
 
 use std::sync::Arc;
 
-use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
-use althing_proto::time::Timestamp;
 use althing_storage::{
-    Access, Asked, Bindings, GetAccess, GetBindings, GetDeactivation, GetEntryLink, Hold, Holds, LifeCycle,
-    LinkAccount, LinkEntry, MarkLeaver, SetDisabled, SetHolds, SetPersonActive, StorageError, Suspension,
-    SuspensionReason,
+    Access, Bindings, GetAccess, GetBindings, GetDeactivation, GetEntryLink, Hold, Holds, LifeCycle,
+    LinkAccount, LinkEntry, SetHolds, StorageError,
 };
 
-use super::{deleted_names, life_cycle, sign_on};
+use super::{deleted_names, life_cycle};
 use crate::core::context::NodeContext;
 use crate::session::ending::Ended;
 
@@ -32,19 +29,14 @@ pub struct Standing {
 pub async fn read(node: &NodeContext, users: &[BareJid]) -> Result<Vec<Option<Standing>>, StorageError> {
     let mut found = Vec::with_capacity(users.len());
     for users in users.chunks(ACCOUNTS_PER_REQUEST) {
-        let accesses = Vec::from_iter(users.iter().cloned().map(|user| GetAccess { user }));
-        let links = if_supported(node, Feature::Directories, users, |user| GetEntryLink { user });
-        let bindings = if_supported(node, Feature::SignOn, users, |user| GetBindings { user });
-        let deactivations = if_supported(node, Feature::Holds, users, |user| GetDeactivation { user });
-        let ((accesses, links), (bindings, deactivations)) =
-            Box::pin(node.storage.ask(((accesses, links), (bindings, deactivations)))).await?;
-        let mut links = links.into_iter();
-        let mut bindings = bindings.into_iter();
-        let mut deactivations = deactivations.into_iter();
-        for access in accesses {
-            let link = links.next().flatten();
-            let bindings = bindings.next().unwrap_or_default();
-            let deactivated = deactivations.next().flatten();
+        let query = |user: &BareJid| {
+            let account = (GetAccess { user: user.clone() }, GetEntryLink { user: user.clone() });
+            let person = (GetBindings { user: user.clone() }, GetDeactivation { user: user.clone() });
+            (account, person)
+        };
+        let answers = Box::pin(node.storage.ask(Vec::from_iter(users.iter().map(query)))).await?;
+
+        for ((access, link), (bindings, deactivated)) in answers {
             found.push(access.map(|access| {
                 let holds = Holds::of(access.disabled, link.as_ref(), bindings.oidc.as_ref(), deactivated);
                 Standing { access, holds, bindings }
@@ -52,17 +44,6 @@ pub async fn read(node: &NodeContext, users: &[BareJid]) -> Result<Vec<Option<St
         }
     }
     Ok(found)
-}
-
-/// A query for each user, or none while an older member means that no account has such rows.
-fn if_supported<Q: Asked>(
-    node: &NodeContext,
-    feature: Feature,
-    users: &[BareJid],
-    query: fn(BareJid) -> Q,
-) -> Vec<Q> {
-    let users = if node.storage.engine.supports(feature) { users } else { &[] };
-    users.iter().cloned().map(query).collect()
 }
 
 /// As [`read`], for one account.
@@ -76,7 +57,7 @@ pub async fn read_one(node: &NodeContext, user: &BareJid) -> Result<Option<Stand
 /// devices.
 pub async fn set(node: &Arc<NodeContext>, user: &BareJid, hold: Hold) -> Result<Option<Ended>, StorageError> {
     let holds = if hold == Hold::Scim { vec![hold, Hold::Provider] } else { vec![hold] };
-    if Box::pin(store(node, user, holds, Some(node.now()))).await?.is_none() {
+    if node.storage.run(SetHolds { user: user.clone(), holds, since: Some(node.now()) }).await?.0.is_none() {
         return Ok(None);
     }
     // Also if it was disabled already: an earlier request may have failed before the sessions ended.
@@ -89,7 +70,8 @@ pub async fn clear(
     user: &BareJid,
     holds: &[Hold],
 ) -> Result<Option<Holds>, StorageError> {
-    let remaining = Box::pin(store(node, user, holds.to_vec(), None)).await?;
+    let remaining =
+        node.storage.run(SetHolds { user: user.clone(), holds: holds.to_vec(), since: None }).await?.0;
     if remaining.is_some_and(|holds| !holds.is_disabling()) {
         life_cycle::announce(node, user, LifeCycle::Enabled, None).await?;
     }
@@ -99,71 +81,5 @@ pub async fn clear(
 /// Runs `change`, which creates a missing account and clears the directory's hold.
 pub async fn link_entry(node: &Arc<NodeContext>, change: LinkAccount) -> Result<bool, StorageError> {
     deleted_names::prepare_reuse(node, &change.user).await?;
-
-    match node.storage.engine.supports(Feature::Holds) {
-        true => node.storage.run(LinkEntry(change)).await,
-        false => node.storage.run(change).await,
-    }
-}
-
-async fn store(
-    node: &NodeContext,
-    user: &BareJid,
-    holds: Vec<Hold>,
-    since: Option<Timestamp>,
-) -> Result<Option<Holds>, StorageError> {
-    if node.storage.engine.supports(Feature::Holds) {
-        return Ok(node.storage.run(SetHolds { user: user.clone(), holds, since }).await?.0);
-    }
-    match since {
-        Some(now) => set_beside_older_nodes(node, user, &holds, now).await?,
-        None if !clear_beside_older_nodes(node, user, &holds).await? => return Ok(None),
-        None => {}
-    }
-    Ok(read_one(node, user).await?.map(|state| state.holds))
-}
-
-async fn set_beside_older_nodes(
-    node: &NodeContext,
-    user: &BareJid,
-    holds: &[Hold],
-    now: Timestamp,
-) -> Result<(), StorageError> {
-    for hold in holds.iter().rev() {
-        match hold {
-            Hold::Operator => node.storage.run(SetDisabled { user: user.clone(), since: Some(now) }).await?,
-            Hold::Directory => node.storage.run(MarkLeaver { user: user.clone(), now }).await?,
-            Hold::Scim => {
-                node.storage.run(SetPersonActive { user: user.clone(), is_active: false, now }).await?
-            }
-            Hold::Provider => {
-                let suspension = Suspension { since: now, reason: SuspensionReason::LoginDue };
-                sign_on::update(node, user, &mut |state| {
-                    state.binding.suspension.get_or_insert(suspension);
-                    true
-                })
-                .await?
-            }
-        };
-    }
-    Ok(())
-}
-
-/// The old commands cannot clear the operator's hold alone, so it stays while a source has one. Returns `false` if the account
-/// cannot be enabled.
-async fn clear_beside_older_nodes(
-    node: &NodeContext,
-    user: &BareJid,
-    holds: &[Hold],
-) -> Result<bool, StorageError> {
-    let Some(Standing { holds: before, .. }) = read_one(node, user).await? else { return Ok(false) };
-    let remains = Hold::DISABLING.iter().any(|hold| before.has(*hold) && !holds.contains(hold));
-    if holds.contains(&Hold::Scim) && before.has(Hold::Scim) {
-        node.storage.run(SetPersonActive { user: user.clone(), is_active: true, now: node.now() }).await?;
-    }
-    // That may have enabled an account which the directory holds too.
-    if remains && before.has(Hold::Directory) {
-        node.storage.run(MarkLeaver { user: user.clone(), now: node.now() }).await?;
-    }
-    Ok(remains || node.storage.run(SetDisabled { user: user.clone(), since: None }).await?)
+    node.storage.run(LinkEntry(change)).await
 }

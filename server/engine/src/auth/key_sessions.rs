@@ -12,7 +12,6 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use althing_cluster::boxed;
-use althing_cluster::link::LinkError;
 use althing_cluster::task::EndKeySessions;
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_storage::{GetApiKey, StorageError};
@@ -45,8 +44,7 @@ pub async fn end_everywhere(node: &NodeContext) {
     for (member, reply) in node.links.request_each(node.nodes_up(), &task, RESPONSE_TIMEOUT).await {
         let error = match reply {
             Ok(Err(error)) => error,
-            // An older release does not know the keys of its sessions.
-            Ok(_) | Err(LinkError::TooOld { .. }) => continue,
+            Ok(Ok(())) => continue,
             Err(error) => error.to_string(),
         };
         warn!(

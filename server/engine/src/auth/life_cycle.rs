@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use althing_cluster::feature::Feature;
 use althing_cluster::task::SessionEnding;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_storage::{ApplyLifeCycle, LifeCycle, StorageError};
@@ -27,9 +26,7 @@ pub async fn apply(
     user: &BareJid,
     change: LifeCycle,
 ) -> Result<Ended, StorageError> {
-    if node.storage.engine.supports(Feature::LifeCycle) {
-        node.storage.run(ApplyLifeCycle { user: user.clone(), change }).await?;
-    }
+    node.storage.run(ApplyLifeCycle { user: user.clone(), change }).await?;
     announce(node, user, change, None).await
 }
 

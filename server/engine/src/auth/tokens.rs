@@ -10,7 +10,6 @@ use std::time::Duration;
 use tracing::warn;
 
 use althing_base::config::Config;
-use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::token::{IssuedToken, TokenMechanism, TokenProof};
 use althing_proto::sasl::{DeviceId, PasswordStamp, SaslCondition, UserAgent};
@@ -80,7 +79,7 @@ pub struct TokenCheck {
 }
 
 /// Gives a token to a device that has logged in with the password that has `stamp`. Returns `None` if it gets none, for example
-/// because the password has changed since, or during an upgrade of the cluster. The login succeeds anyway.
+/// because the password has changed since. The login succeeds anyway.
 pub async fn issue(
     node: &NodeContext,
     user: &BareJid,
@@ -218,12 +217,7 @@ async fn check_basis(node: &NodeContext, user: &BareJid, basis: TokenBasis) -> R
 /// The lifetime of new tokens; `None` if `user` has no tokens.
 fn lifetime(node: &NodeContext, user: &BareJid) -> Option<Duration> {
     let config = node.config();
-    let domain = user.domain().as_str();
-    // Older nodes offer no tokens beside an account source, not even to local accounts.
-    let is_known = !config.sources.has(domain) || node.storage.engine.supports(Feature::SignOn);
-    let has_tokens =
-        is_known && is_offered(&config, domain) && node.storage.engine.supports(Feature::TokenDevices);
-    has_tokens.then(|| Duration::from_secs(config.auth.token_lifetime_s))
+    is_offered(&config, user.domain().as_str()).then(|| Duration::from_secs(config.auth.token_lifetime_s))
 }
 
 /// Returns `None` if the system has no random bytes.

@@ -13,9 +13,8 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
-use althing_cluster::task::{ClusterTask, ReloadTables, Reply};
+use althing_cluster::task::ReloadTables;
 use althing_storage::StorageError;
 
 use super::context::NodeContext;
@@ -35,20 +34,14 @@ pub type Load = fn(&Arc<NodeContext>) -> BoxFuture<'_, Result<(), StorageError>>
 pub struct CachedTable {
     /// The name of its job, its task and its readiness check. Nodes exchange it, so it must not change.
     pub name: &'static str,
-    /// The table is empty until all nodes support this feature.
-    pub feature: Feature,
     /// Time between two reloads.
     pub interval: Duration,
     /// Never runs concurrently with itself.
     pub load: Load,
     /// The reason why a node is not ready while the table is unknown. `None` if readiness does not wait for it.
     pub unready_reason: Option<&'static str>,
-    /// The task that reloads the table on a node without [`Feature::CachedTables`].
-    pub older_task: Option<fn() -> ClusterTask>,
     /// Called when the table becomes unknown.
     pub on_unknown: fn(&NodeContext),
-    /// Called instead of `load` if the table is unknown and the cluster lacks its feature.
-    pub on_unsupported: fn(&Arc<NodeContext>),
 }
 
 /// The state of a node's tables.
@@ -87,17 +80,8 @@ pub fn predates_restore(node: &NodeContext, began: Instant) -> bool {
 
 impl CachedTable {
     /// A table without the optional properties.
-    pub const fn new(name: &'static str, feature: Feature, interval: Duration, load: Load) -> Self {
-        CachedTable {
-            name,
-            feature,
-            interval,
-            load,
-            unready_reason: None,
-            older_task: None,
-            on_unknown: |_| {},
-            on_unsupported: |_| {},
-        }
+    pub const fn new(name: &'static str, interval: Duration, load: Load) -> Self {
+        CachedTable { name, interval, load, unready_reason: None, on_unknown: |_| {} }
     }
 
     fn state(&self, node: &NodeContext) -> Arc<TableState> {
@@ -152,33 +136,21 @@ impl CachedTable {
         result
     }
 
-    /// Loads the table on this node. Returns `false` if the cluster does not support it.
+    /// Loads the table on this node.
     ///
     /// # Errors
     /// The store does not respond.
-    pub async fn reload(&self, node: &Arc<NodeContext>) -> Result<bool, StorageError> {
-        if node.storage.engine.supports(self.feature) {
-            return self.load_with(node, (self.load)(node)).await.map(|()| true);
-        }
-        // A starting node may only lack the versions of its peers.
-        if !self.is_known(node)
-            && node.lease.holds()
-            && !node.routes.table().metadata().supports(self.feature)
-        {
-            (self.on_unsupported)(node);
-            self.state(node).is_unknown.send_replace(false);
-        }
-        Ok(false)
+    pub async fn reload(&self, node: &Arc<NodeContext>) -> Result<(), StorageError> {
+        self.load_with(node, (self.load)(node)).await
     }
 
     /// Reloads the table at its interval. Never returns.
     pub async fn follow(&self, node: Arc<NodeContext>) {
         let round = async || loop {
             match self.reload(&node).await {
-                Ok(true) => return Ok(Next::Interval),
-                Ok(false) if self.is_known(&node) => return Ok(Next::NotReady),
+                Ok(()) => return Ok(Next::Interval),
                 Err(error) if self.is_known(&node) || !error.is_transient() => return Err(error.into()),
-                _ => sleep(FIRST_RETRY_DELAY).await,
+                Err(_) => sleep(FIRST_RETRY_DELAY).await,
             }
         };
         Job::new(self.name, self.interval, Scope::EveryNode).run(&node, round).await;
@@ -271,23 +243,9 @@ impl Registry<'_> {
     }
 
     async fn reload_at(self, node: &NodeContext, member: NodeId) -> anyhow::Result<()> {
-        if member == node.node_id || node.links.peer_supports(member, Feature::CachedTables) {
-            let names = self.0.iter().map(|table| table.name.to_owned()).collect();
-            let reply = node.links.request(member, ReloadTables { names }, LOAD_TIMEOUT).await?;
-            return reply.map_err(anyhow::Error::msg);
-        }
-        for table in self.0 {
-            if let Some(task) = table.older_task
-                && node.storage.engine.supports(table.feature)
-                && let Reply::ReloadBans(Err(error))
-                | Reply::ReloadDomains(Err(error))
-                | Reply::ReloadPlugins(Err(error)) =
-                    node.links.request(member, task(), LOAD_TIMEOUT).await?
-            {
-                anyhow::bail!(error);
-            }
-        }
-        Ok(())
+        let names = self.0.iter().map(|table| table.name.to_owned()).collect();
+        let reply = node.links.request(member, ReloadTables { names }, LOAD_TIMEOUT).await?;
+        reply.map_err(anyhow::Error::msg)
     }
 }
 
@@ -303,9 +261,8 @@ mod tests {
     }
 
     const FIRST: CachedTable =
-        CachedTable::new("first", Feature::Bans, Duration::from_secs(5), |_| Box::pin(async { Ok(()) }));
-    const SECOND: CachedTable =
-        CachedTable::new("second", Feature::Bans, Duration::from_secs(5), load_second);
+        CachedTable::new("first", Duration::from_secs(5), |_| Box::pin(async { Ok(()) }));
+    const SECOND: CachedTable = CachedTable::new("second", Duration::from_secs(5), load_second);
     const TABLES: Registry<'static> = Registry(&[&FIRST, &SECOND]);
 
     #[tokio::test]

@@ -62,7 +62,7 @@ pub enum Next {
     Interval,
     /// After this delay.
     After(Duration),
-    /// The round could not begin, for example because a member runs an older release. It is retried, and not counted.
+    /// The round could not begin, for example because the node has no lease. It is retried, and not counted.
     NotReady,
 }
 

@@ -2,12 +2,10 @@
 //! Both depend on the configuration and the modules, and are created once for all logins.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use ring::hmac;
 
-use althing_cluster::feature::Feature;
 use althing_proto::disco::Info;
 use althing_proto::jid::DomainPart;
 use althing_proto::sasl::Hash;
@@ -20,8 +18,6 @@ use crate::core::pipeline::{At, View};
 /// The current offer of a node.
 pub struct Offered {
     offer: ArcSwap<Offer>,
-    /// Set for good once all nodes can offer SASL2.
-    has_sasl2_everywhere: AtomicBool,
 }
 
 struct Offer {
@@ -32,8 +28,9 @@ struct Offer {
 impl Offered {
     /// Creates an offer without the information of the modules. [`NodeContext::offer`] adds it.
     pub fn before_modules(stream: StreamConfig) -> Self {
-        let offer = ArcSwap::from_pointee(Offer { stream: Arc::new(stream), capabilities: Arc::default() });
-        Offered { offer, has_sasl2_everywhere: AtomicBool::new(false) }
+        Offered {
+            offer: ArcSwap::from_pointee(Offer { stream: Arc::new(stream), capabilities: Arc::default() }),
+        }
     }
 }
 
@@ -41,21 +38,6 @@ impl NodeContext {
     /// Returns the settings for new streams.
     pub fn stream_config(&self) -> Arc<StreamConfig> {
         Arc::clone(&self.state::<Offered>().offer.load().stream)
-    }
-
-    /// Returns the settings for a client that is about to log in. SASL2 is withheld while a node of the cluster lacks it:
-    /// a client that has seen it takes such a node for an attacker (XEP-0474, "Business Rules").
-    pub fn login_config(&self) -> Arc<StreamConfig> {
-        let (stream, is_everywhere) = (self.stream_config(), &self.state::<Offered>().has_sasl2_everywhere);
-        if is_everywhere.load(Ordering::Relaxed) {
-            return stream;
-        }
-        if !self.links.supports(Feature::Sasl2) {
-            return Arc::new(StreamConfig { sasl2: false, ..StreamConfig::clone(&stream) });
-        }
-        // A node without a lease may not know its peers yet.
-        is_everywhere.fetch_or(self.lease.holds(), Ordering::Relaxed);
-        stream
     }
 
     /// Applies the current limits to an open stream.

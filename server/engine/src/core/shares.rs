@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::Request;
 use tracing::debug;
@@ -32,38 +31,23 @@ pub fn workers(node: &NodeContext) -> Vec<NodeId> {
     if workers.is_empty() { vec![node.node_id] } else { workers }
 }
 
-/// The shares that a node lists.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Listing {
-    /// All shares, because it is the available node with the lowest ID.
-    All,
-    /// Its own share, because that node runs an older release.
-    Own,
+/// Whether this node lists the work of all nodes, because it is the available node with the lowest ID.
+pub fn is_lister(node: &NodeContext) -> bool {
+    available_nodes(node).into_iter().min().is_none_or(|first| first == node.node_id)
 }
 
-impl Listing {
-    /// `None` if another node lists the share of `node`.
-    pub fn of(node: &NodeContext) -> Option<Self> {
-        match available_nodes(node).into_iter().min().filter(|first| *first != node.node_id) {
-            None => Some(Listing::All),
-            Some(first) => (!node.links.peer_supports(first, Feature::HandedShares)).then_some(Listing::Own),
-        }
+/// Sorts `rows` into shares. Each node that is up gets one, even if it is empty.
+pub fn divide<T>(node: &NodeContext, rows: Vec<T>, host: impl Fn(&T) -> NodeId) -> Shares<T> {
+    let mut shares: Shares<T> = node.nodes_up().into_iter().map(|up| (up, Vec::new())).collect();
+    for row in rows {
+        shares.entry(host(&row)).or_default().push(row);
     }
-
-    /// Sorts `rows` into the listed shares, including empty ones.
-    pub fn divide<T>(self, node: &NodeContext, rows: Vec<T>, host: impl Fn(&T) -> NodeId) -> Shares<T> {
-        let mut shares: Shares<T> = node.nodes_up().into_iter().map(|up| (up, Vec::new())).collect();
-        for row in rows {
-            shares.entry(host(&row)).or_default().push(row);
-        }
-        shares.retain(|id, _| self == Listing::All || *id == node.node_id);
-        shares
-    }
+    shares
 }
 
-/// Hands a share to `host`. `None` leaves it to the caller: `host` is this node, runs an older release, or has failed.
+/// Hands a share to `host`. `None` leaves it to the caller: `host` is this node, or has failed.
 pub async fn hand_out<T: Request>(node: &NodeContext, host: NodeId, task: T) -> Option<T::Reply> {
-    if host == node.node_id || !node.links.peer_supports(host, Feature::HandedShares) {
+    if host == node.node_id {
         return None;
     }
     let reply = node.links.request(host, task, SHARE_TIMEOUT).await;

@@ -5,12 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use tracing::{debug, warn};
+use tracing::warn;
 
 use althing_base::config::Network;
 use althing_cluster::boxed;
-use althing_cluster::feature::Feature;
-use althing_cluster::task::ReloadBans;
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_storage::{Ban, ListBans, StorageError};
 
@@ -19,12 +17,9 @@ use crate::core::context::NodeContext;
 use crate::session::handle::EndReason;
 
 /// The stored bans.
-pub static TABLE: CachedTable = CachedTable {
-    older_task: Some(|| ReloadBans {}.into()),
-    ..CachedTable::new("bans", Feature::Bans, Duration::from_secs(30), |node| {
-        Box::pin(async move { load(node).await.map(|_ended| ()) })
-    })
-};
+pub static TABLE: CachedTable = CachedTable::new("bans", Duration::from_secs(30), |node| {
+    Box::pin(async move { load(node).await.map(|_ended| ()) })
+});
 
 /// The bans of this node.
 #[derive(Default)]
@@ -75,12 +70,6 @@ async fn load(node: &NodeContext) -> Result<u64, StorageError> {
         }
     }
     Ok(ended)
-}
-
-/// Reads the bans if the cluster knows them. Returns whether they were read.
-pub async fn try_reload(node: &NodeContext) -> bool {
-    node.storage.engine.supports(TABLE.feature)
-        && reload(node).await.inspect_err(|error| debug!(%error, "cannot read the bans")).is_ok()
 }
 
 /// Reads the bans at intervals, until the task is dropped.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use althing_cluster::feature::Feature;
 use althing_cluster::task::ForgetRecords;
 use althing_proto::jid::BareJid;
 
@@ -41,7 +40,7 @@ pub async fn forget_everywhere(node: &Arc<NodeContext>, account: &BareJid) {
     forget_here(node, account);
 
     let mut others = node.nodes_up();
-    others.retain(|other| *other != node.node_id && node.links.peer_supports(*other, Feature::Diagnostics));
+    others.retain(|other| *other != node.node_id);
     let task = ForgetRecords { account: account.clone() };
     for (other, reply) in node.links.request_each(others, &task, scaled(REPLY_TIMEOUT)).await {
         if let Err(error) = reply {

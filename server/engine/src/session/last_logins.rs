@@ -9,7 +9,6 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use tracing::warn;
 
-use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{MAX_ACCOUNTS_AT_ONCE, NoteLogins};
@@ -42,12 +41,10 @@ pub async fn run(node: Arc<NodeContext>) {
         let taken = std::mem::take(&mut *logins.pending.lock());
         let (pending, busy): (Vec<_>, Vec<_>) =
             taken.into_iter().map(|(user, (at, busy))| ((user, at), busy)).unzip();
-        if node.storage.engine.supports(Feature::AccountActivity) {
-            for some in pending.chunks(MAX_ACCOUNTS_AT_ONCE) {
-                if let Err(error) = node.storage.run_unhurried(NoteLogins { logins: some.to_vec() }).await {
-                    warn!(%error, "cannot store login times: the last login of some accounts is outdated");
-                    break;
-                }
+        for some in pending.chunks(MAX_ACCOUNTS_AT_ONCE) {
+            if let Err(error) = node.storage.run_unhurried(NoteLogins { logins: some.to_vec() }).await {
+                warn!(%error, "cannot store login times: the last login of some accounts is outdated");
+                break;
             }
         }
         drop(busy);

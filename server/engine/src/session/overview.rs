@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tracing::warn;
 
-use althing_cluster::link::error::LinkError;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::{BindIndex, Route, RouteTable, is_session};
 use althing_cluster::task::{
@@ -93,8 +92,6 @@ pub async fn page(
         );
         match found {
             Ok(found) => (owner, described, found),
-            // A node of an older release has no BOSH.
-            Err(LinkError::TooOld { .. }) => (owner, described, Vec::new()),
             Err(error) => (owner, Err(error), Vec::new()),
         }
     });

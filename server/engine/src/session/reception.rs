@@ -6,10 +6,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use althing_cluster::link::error::LinkError;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::{BindIndex, Route};
-use althing_cluster::task::{CheckReception, DescribeSessions, DeviceState, Reception};
+use althing_cluster::task::{CheckReception, DeviceState, Reception};
 
 use crate::core::context::NodeContext;
 
@@ -27,36 +26,17 @@ async fn ask(node: &NodeContext, owner: NodeId, sessions: Vec<BindIndex>) -> Vec
     let found = if owner == node.node_id {
         Ok(check_here(node, &sessions))
     } else {
-        match node.links.request(owner, CheckReception { sessions: sessions.clone() }, RESPONSE_TIMEOUT).await
-        {
-            Err(LinkError::TooOld { .. }) => ask_older_release(node, owner, &sessions).await,
-            found => found,
-        }
+        node.links.request(owner, CheckReception { sessions: sessions.clone() }, RESPONSE_TIMEOUT).await
     };
     sessions.into_iter().zip(found.unwrap_or_default()).collect()
-}
-
-/// It knows only who is connected.
-async fn ask_older_release(
-    node: &NodeContext,
-    owner: NodeId,
-    sessions: &[BindIndex],
-) -> Result<Vec<Reception>, LinkError> {
-    let found =
-        node.links.request(owner, DescribeSessions { sessions: sessions.to_vec() }, RESPONSE_TIMEOUT).await?;
-    let state = |index: &BindIndex| match found.iter().find(|details| details.owner == *index) {
-        Some(details) if details.address.is_some() => DeviceState::Connected,
-        Some(details) if details.is_detached => DeviceState::Detached,
-        _ => DeviceState::Leaving,
-    };
-    Ok(sessions.iter().map(|index| without_watch(state(index), true)).collect())
 }
 
 /// Executes [`CheckReception`].
 pub fn check_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<Reception> {
     let check_one = |index: &BindIndex| {
         let Some(session) = node.sessions.get(*index) else {
-            return without_watch(DeviceState::Leaving, node.sessions.has_ended_confirmed(*index));
+            let unconfirmed = (!node.sessions.has_ended_confirmed(*index)).then_some(Duration::MAX);
+            return Reception { state: DeviceState::Leaving, unconfirmed, quiet: None, idle: None };
         };
         // A session that ends keeps its route for a while, but its device already needs push notifications.
         let state = match session.shown() {
@@ -68,8 +48,4 @@ pub fn check_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<Reception> 
         session.pressure().watch().report(state, Instant::now())
     };
     sessions.iter().map(check_one).collect()
-}
-
-fn without_watch(state: DeviceState, is_confirmed: bool) -> Reception {
-    Reception { state, unconfirmed: (!is_confirmed).then_some(Duration::MAX), quiet: None, idle: None }
 }

@@ -1,7 +1,6 @@
 //! The single sign-on state that sessions check: whether passwords have ended, and whether an account is suspended.
 
 use althing_base::config::Config;
-use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use althing_proto::stream::error::StreamError;
 use althing_storage::{GetSignOn, SignOn, StorageError};
@@ -10,9 +9,9 @@ use crate::auth::policy::{Ability, allows};
 use crate::core::context::NodeContext;
 use crate::session::ending;
 
-/// Whether `user` can have a binding: its domain has a provider, and all nodes are upgraded.
+/// Whether `user` can have a binding, because its domain has a provider.
 pub fn applies_to(node: &NodeContext, user: &BareJid) -> bool {
-    allows(node, user, Ability::ProviderCredentials) && node.storage.engine.supports(Feature::SignOn)
+    allows(node, user, Ability::ProviderCredentials)
 }
 
 /// Whether ordinary passwords, and the device tokens obtained with them, have ended for `user`.

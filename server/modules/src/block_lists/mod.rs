@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use tracing::warn;
 
 use althing_base::config::Config;
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::incidents::Incident;
 use althing_engine::core::cached_tables::CachedTable;
 use althing_engine::core::context::{NodeContext, State};
@@ -37,9 +36,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The entries of all configured lists.
 pub static TABLE: CachedTable =
-    CachedTable::new("block_lists", ProtocolFeature::BlockLists, CHECK_INTERVAL, |node| {
-        Box::pin(load_if_changed(node))
-    });
+    CachedTable::new("block_lists", CHECK_INTERVAL, |node| Box::pin(load_if_changed(node)));
 
 /// The revision of each list whose entries this node has loaded.
 #[derive(Default)]
@@ -173,11 +170,6 @@ async fn change_copy(
         warn!(list, left = refused, "a block list is too long: the excess entries are not blocked");
     }
     Ok(())
-}
-
-/// Whether all nodes know block lists.
-fn is_supported(node: &NodeContext) -> bool {
-    node.storage.engine.supports(TABLE.feature)
 }
 
 /// Keeps the stored copies of the lists current. Never returns.

@@ -23,7 +23,7 @@ use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 use althing_storage::{DeleteBlockList, GetBlockLists, StorageError};
 
-use super::{CHECK_INTERVAL, Entries, change_copy, entries_in, is_supported, read_copy};
+use super::{CHECK_INTERVAL, Entries, change_copy, entries_in, read_copy};
 
 /// The resource of the subscriber. Some services notify a bare address only through its sessions.
 const RESOURCE: &str = "block-lists";
@@ -69,7 +69,7 @@ struct Schedule {
 pub(super) async fn maintain(node: &Arc<NodeContext>) {
     let (mut known, mut schedules) = (None, HashMap::<String, Schedule>::new());
     loop {
-        if node.lease.holds() && is_supported(node) {
+        if node.lease.holds() {
             let config = node.config().moderation.clone();
             // The duty may have moved, and a node that has gone may have had a notification.
             let current = Some((node.routes.losses(), node.routes.placement_index(), config.clone()));

@@ -33,8 +33,8 @@ pub(super) struct Candidates<'a> {
     storage: &'a Storage,
     found: BTreeMap<Position, ConversationHead>,
     contacts: HashSet<BareJid>,
-    /// The next step through the archive. `None` while a node runs an older release.
-    by_time: Option<ListRecentChats>,
+    /// The next step through the archive.
+    by_time: ListRecentChats,
     by_contact: ListConversations,
     steps: usize,
     /// No undiscovered chat is newer. `None` once the search for chats has ended.
@@ -55,10 +55,7 @@ impl<'a> Candidates<'a> {
             storage,
             found: BTreeMap::new(),
             contacts: HashSet::new(),
-            by_time: storage
-                .engine
-                .supports(ProtocolFeature::ReadPositions)
-                .then(|| ListRecentChats::new(user.clone(), until)),
+            by_time: ListRecentChats::new(user.clone(), until),
             by_contact: ListConversations { user: user.clone(), kind, after: None, limit: u64::MAX },
             steps: 0,
             horizon: Some(Timestamp::from_millis(u64::MAX)),
@@ -99,11 +96,7 @@ impl<'a> Candidates<'a> {
     async fn find_rooms(&mut self, user: &BareJid) -> Result<(), StorageError> {
         let mut after = None;
         loop {
-            let (user, kind) = (user.clone(), ConversationKind::Room);
-            let page = match self.storage.engine.supports(ProtocolFeature::ReadPositions) {
-                true => self.storage.ask(ListRoomConversations { user, after }).await?,
-                false => self.storage.ask(ListConversations { user, kind, after, limit: u64::MAX }).await?,
-            };
+            let page = self.storage.ask(ListRoomConversations { user: user.clone(), after }).await?;
             after = page.rows.last().filter(|_| page.more).map(|head| head.with.clone());
             self.add(page.rows);
             while self.found.len() > MAX_CANDIDATES {
@@ -119,14 +112,14 @@ impl<'a> Candidates<'a> {
     /// Takes one step of each scan.
     async fn find_chats(&mut self) -> Result<(), StorageError> {
         self.steps += 1;
-        if let Some(query) = self.by_time.take() {
-            let page = self.storage.ask(query).await?;
-            self.add(page.chats);
-            (self.horizon, self.by_time) = (page.horizon, Some(page.next));
-            if self.horizon.is_none() || self.steps <= HEAD_START_STEPS {
-                return Ok(());
-            }
+        let page = self.storage.ask(self.by_time.clone()).await?;
+        self.add(page.chats);
+        self.horizon = page.horizon;
+        self.by_time = page.next;
+        if self.horizon.is_none() || self.steps <= HEAD_START_STEPS {
+            return Ok(());
         }
+
         let page = self.storage.ask(self.by_contact.clone()).await?;
         self.by_contact.after = page.rows.last().map(|head| head.with.clone());
         self.add(page.rows);

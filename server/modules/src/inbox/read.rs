@@ -48,14 +48,10 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) async fn positions(&self) -> Result<ReadPositions, StorageError> {
-        let storage = &self.node.storage;
         let choice = ItemChoice::Ids(vec![self.with.to_string()]);
         let items = ReadItems { owner: self.user.clone(), node: DISPLAYED.to_owned(), choice };
         let stored = GetReadPosition { user: self.user.clone(), with: self.with.clone() };
-        let (items, stored) = match storage.engine.supports(ProtocolFeature::ReadPositions) {
-            true => storage.ask((items, stored)).await?,
-            false => (storage.ask(items).await?, None),
-        };
+        let (items, stored) = self.node.storage.ask((items, stored)).await?;
         let item = items.first().filter(|item| !item.payload.is_empty());
         Ok(ReadPositions { stored, published: item.and_then(|item| displayed_in(&item.payload)) })
     }
@@ -248,9 +244,7 @@ pub(crate) fn store_published<'a>(
     payload: &'a Element,
 ) -> BoxFuture<'a, Result<Option<Element>, StorageError>> {
     Box::pin(async move {
-        let id =
-            displayed_id(payload).filter(|_| node.storage.engine.supports(ProtocolFeature::ReadPositions));
-        let (Ok(with), Some(id)) = (BareJid::new(chat), id) else { return Ok(None) };
+        let (Ok(with), Some(id)) = (BareJid::new(chat), displayed_id(payload)) else { return Ok(None) };
         let reader = Reader::new(node, user, &with);
         let Some(message) = reader.find(id).await? else { return Ok(None) };
         if reader.advance(message.id).await? {

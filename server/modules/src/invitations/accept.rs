@@ -12,7 +12,7 @@ use althing_storage::{
 };
 
 use super::offer::Offer;
-use super::{InvitationError, Token, find_open, id_of, standing, stanza_error, team};
+use super::{InvitationError, Token, find_open, id_of, standing, stanza_error};
 use crate::rooms::operator::RoomError;
 use crate::roster::contacts::{self, Sides};
 
@@ -49,11 +49,6 @@ impl From<AcceptError> for StanzaError {
             _ => StanzaError::new(StanzaCondition::NotAcceptable, error.to_string()),
         }
     }
-}
-
-/// Whether all nodes let existing users accept invitations.
-pub fn is_supported(node: &NodeContext) -> bool {
-    team::supports_acceptance(node)
 }
 
 /// An open invitation that a user can accept.

@@ -28,7 +28,7 @@ use super::offer::Offer;
 use super::page::{self, Entered, Frame, LandingPage, Notice, Platform, ResetPage};
 use super::registration::{Permit, find_permit};
 use super::texts::Text;
-use super::{InvitationError, Links, Token, accept, is_enabled_on, team};
+use super::{InvitationError, Links, Token, is_enabled_on, team};
 
 /// The name under which a [`Redirected`] is sealed.
 const FORM_NAME: &str = "invitation form";
@@ -231,8 +231,7 @@ impl Visit<'_> {
                 let is_shared =
                     team::find(node, invitation.hash).await?.is_some_and(|team| team.max_uses > 1);
                 let offer = Box::pin(Offer::read(node, invitation)).await?;
-                let is_acceptable =
-                    accept::is_supported(node) && invitation.user.is_none() && !offer.is_empty();
+                let is_acceptable = invitation.user.is_none() && !offer.is_empty();
                 let page = LandingPage {
                     frame,
                     invitation,

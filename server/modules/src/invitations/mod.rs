@@ -127,13 +127,11 @@ pub struct Created {
 /// Whether invitations can be created and used on any domain.
 pub fn is_enabled(node: &NodeContext) -> bool {
     node.config().has_domain_with(|domain| domain.invitations)
-        && node.storage.engine.supports(ProtocolFeature::Invitations)
 }
 
 /// Whether invitations to `domain` can be created and used.
 pub fn is_enabled_on(node: &NodeContext, domain: &str) -> bool {
     node.config().settings_of(domain).invitations
-        && node.storage.engine.supports(ProtocolFeature::Invitations)
 }
 
 /// Whether `creator` is the operator or an administrator.
@@ -272,7 +270,7 @@ pub(super) async fn is_reserved(node: &NodeContext, user: &BareJid) -> Result<bo
 /// The error of the store. The call can be repeated.
 pub async fn delete_old(node: &NodeContext, now: Timestamp) -> Result<(), StorageError> {
     let mut after = None;
-    while node.storage.engine.supports(ProtocolFeature::Invitations) {
+    loop {
         let page = node.storage.ask(ListInvitations { prefix: Vec::new(), after, limit: u64::MAX }).await?;
         for old in page.rows.iter().filter(|row| now.since(row.expires) >= KEPT_AFTER_EXPIRY) {
             node.storage.run(DeleteInvitation { hash: old.hash }).await?;

@@ -35,13 +35,11 @@ pub async fn create_reset_link(
     let token = Token::new(node.random().ok_or(InvitationError::Unavailable)?);
     let link = PutResetLink { hash: token.hash(), user: user.clone(), expires };
 
-    let supports = |feature| node.storage.engine.supports(feature);
     let is_stored = match (key, administrator) {
-        (Some(key), _) if supports(ProtocolFeature::Rights) => {
-            node.storage.run(PutKeyResetLink { link, key }).await?
-        }
+        (Some(key), _) => node.storage.run(PutKeyResetLink { link, key }).await?,
         (_, Some(creator))
-            if node.serves(creator.domain().as_str()) && supports(ProtocolFeature::BoundInvitations) =>
+            if node.serves(creator.domain().as_str())
+                && node.storage.engine.supports(ProtocolFeature::BoundInvitations) =>
         {
             node.storage.run(PutAdminResetLink { link, creator }).await?
         }
@@ -59,9 +57,6 @@ pub(super) async fn find_open(
     hash: InvitationHash,
     now: Timestamp,
 ) -> Result<ResetLink, InvitationError> {
-    if !node.storage.engine.supports(ProtocolFeature::ResetLinks) {
-        return Err(InvitationRefusal::Unknown.into());
-    }
     let has_own_password = |link: &ResetLink| {
         node.serves(link.user.domain().as_str()) && allows(node, &link.user, Ability::OwnPassword)
     };

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_proto::muc::Affiliation;
@@ -36,11 +35,6 @@ pub(super) enum JoinError {
     Bookmark(#[from] PublishError),
 }
 
-/// Whether all nodes can count the uses of an invitation.
-pub fn is_supported(node: &NodeContext) -> bool {
-    node.storage.engine.supports(ProtocolFeature::TeamInvitations)
-}
-
 /// The team properties of each invitation, in the same order. `None` for one that serves one person and has no rooms.
 ///
 /// # Errors
@@ -49,9 +43,6 @@ pub async fn find_all(
     node: &NodeContext,
     hashes: Vec<InvitationHash>,
 ) -> Result<Vec<Option<InvitationTeam>>, StorageError> {
-    if !is_supported(node) {
-        return Ok(vec![None; hashes.len()]);
-    }
     node.storage.ask(GetInvitationTeams { hashes }).await
 }
 
@@ -63,20 +54,12 @@ pub async fn find(node: &NodeContext, hash: InvitationHash) -> Result<Option<Inv
     Ok(find_all(node, vec![hash]).await?.pop().flatten())
 }
 
-/// Whether all nodes know the changes for existing users and for the ids of rooms.
-pub(super) fn supports_acceptance(node: &NodeContext) -> bool {
-    node.storage.engine.supports(ProtocolFeature::AcceptedInvitations)
-}
-
-/// The rooms that have these addresses now. Empty while a node could not store their ids.
+/// The rooms that have these addresses now.
 pub(super) async fn identify_rooms(
     node: &NodeContext,
     rooms: &[BareJid],
 ) -> Result<Vec<Incarnation>, InvitationError> {
     let mut found = Vec::new();
-    if !supports_acceptance(node) {
-        return Ok(found);
-    }
     for room in rooms {
         match operator::incarnation(node, room).await {
             Ok(incarnation) => found.push(incarnation),
@@ -96,7 +79,7 @@ pub(super) async fn rooms_of(
     let addresses = find(node, invitation.hash).await?.map(|team| team.rooms).unwrap_or_default();
     let mut ids = Vec::new();
     let mut removals = Vec::new();
-    if !addresses.is_empty() && supports_acceptance(node) {
+    if !addresses.is_empty() {
         ids = node.storage.ask(GetPinnedRooms { hash: invitation.hash }).await?;
         removals = standing::read(node, invitation).await?.room_removals;
     }

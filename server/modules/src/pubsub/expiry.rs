@@ -11,7 +11,7 @@ use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::time::Timestamp;
 use althing_storage::{FindExpiredItems, ItemChoice, PubsubNode, ReadItems, StorageError};
 
-use super::store::{StoredNode, is_upgraded};
+use super::store::StoredNode;
 
 /// Delay between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(10 * 60);
@@ -40,10 +40,7 @@ pub(super) async fn before_reading(
 
 /// Runs until it is dropped. The first node that is up does the work for the cluster.
 pub async fn run(node: Arc<NodeContext>) {
-    let round = async || match is_upgraded(&node) {
-        true => Ok(delete_expired(&node, node.expiry_time()).await.map(|()| Next::Interval)?),
-        false => Ok(Next::NotReady),
-    };
+    let round = async || Ok(delete_expired(&node, node.expiry_time()).await.map(|()| Next::Interval)?);
     Job::cleanup("pubsub_expiry", ROUND_INTERVAL, Scope::OneNode).run(&node, round).await;
 }
 

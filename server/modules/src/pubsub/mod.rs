@@ -29,7 +29,7 @@
 //! | `remote_presence` | learns these from their presence, and sends them the last items     |
 //! | `removal`        | the end of a user's account                                          |
 //! | `request`        | who sends a request, and what all kinds of requests share            |
-//! | `store`          | changes of the store: in steps, and also beside older nodes          |
+//! | `store`          | changes of the store, in steps if they are large                     |
 //! | `subscriptions`  | subscribe and unsubscribe, and the approval by owners                |
 
 mod access;

@@ -10,6 +10,7 @@ use althing_proto::xml::{Element, name};
 use althing_storage::{AddedNodeOptions, PubsubNode};
 
 use super::order::Order;
+use super::request::changed_options;
 use super::{Answer, Refused, Request, avatars, name_of, notify};
 
 /// The answer with one element for the node.
@@ -42,7 +43,7 @@ pub(super) async fn create(request: &Request, pubsub: &Element, wanted: &Element
     let form = submitted(pubsub.get_child("configure", ns::PUBSUB))?;
     let given = wanted.attr("node").filter(|name| !name.is_empty());
     let config = request.configured(&request.default_config(given), form.as_ref())?;
-    let added = request.changed_options(&AddedNodeOptions::default(), form.as_ref())?;
+    let added = changed_options(&AddedNodeOptions::default(), form.as_ref())?;
     let name = given.map_or_else(|| request.random_name(), |name| Ok(name.to_owned()))?;
     match (request.create(&name, config, added).await?, given) {
         (true, Some(_)) => Ok(Answer::default()),

@@ -14,6 +14,7 @@ use althing_storage::{AddedNodeOptions, PublishItem, PubsubChange, PubsubItem, P
 use super::access::{Requester, error};
 use super::items::{check_not_inherited, event_of, stored_items};
 use super::options::unmet_precondition;
+use super::request::changed_options;
 use super::{
     ATTEMPTS, Answer, Refused, Request, bookmarks, changes_too_often, name_of, profile_privacy, store,
 };
@@ -110,7 +111,7 @@ pub(super) async fn publish_item(
             }
             let config = request.configured(created, options)?;
             check_event_type(&config, item)?;
-            let added = request.changed_options(&AddedNodeOptions::default(), options)?;
+            let added = changed_options(&AddedNodeOptions::default(), options)?;
             added.iter().try_for_each(|added| check_payload_size(added, item))?;
             request.create(name, config, added).await?;
             continue;
@@ -123,7 +124,7 @@ pub(super) async fn publish_item(
         // §7.1.5: the options are conditions for a node that exists.
         if options.is_some()
             && (request.configured(&state.config, options)? != state.config
-                || request.changed_options(&added, options)?.is_some())
+                || changed_options(&added, options)?.is_some())
         {
             return Err(precondition_not_met().into());
         }

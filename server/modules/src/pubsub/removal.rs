@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::module::{AccountChange, Reaction};
 use althing_proto::jid::BareJid;
@@ -39,26 +38,7 @@ fn admits_others(state: &PubsubNode, user: &BareJid) -> bool {
 
 /// The service nodes with which `user` has an affiliation.
 async fn affiliated_nodes(node: &NodeContext, user: &BareJid) -> Result<Vec<NodeName>, StorageError> {
-    if node.links.supports(ProtocolFeature::ServiceAffiliations) {
-        return node.storage.list(ListServiceAffiliations { user: user.clone(), after: None }).await;
-    }
-    let (config, mut found) = (Arc::clone(&node.config()), Vec::new());
-    let services = config.xmpp.domains.iter().filter_map(|host| config.pubsub_service(host));
-    for service in Vec::from_iter(services.filter_map(|service| BareJid::new(&service).ok())) {
-        let mut after = None;
-        loop {
-            let query = ListPubsubNodes { after, ..ListPubsubNodes::of(&service) };
-            let nodes = node.storage.ask(query).await?.rows;
-            let Some((last, _)) = nodes.last() else { break };
-            after = Some(last.clone());
-            for (name, state) in nodes {
-                if state.affiliations.iter().any(|(member, _)| member == user) {
-                    found.push(NodeName { owner: service.clone(), node: name });
-                }
-            }
-        }
-    }
-    Ok(found)
+    node.storage.list(ListServiceAffiliations { user: user.clone(), after: None }).await
 }
 
 /// The service nodes whose only owner is `user`.

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use tracing::warn;
-
 use althing_base::config::Creators;
 use althing_base::rules::delivery_rules::is_of_account;
 use althing_engine::core::context::NodeContext;
@@ -297,7 +295,7 @@ impl Request {
             let mut state = self.find_own(name).await?;
             change(&mut state)?;
             let added = match form {
-                Some(_) => self.changed_options(&self.stored(name).added_options().await?, form)?,
+                Some(_) => changed_options(&self.stored(name).added_options().await?, form)?,
                 None => None,
             };
             if self.put(name, Some(state.revision), state.clone(), added).await? {
@@ -326,28 +324,7 @@ impl Request {
         if self.is_for_service() {
             config = config.for_service().map_err(not_acceptable)?;
         }
-        if config.options != before.options && !store::is_upgraded(&self.node) {
-            // The older nodes accept and ignore these options. A refusal would stop clients that work with them.
-            warn!(jid = %self.owner, "pubsub node options are ignored until all cluster nodes are upgraded");
-            config.options = before.options;
-        }
         Ok(config)
-    }
-
-    /// The added options with the submitted changes. `None` if they stay as `before`.
-    pub(super) fn changed_options(
-        &self,
-        before: &AddedNodeOptions,
-        form: Option<&Form>,
-    ) -> Result<Option<AddedNodeOptions>, Refused> {
-        let after = form.map(|form| options::with(before, form)).transpose().map_err(not_acceptable)?;
-        let changed = after.filter(|after| after != before);
-        if changed.is_some() && !store::has_added_options(&self.node) {
-            let text =
-                "these node options are not available until all cluster nodes are upgraded: try again later";
-            return Err(StanzaError::new(StanzaCondition::ResourceConstraint, text).into());
-        }
-        Ok(changed)
     }
 
     /// The configuration as a form, with the choices that there are.
@@ -372,6 +349,15 @@ impl Request {
             Order::of(position, &state.config),
         ))
     }
+}
+
+/// The added options with the submitted changes. `None` if they stay as `before`.
+pub(super) fn changed_options(
+    before: &AddedNodeOptions,
+    form: Option<&Form>,
+) -> Result<Option<AddedNodeOptions>, Refused> {
+    let after = form.map(|form| options::with(before, form)).transpose().map_err(not_acceptable)?;
+    Ok(after.filter(|after| after != before))
 }
 
 /// Whether the user's domain offers anonymous logins (XEP-0175). The restrictions apply to its registered users too.

@@ -1,53 +1,27 @@
 //! The changes and queries of the store that a node needs more than one of: long work goes in steps, so that changes of other users
-//! come between them, and while the cluster has a node of an older release, only what that node knows is used.
+//! come between them.
 
 use std::collections::HashMap;
 
 use tracing::warn;
 
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_proto::pubsub::NodeOptions;
 use althing_proto::time::Timestamp;
 use althing_storage::{
     AddedNodeOptions, ChangeSubscriptions, CheckPeer, ConfigureNode, ConfigureWholeNode, DeletePubsubNode,
-    GetAddedNodeOptions, GetConfiguredNode, GetNodeOptions, GetPubsubNode, GetPubsubPosition,
-    GetPubsubPositions, ITEMS_PER_STEP, ItemsChanged, LastItem, ListSubscriptions, MAX_CHANGED_SUBSCRIPTIONS,
-    NodeName, PeerPolicy, PubsubChange, PubsubNode, PutPubsubNode, ReadLastItems, RetractItems, StorageError,
-    TrimItems,
+    GetAddedNodeOptions, GetConfiguredNode, GetNodeOptions, GetPubsubPositions, ITEMS_PER_STEP, ItemsChanged,
+    LastItem, ListSubscriptions, MAX_CHANGED_SUBSCRIPTIONS, NodeName, PeerPolicy, PubsubChange, PubsubNode,
+    PutPubsubNode, ReadLastItems, RetractItems, StorageError, TrimItems,
 };
 
 /// Items that use more bytes than this are not deleted by one change.
 const MAX_BYTES_AT_ONCE: u64 = 4 << 20;
 
-/// Whether all nodes of the cluster know options, positions and steps.
-pub(super) fn is_upgraded(node: &NodeContext) -> bool {
-    node.links.supports(ProtocolFeature::PubsubOptions)
-}
-
-/// Whether all nodes of the cluster know [`AddedNodeOptions`]. Until then, every pubsub node has the default ones.
-pub(super) fn has_added_options(node: &NodeContext) -> bool {
-    node.storage.engine.supports(ProtocolFeature::NotificationTypes)
-}
-
 /// The position of the last change of any item of `owner`. Items that are read afterwards are at least as new.
 pub(super) async fn position(node: &NodeContext, owner: &BareJid) -> Result<Option<u64>, StorageError> {
-    match has_buckets(node) {
-        true => Ok(node.storage.ask(GetPubsubPositions { owners: vec![owner.clone()] }).await?.pop()),
-        false => shared_position(node).await,
-    }
-}
-
-fn has_buckets(node: &NodeContext) -> bool {
-    is_upgraded(node) && node.storage.engine.supports(ProtocolFeature::BucketCounters)
-}
-
-async fn shared_position(node: &NodeContext) -> Result<Option<u64>, StorageError> {
-    match is_upgraded(node) {
-        true => node.storage.ask(GetPubsubPosition {}).await.map(Some),
-        false => Ok(None),
-    }
+    Ok(node.storage.ask(GetPubsubPositions { owners: vec![owner.clone()] }).await?.pop())
 }
 
 /// The [`position`] of each owner in `query`, and then its last items.
@@ -56,13 +30,7 @@ pub(super) async fn positions_and_last_items(
     query: ReadLastItems,
 ) -> Result<(HashMap<BareJid, u64>, Vec<LastItem>), StorageError> {
     let owners = query.owners.clone();
-    let (positions, items) = if has_buckets(node) {
-        node.storage.ask((GetPubsubPositions { owners: owners.clone() }, query)).await?
-    } else {
-        let shared = shared_position(node).await?;
-        let positions = shared.map_or_else(Vec::new, |position| vec![position; owners.len()]);
-        (positions, node.storage.ask(query).await?)
-    };
+    let (positions, items) = node.storage.ask((GetPubsubPositions { owners: owners.clone() }, query)).await?;
     Ok((owners.into_iter().zip(positions).collect(), items))
 }
 
@@ -72,10 +40,7 @@ pub(super) async fn options_and_policies(
     nodes: Vec<NodeName>,
     checks: Vec<CheckPeer>,
 ) -> Result<(Vec<NodeOptions>, Vec<PeerPolicy>), StorageError> {
-    match is_upgraded(node) {
-        true => node.storage.ask((GetNodeOptions { nodes }, checks)).await,
-        false => Ok((vec![NodeOptions::default(); nodes.len()], node.storage.ask(checks).await?)),
-    }
+    node.storage.ask((GetNodeOptions { nodes }, checks)).await
 }
 
 /// Creates or configures a node. Its added options stay as they are unless `added` has new ones. Returns `false` if the node is
@@ -85,13 +50,10 @@ pub(super) async fn put(
     change: PutPubsubNode,
     added: Option<AddedNodeOptions>,
 ) -> Result<bool, StorageError> {
-    if let Some(added) = added {
-        let change = ConfigureNode { options: change.config.options, node: change };
-        return node.storage.run(ConfigureWholeNode { node: change, added }).await;
-    }
-    match is_upgraded(node) {
-        true => node.storage.run(ConfigureNode { options: change.config.options, node: change }).await,
-        false => node.storage.run(change).await,
+    let change = ConfigureNode { options: change.config.options, node: change };
+    match added {
+        Some(added) => node.storage.run(ConfigureWholeNode { node: change, added }).await,
+        None => node.storage.run(change).await,
     }
 }
 
@@ -119,14 +81,8 @@ impl StoredNode<'_> {
         self,
         check: Option<CheckPeer>,
     ) -> Result<Option<(PubsubNode, Option<PeerPolicy>)>, StorageError> {
-        let (owner, node, checks) = (self.owner.clone(), self.name.to_owned(), Vec::from_iter(check));
-        if !is_upgraded(self.context) {
-            let (found, mut policies) =
-                self.context.storage.ask((GetPubsubNode { owner, node }, checks)).await?;
-            return Ok(found.map(|state| (state, policies.pop())));
-        }
-        let (found, mut policies) =
-            self.context.storage.ask((GetConfiguredNode { owner, node }, checks)).await?;
+        let query = GetConfiguredNode { owner: self.owner.clone(), node: self.name.to_owned() };
+        let (found, mut policies) = self.context.storage.ask((query, Vec::from_iter(check))).await?;
         Ok(found.map(|(mut state, options)| {
             state.config.options = options;
             (state, policies.pop())
@@ -135,9 +91,6 @@ impl StoredNode<'_> {
 
     /// As [`find`](Self::find), with the added options from the same request to the store.
     pub(super) async fn find_whole(self) -> Result<Option<(PubsubNode, AddedNodeOptions)>, StorageError> {
-        if !has_added_options(self.context) {
-            return Ok(self.find().await?.map(|state| (state, AddedNodeOptions::default())));
-        }
         let node = GetConfiguredNode { owner: self.owner.clone(), node: self.name.to_owned() };
         let (found, mut added) = self.context.storage.ask((node, self.added_options_query())).await?;
         Ok(found.map(|(mut state, options)| {
@@ -148,9 +101,6 @@ impl StoredNode<'_> {
 
     /// The added options of the node.
     pub(super) async fn added_options(self) -> Result<AddedNodeOptions, StorageError> {
-        if !has_added_options(self.context) {
-            return Ok(AddedNodeOptions::default());
-        }
         Ok(self.context.storage.ask(self.added_options_query()).await?.pop().unwrap_or_default())
     }
 
@@ -160,8 +110,7 @@ impl StoredNode<'_> {
         }
     }
 
-    /// Deletes the oldest items until `keep` are left; with `now`, only expired ones. Beside older nodes it does nothing, and the
-    /// change that follows deletes all at once.
+    /// Deletes the oldest items until `keep` are left; with `now`, only expired ones.
     pub(super) async fn trim(
         self,
         state: &PubsubNode,
@@ -172,7 +121,7 @@ impl StoredNode<'_> {
         let step = TrimItems { owner, node, seen: state.revision, keep, now };
         // Counted, so that the work ends although others go on publishing.
         let mut left = state.items.saturating_sub(keep);
-        while left > 0 && is_upgraded(self.context) {
+        while left > 0 {
             match self.context.storage.run(step.clone()).await? {
                 0 => break,
                 deleted => left = left.saturating_sub(deleted),

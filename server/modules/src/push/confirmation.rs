@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep_until};
 
 use althing_base::rules::push::{Receipt, SILENCE, receipt};
 use althing_cluster::boxed;
-use althing_cluster::feature::Feature;
 use althing_cluster::routes::Route;
 use althing_engine::core::context::NodeContext;
 use althing_engine::session::reception;
@@ -47,12 +46,8 @@ pub(crate) struct Checked<T> {
 /// Waits until the devices have had their time, and asks their sessions.
 pub(crate) async fn check<T>(node: &NodeContext, awaited: Awaiting<T>) -> Checked<T> {
     let mut checked = Checked { received: Vec::new(), missing: HashMap::new(), pending: HashMap::new() };
-    let latest = awaited.values().map(|it| it.since).max();
-    // The sessions of older releases know only that they are connected.
-    let Some(latest) = latest.filter(|_| node.links.supports(Feature::PushPolicy)) else {
-        checked.received.extend(awaited.into_values().map(|it| it.value));
-        return checked;
-    };
+    let Some(latest) = awaited.values().map(|it| it.since).max() else { return checked };
+
     sleep_until((latest + CHECK_DELAY).max(Instant::now() + RECHECK_DELAY)).await;
     let routes = awaited.values().map(|it| it.route).collect();
     let receptions = reception::check(node, routes).await;

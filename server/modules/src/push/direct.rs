@@ -12,7 +12,6 @@ use ring::digest;
 
 use althing_base::rules::own_xml;
 use althing_base::rules::push::Failure;
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_proto::form::{Field, Form};
 use althing_proto::jid::BareJid;
@@ -87,9 +86,6 @@ impl Device {
     /// Checks a new registration.
     pub(super) fn check(&self, node: &NodeContext, account: &BareJid) -> Result<(), StanzaError> {
         let refuse = |condition, text: String| Err(StanzaError::new(condition, text));
-        if !are_available(node) {
-            return refuse(StanzaCondition::ResourceConstraint, UPGRADING.to_owned());
-        }
         if self.token.is_empty() {
             return refuse(StanzaCondition::BadRequest, format!("the field {TOKEN_FIELD} is missing"));
         }
@@ -107,14 +103,6 @@ impl Device {
             format!("no plug-in provides the push service {:?}", self.service),
         )
     }
-}
-
-/// The error while [`are_available`] is false.
-pub(super) const UPGRADING: &str = "this push service is available once all nodes are upgraded";
-
-/// Whether all nodes know direct services. An older one would send their notifications to the server's own address.
-pub(super) fn are_available(node: &NodeContext) -> bool {
-    node.storage.engine.supports(Feature::DirectPush)
 }
 
 /// The result of one notification, with the service's response for an operator.

@@ -6,7 +6,6 @@ use tracing::debug;
 
 use althing_base::metrics::Pushed;
 use althing_cluster::boxed;
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::why::Reason;
 use althing_engine::session::handle::SessionHandle;
@@ -32,11 +31,8 @@ pub(super) async fn register(
 ) -> Result<PushServiceId, StorageError> {
     let too_large =
         StorageError::TooLarge { what: "value", size: registration.options.len(), limit: MAX_OPTIONS };
-    let row = match node.storage.engine.supports(Feature::PushPolicy) {
-        true => registration.encode_with_time(node.now()),
-        false => registration.encode(),
-    };
-    let (key, row) = (to.key(), row.map_err(|_| too_large)?);
+    let key = to.key();
+    let row = registration.encode_with_time(node.now()).map_err(|_| too_large)?;
     let (service, device) = (PushServiceId::of(owner, &key), Device::of(owner, to, &registration.options));
     let mut existing = Registrations::read(node, owner).await?;
     existing.delete_revoked(node).await?;

@@ -196,12 +196,6 @@ fn send_key(packet: &Packet, view: &View<'_>) -> Outcome {
     if !has_web_push(&view.node.config()) {
         return Outcome::Pass;
     }
-    if !direct::are_available(view.node) {
-        return Outcome::refuse(
-            packet,
-            StanzaError::new(StanzaCondition::ResourceConstraint, direct::UPGRADING),
-        );
-    }
     let (node, packet) = (Arc::clone(view.node), packet.clone());
     Outcome::background(async move {
         match web::public_key(&node).await.map_err(anyhow::Error::downcast::<StorageError>) {
@@ -315,9 +309,7 @@ fn enable(packet: &Packet, owner: BareJid, to: PushService, options: Vec<u8>, vi
         packet.stanza.from().and_then(|from| from.resource()).map(|resource| resource.as_str().to_owned());
     let session = view.session.and_then(|state| view.node.sessions.get(state.index()));
     let mut registration = Registration { resource, options, ..Registration::default() };
-    if let Some(session) =
-        session.as_ref().filter(|_| view.node.storage.engine.supports(ProtocolFeature::PushOrigins))
-    {
+    if let Some(session) = &session {
         registration.origin = PushOrigin { device: session.device, key: session.rights.key };
     }
     let (node, packet) = (Arc::clone(view.node), packet.clone());

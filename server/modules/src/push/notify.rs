@@ -104,7 +104,7 @@ pub(super) fn notify_absent(node: &Arc<NodeContext>, account: &BareJid, message:
 /// The account's only session, if the store will learn of its acknowledgement. Of several sessions, some get a carbon copy or
 /// nothing, and acknowledge no pending message.
 fn acknowledging_resource(node: &NodeContext, account: &BareJid, message: &Stanza) -> Option<String> {
-    if !node.storage.engine.supports(ProtocolFeature::PushBuckets) || !is_stored_offline(node, message) {
+    if !is_stored_offline(node, message) {
         return None;
     }
 

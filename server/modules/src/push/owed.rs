@@ -64,7 +64,7 @@ pub async fn supervise(node: Arc<NodeContext>) {
             node.state::<Pushes>().node_losses.send_replace(());
         }
         node.state::<Pushes>().queues.prune();
-        if !node.config().push.enabled || !node.storage.engine.supports(ProtocolFeature::PushLedgers) {
+        if !node.config().push.enabled {
             return Ok(Next::NotReady);
         }
         last_loss = last_loss.min(node.now());
@@ -76,12 +76,10 @@ pub async fn supervise(node: Arc<NodeContext>) {
 
 pub(super) async fn scan(node: &Arc<NodeContext>, clock: Clock) -> Result<(), StorageError> {
     scan_marks(node, clock, None).await?;
-    if node.storage.engine.supports(ProtocolFeature::PushBuckets) {
-        let buckets = node.placement().buckets_of(node.node_id, ListPushBuckets::BUCKETS);
-        if !buckets.is_empty() {
-            let share = ListPushBuckets { start: buckets.start, end: buckets.end, after: None };
-            scan_marks(node, clock, Some(share)).await?;
-        }
+    let buckets = node.placement().buckets_of(node.node_id, ListPushBuckets::BUCKETS);
+    if !buckets.is_empty() {
+        let share = ListPushBuckets { start: buckets.start, end: buckets.end, after: None };
+        scan_marks(node, clock, Some(share)).await?;
     }
     Ok(())
 }

@@ -18,8 +18,8 @@ use althing_engine::session::reception;
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    GetInboxSummary, GetPushLedger, GetPushStatus, GetSignOn, ListPrivate, ListTokenDevices, PushMark,
-    PushOrigin, PushOutcome, PushPosition, PushRecord, PushResult, PushSelection, PushServiceId, PushStatus,
+    GetInboxSummary, GetPushStatus, GetSignOn, ListPrivate, ListTokenDevices, PushMark, PushOrigin,
+    PushOutcome, PushPosition, PushRecord, PushResult, PushSelection, PushServiceId, PushStatus,
     RecordPushResults, SettlePushes, StorageError, TokenBasis, TokenDevice,
 };
 
@@ -193,21 +193,16 @@ impl Registrations {
     ) -> Result<Vec<Self>, StorageError> {
         let (storage, mut queries) = (&node.storage, Vec::new());
         for &account in accounts {
-            let (mut status, mut ledger) = (Vec::new(), Vec::new());
-            if storage.engine.supports(ProtocolFeature::PushOrigins) {
-                status.push(GetPushStatus { user: account.clone(), keys: Vec::new() });
-            } else if storage.engine.supports(ProtocolFeature::PushLedgers) {
-                ledger.push(GetPushLedger { user: account.clone() });
-            }
+            let status = GetPushStatus { user: account.clone(), keys: Vec::new() };
             let inbox = GetInboxSummary { user: account.clone() };
-            queries.push(((ListPrivate::of(account, PUSH, MOST), inbox), (status, ledger)));
+            queries.push(((ListPrivate::of(account, PUSH, MOST), inbox), status));
         }
         let (mut all, mut with_keys, mut key_queries) = (Vec::new(), Vec::new(), Vec::new());
         let answers = match urgency {
             Urgency::Now => storage.ask(queries).await?,
             Urgency::Unhurried => storage.ask_unhurried(queries).await?,
         };
-        for (index, ((page, inbox), (mut status, mut ledger))) in answers.into_iter().enumerate() {
+        for (index, ((page, inbox), status)) in answers.into_iter().enumerate() {
             let account = accounts[index];
             let rows =
                 if page.more { storage.list(ListPrivate::of(account, PUSH, MOST)).await? } else { page.rows };
@@ -217,9 +212,8 @@ impl Registrations {
             node.state::<Pushes>().unregistered.forget(account);
             let mut found = Self::of_rows(account, rows, inbox.messages);
             let keys: Vec<_> = found.services.iter().filter_map(|it| it.registration.origin.key).collect();
-            if keys.is_empty() || status.is_empty() {
-                let of_older_release = PushStatus { ledger: ledger.pop().flatten(), ..PushStatus::default() };
-                found.set_status(node, status.pop().unwrap_or(of_older_release));
+            if keys.is_empty() {
+                found.set_status(node, status);
                 all.push(found);
             } else {
                 key_queries.push(GetPushStatus { user: account.clone(), keys });
@@ -403,20 +397,13 @@ impl Registrations {
     }
 }
 
-/// Records results, and brings the ledger up to date with the registrations. Does nothing while a node runs an older release.
+/// Records results, and brings the ledger up to date with the registrations.
 pub(super) async fn settle(
     node: &NodeContext,
     account: &BareJid,
     results: Vec<PushResult>,
 ) -> Result<(), StorageError> {
-    let change = SettlePushes { user: account.clone(), results };
-    if node.storage.engine.supports(ProtocolFeature::PushBuckets) {
-        node.storage.run(RecordPushResults(change)).await
-    } else if node.storage.engine.supports(ProtocolFeature::PushLedgers) {
-        node.storage.run(change).await
-    } else {
-        Ok(())
-    }
+    node.storage.run(RecordPushResults(SettlePushes { user: account.clone(), results })).await
 }
 
 /// As [`settle`], in the node's next commit. If the node fails before, a notification is sent twice.
@@ -425,8 +412,5 @@ pub(super) async fn settle_unhurried(
     account: &BareJid,
     results: Vec<PushResult>,
 ) -> Result<(), StorageError> {
-    if !node.storage.engine.supports(ProtocolFeature::PushBuckets) {
-        return settle(node, account, results).await;
-    }
     node.storage.run_unhurried(RecordPushResults(SettlePushes { user: account.clone(), results })).await
 }

@@ -234,9 +234,9 @@ async fn setting_of(
         false => None,
     };
     let default = match is_members_only {
-        Some(true) if node.storage.engine.supports(ProtocolFeature::PushLedgers) => return Setting::Never,
+        Some(true) => return Setting::Never,
         Some(false) => Setting::OnMention,
-        Some(true) | None => Setting::Always,
+        None => Setting::Always,
     };
     // A missing alert is worse than a needless one.
     Setting::read(node, account, room).await.ok().flatten().unwrap_or(default)

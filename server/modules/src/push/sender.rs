@@ -341,9 +341,7 @@ impl Target {
                 node.metrics.pushed(Pushed::Failed);
                 let random = node.random().map_or(0, u64::from_le_bytes);
                 let series = failure.continue_series(earlier.flatten(), news.is_alert(), random, now);
-                retry_delay = series
-                    .filter(|_| node.storage.engine.supports(ProtocolFeature::PushLedgers))
-                    .map(|it| it.retry_at.since(now));
+                retry_delay = series.map(|it| it.retry_at.since(now));
                 series.map(PushOutcome::Failed)
             }
         };

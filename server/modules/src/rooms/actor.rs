@@ -52,7 +52,7 @@ use super::room::{
 use super::stored::{self, Interruption};
 use super::text_searches::{self, Finished, TextSearches};
 use super::withheld::WithheldEvents;
-use super::{bot_copies, consent, followers, mentions, private_copies, purge, search, subscriptions};
+use super::{bot_copies, consent, followers, mentions, private_copies, purge, search};
 use crate::inbox::activity;
 use crate::reserved::is_reserved_address;
 
@@ -228,7 +228,7 @@ impl Actor<'_> {
                 return Err(moved);
             }
             room.begin_step(self.facts());
-            if !room.knows_unlisted() && self.node.storage.engine.supports(ProtocolFeature::ReadPositions) {
+            if !room.knows_unlisted() {
                 let unlisted = match room.revision() {
                     Some(_) => stored::unlisted(self.node, self.jid).await?,
                     None => Vec::new(),
@@ -252,7 +252,7 @@ impl Actor<'_> {
             }
             self.decide(room).await?;
             self.complete_step(room, &mut publisher).await?;
-            if !is_index_requested && followers::needs_index(self.node, room) {
+            if !is_index_requested && followers::needs_index(room) {
                 is_index_requested = true;
                 followers::ensure_index(self.node, self.jid);
             }
@@ -337,7 +337,7 @@ impl Actor<'_> {
         }
         self.outboxes.take_over(&mut room).await?;
         if room.notifies_followers() {
-            followers::take_over(self.node, self.jid, followers::needs_index(self.node, &room));
+            followers::take_over(self.node, self.jid, followers::needs_index(&room));
         }
         let mut publisher = Publisher::new(self.node, &room);
         self.check_occupants(&mut room, &mut publisher, false);
@@ -385,13 +385,7 @@ impl Actor<'_> {
                 >= config.rooms.per_node.div_ceil(2) as i64,
             is_disk_full: lacks_space || self.node.storage.engine.is_full(),
             is_creator_at_limit: matches!(self.refusal, Some(StorageError::Full { .. })),
-            has_older_node: !self.node.links.supports(ProtocolFeature::RoomPrivateMessages),
-            stores_nick_rules: self.node.storage.engine.supports(ProtocolFeature::RoomNickRules),
-            stores_private_archives: self.node.storage.engine.supports(ProtocolFeature::PrivateRoomArchives),
-            stores_occupant_rules: self.node.storage.engine.supports(ProtocolFeature::RoomOccupantRules),
             stores_removals: self.node.storage.engine.supports(ProtocolFeature::BoundInvitations),
-            stores_followers: self.node.storage.engine.supports(ProtocolFeature::PushLedgers),
-            stores_subscriptions: subscriptions::are_supported(self.node),
             config,
         }
     }
@@ -743,7 +737,7 @@ impl Actor<'_> {
         publisher.publish(node, publication);
         for_bots.iter().for_each(|entry| drop(notify_sessions(node, entry)));
         commands.into_iter().for_each(|(command, call)| (command.start)(call));
-        followers::notify(node, self.jid, texts, followers::needs_index(node, room));
+        followers::notify(node, self.jid, texts, followers::needs_index(room));
         self.route(copies(&foreign).into_iter().chain(routed)).await;
         if foreign.iter().any(|delivery| delivery.is_oversized) {
             // Otherwise the rows of the next step could overtake these stanzas.

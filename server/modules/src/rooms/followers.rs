@@ -17,7 +17,6 @@ use tracing::{debug, warn};
 use althing_base::metrics::Pushed;
 use althing_base::rules::own_xml;
 use althing_cluster::boxed;
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::rooms::host_of;
 use althing_proto::jid::BareJid;
@@ -117,10 +116,8 @@ pub(super) fn take_over(node: &Arc<NodeContext>, room: &BareJid, needs_index: bo
 }
 
 /// Whether the room should have a push index. It would save no request for a single page of followers.
-pub(super) fn needs_index(node: &NodeContext, room: &Room) -> bool {
-    room.notifies_followers()
-        && room.affiliation_count() > PAGE_FOLLOWERS
-        && node.storage.engine.supports(ProtocolFeature::PushIndex)
+pub(super) fn needs_index(room: &Room) -> bool {
+    room.notifies_followers() && room.affiliation_count() > PAGE_FOLLOWERS
 }
 
 /// Completes the room's push index, in the background.

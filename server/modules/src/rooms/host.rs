@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
-use althing_engine::core::shares::Listing;
+use althing_engine::core::shares;
 use althing_engine::routing::rooms::host_of;
 use althing_engine::routing::rooms::listeners::RoomListeners;
 use althing_engine::routing::rooms::requests::{Batch, Refusals};
@@ -89,7 +89,10 @@ pub async fn supervise(node: Arc<NodeContext>) {
 /// Refreshes the rooms that have occupants or expired messages. The request starts each room on its own node.
 async fn refresh_rooms(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
     node.state::<RoomListeners>().remove_ended(node);
-    let Some(listing) = Listing::of(node) else { return Ok(Next::Interval) };
+    if !shares::is_lister(node) {
+        return Ok(Next::Interval);
+    }
+
     let has_work = |room: &BareJid, head: &RoomHead| {
         let expiry = node.config().sweep_rules(room.domain().as_str(), node.expiry_time()).archive_before;
         head.is_active || head.oldest_message.is_some_and(|at| Some(at.after(EXPIRY_SLACK)) < expiry)
@@ -99,7 +102,7 @@ async fn refresh_rooms(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
         let page = node.storage.ask(ListRooms { after }).await?;
         after = page.rows.last().map(|(room, _)| room.clone());
         let due = page.rows.into_iter().filter(|(room, head)| has_work(room, head)).map(|(room, _)| room);
-        let shares = listing.divide(node, due.collect::<Vec<_>>(), |room| host_of(node, room));
+        let shares = shares::divide(node, due.collect::<Vec<_>>(), |room| host_of(node, room));
         join_all(shares.values().map(|rooms| refresh(node, rooms))).await;
         if !page.more {
             return Ok(Next::Interval);

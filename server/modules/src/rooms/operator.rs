@@ -9,7 +9,6 @@ use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use althing_base::config::Config;
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::wire::{self, WireError};
 use althing_engine::auth::sources;
 use althing_engine::core::context::NodeContext;
@@ -29,7 +28,7 @@ use althing_storage::{
 };
 
 use super::bot_access::{excluded_bots, exclusion_text};
-use super::options::{MAX_OCCUPANTS_OPTION, NO_LIMIT, OccupantRules, SUBSCRIPTIONS_OPTION};
+use super::options::{MAX_OCCUPANTS_OPTION, NO_LIMIT};
 pub use super::options::{Options, PREFIX};
 pub use super::room::Membership;
 use super::room::Settings;
@@ -65,9 +64,6 @@ pub enum RoomError {
     /// The room has not answered, so the change may or may not be made.
     #[error("{0}")]
     Unanswered(String),
-    /// A node does not know the change.
-    #[error("this is available once all nodes of the cluster run this release")]
-    OlderNode,
     /// A row cannot be decoded, or the change cannot be encoded.
     #[error("{0}")]
     Damaged(String),
@@ -256,20 +252,6 @@ impl Change {
         }
     }
 
-    /// Adapts the change to a cluster with a node that does not know the flags `names`. All rooms still have their `default`,
-    /// so setting that value is left out: the node would refuse the whole change.
-    fn omit_flags(&mut self, names: &[&str], default: bool) -> Result<(), RoomError> {
-        let options = match self {
-            Change::Create { options, .. } | Change::Configure(options) => options,
-            Change::Update(update) | Change::UpdateWithNick(update, _) => &mut update.options,
-            _ => return Ok(()),
-        };
-        let is_unknown = |option: &RoomOption| names.contains(&option.name.as_str());
-        let is_on = |option: &RoomOption| matches!(option.value.as_str(), "true" | "1");
-        options.retain(|option| !is_unknown(option) || is_on(option) != default);
-        if options.iter().any(is_unknown) { Err(RoomError::OlderNode) } else { Ok(()) }
-    }
-
     /// The users who must have an account. After a typing error, their rights would belong to whoever registers that name.
     fn needed_accounts(&self, node: &NodeContext) -> Vec<&BareJid> {
         match self {
@@ -319,9 +301,6 @@ fn check_text(what: &str, text: &str) -> Result<(), RoomError> {
         None => Ok(()),
     }
 }
-
-/// The options that forbid something to occupants or visitors when they are off. Releases before 0.9.0 lack them.
-pub const OCCUPANT_RULE_OPTIONS: [&str; 4] = OccupantRules::OPTIONS;
 
 /// An option of a room.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -705,33 +684,11 @@ pub async fn change(
 ) -> Result<(), RoomError> {
     check_address(node, room)?;
     change.check()?;
-
-    let mut change = change.clone();
-    if !node.links.supports(ProtocolFeature::RoomSubscriptions) {
-        change.omit_flags(&[SUBSCRIPTIONS_OPTION], false)?;
-    }
-    if !node.storage.engine.supports(ProtocolFeature::RoomOccupantRules) {
-        change.omit_flags(&OCCUPANT_RULE_OPTIONS, true)?;
-    }
-    let change = &change;
-
     check_isolation(node, room, &change.new_members())?;
-    let has_older_node = !node.links.supports(ProtocolFeature::RoomUpdates);
-    if has_older_node && matches!(change, Change::Update(_) | Change::Moderate { .. } | Change::Erase(_)) {
-        return Err(RoomError::OlderNode);
-    }
-    if matches!(change, Change::UpdateWithNick(..)) && !node.links.supports(ProtocolFeature::RoomNickUpdates)
-    {
-        return Err(RoomError::OlderNode);
-    }
     try_join_all(change.needed_accounts(node).into_iter().map(|user| check_account(node, user))).await?;
     check_bots(node, room, &change.new_members()).await?;
     if let Err(text) = requests::ask(node, room, Request::Operator(wire::encode(change)?.into())).await {
-        return Err(match read_refusal(&text) {
-            Some(refusal) => refusal,
-            None if has_older_node => RoomError::Refused { condition: StanzaCondition::NotAllowed, text },
-            None => RoomError::Unanswered(text),
-        });
+        return Err(read_refusal(&text).unwrap_or(RoomError::Unanswered(text)));
     }
     let (user, affiliation) = match change {
         Change::Create { owner: user, .. } | Change::SetHats { user, .. } => (Some(user.as_str()), None),
@@ -771,9 +728,6 @@ pub async fn change_subscriptions(
     role: impl Display,
 ) -> Result<(), RoomError> {
     check_address(node, room)?;
-    if !node.links.supports(ProtocolFeature::RoomSubscriptions) {
-        return Err(RoomError::OlderNode);
-    }
     let (result, users) = match change {
         SubscriptionChange::Subscribe(subscribers) => {
             check_subscribers(node, room, subscribers).await?;

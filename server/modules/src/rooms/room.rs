@@ -155,18 +155,6 @@ pub(super) struct Facts {
     pub(super) is_disk_full: bool,
     /// Whether the store has refused the creation of the room because of `rooms.created_per_user`.
     pub(super) is_creator_at_limit: bool,
-    /// Whether the cluster has a node of 0.2.0. Its commits count a private message as handled before it is forwarded.
-    pub(super) has_older_node: bool,
-    /// Whether all nodes know the rows of followers.
-    pub(super) stores_followers: bool,
-    /// Whether all nodes know subscriptions.
-    pub(super) stores_subscriptions: bool,
-    /// Whether all nodes know the rules for nicknames among the options.
-    pub(super) stores_nick_rules: bool,
-    /// Whether all nodes know that an owner can decline public logging.
-    pub(super) stores_private_archives: bool,
-    /// Whether all nodes know the rules for occupants among the options.
-    pub(super) stores_occupant_rules: bool,
     /// Whether all nodes keep the time of the last removal in the settings.
     pub(super) stores_removals: bool,
 }
@@ -318,7 +306,7 @@ pub(super) struct Room {
     subscribers: BTreeSet<BareJid>,
     /// Their sessions that are in the room, but have no connection.
     disconnected: HashSet<BindIndex>,
-    /// The members who do not have the room among their conversations. `None` while a node runs an older release.
+    /// The members who do not have the room among their conversations. `None` until the first step has read them.
     unlisted: Option<BTreeSet<BareJid>>,
     activity: conversations::Activity,
     /// The owner of each reserved nickname.
@@ -422,10 +410,6 @@ impl Room {
     }
 
     pub(super) fn begin_step(&mut self, facts: Facts) {
-        if facts.stores_followers && !self.facts.stores_followers {
-            // The upgrade of the cluster is complete, so the occupants become followers.
-            self.review_all();
-        }
         let has_new_config = !Arc::ptr_eq(&facts.config, &self.facts.config);
         let may_have_outcasts = !Arc::ptr_eq(&facts.blocked, &self.facts.blocked)
             || has_new_config && facts.config.has_isolation();
@@ -474,7 +458,7 @@ impl Room {
             }
             // Probes and subscriptions neither enter nor leave a room (§17.3).
             (Kind::Presence(_), _) => Ok(()),
-            (Kind::Message(_), Some(_)) if incoming.is_repeated && !self.facts.has_older_node => Ok(()),
+            (Kind::Message(_), Some(_)) if incoming.is_repeated => Ok(()),
             (Kind::Iq(IqType::Result | IqType::Error), _) => return self.forward_answer(incoming),
             (Kind::Iq(_), Some(nick)) => self.forward_request(incoming, nick),
             (Kind::Iq(_), None) if subscription_request(incoming.stanza).is_some() => {

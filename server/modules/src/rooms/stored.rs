@@ -7,7 +7,6 @@ use serde::de::DeserializeOwned;
 
 use althing_base::rules::own_xml;
 use althing_base::rules::room_events::{Event, Notice};
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::wire::{self, WireError};
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
@@ -75,13 +74,10 @@ pub(super) async fn load(node: &NodeContext, room: &BareJid) -> Result<Rows, Int
 }
 
 async fn tombstone(node: &NodeContext, room: &BareJid) -> Result<Option<RoomTombstone>, StorageError> {
-    match node.links.supports(ProtocolFeature::RoomTombstones) {
-        true => node.storage.ask(GetRoomTombstone { room: room.clone() }).await,
-        false => Ok(None),
-    }
+    node.storage.ask(GetRoomTombstone { room: room.clone() }).await
 }
 
-/// Commits a step. While a node runs an older release, a destroyed room leaves no tombstone.
+/// Commits a step.
 pub(super) async fn commit(
     node: &NodeContext,
     commit: CommitRoom,
@@ -90,9 +86,10 @@ pub(super) async fn commit(
     let is_counted =
         |change: &RoomChange| matches!(change, RoomChange::Created { .. } | RoomChange::Destroyed(_));
     let creates_or_ends = tombstone.is_some() || commit.changes.iter().any(is_counted);
-    let is_made = match creates_or_ends && node.links.supports(ProtocolFeature::RoomTombstones) {
-        true => node.storage.run(CreateOrEndRoom { commit, tombstone }).await?,
-        false => node.storage.run(commit).await?,
+    let is_made = if creates_or_ends {
+        node.storage.run(CreateOrEndRoom { commit, tombstone }).await?
+    } else {
+        node.storage.run(commit).await?
     };
     if is_made { Ok(()) } else { Err(Interruption::Outdated) }
 }
@@ -240,11 +237,6 @@ async fn read_stanzas(node: &NodeContext, room: &BareJid, read: &Read) -> Result
         }
         Wanted::ArchivePage(query, authors) => {
             let Some(reader) = read.request.from() else { return Ok(Vec::new()) };
-            if query.namespace == ns::LEGACY_MAM
-                && let Err(error) = crate::check_legacy_namespaces(node)
-            {
-                return Ok(read.request.error(error).into_iter().collect());
-            }
             let found = match scheduler::read(node, reader, ArchiveOf::Room(room), query).await {
                 Ok(found) => found?,
                 Err(busy) => return Ok(read.request.error(busy).into_iter().collect()),

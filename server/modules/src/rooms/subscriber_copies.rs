@@ -9,7 +9,6 @@ use bytes::Bytes;
 
 use althing_base::metrics::Dropped;
 use althing_base::rules::delivery_rules::{StoragePolicy, top_priority};
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::message_entry::{CopyDirection, Entry};
 use althing_engine::core::why::{self, Reason};
@@ -59,12 +58,8 @@ pub(super) async fn commit(
     let command = command(node, step, &events, &sessions)?;
     let in_flight = &node.routing().in_flight;
     in_flight.begin_announcement();
-    let result = if node.storage.engine.supports(Feature::RoomEventQuota) {
-        let quota = node.config().offline.quota();
-        node.storage.run(CommitRoomWithEventQuota { commit: command, quota }).await
-    } else {
-        node.storage.run(command).await
-    };
+    let quota = node.config().offline.quota();
+    let result = node.storage.run(CommitRoomWithEventQuota { commit: command, quota }).await;
     match &result {
         Ok(Some(copied)) => deliver(node, &room, &events, &sessions, &copied.copies),
         Err(StorageError::Unknown) => {
@@ -134,8 +129,8 @@ fn command(
     let inbox = offline.enabled.then(|| InboxDelivery {
         sessions: Vec::new(),
         expires: offline.expires(step.stamp),
-        // Until all nodes know the quota for events, rooms count as strangers. With more than one share, busy rooms would lock
-        // out the chats of all other strangers.
+        // Absent subscribers have the quota for events instead. With more than one share, busy rooms would lock out the chats of
+        // all other strangers.
         quota: offline.shares().of_one_stranger(offline.quota()),
         each_device: offline.per_device,
     });

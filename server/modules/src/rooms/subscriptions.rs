@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::core::pipeline::{Outcome, Packet, refusal};
@@ -120,19 +119,11 @@ impl Subscriber {
     }
 }
 
-/// Whether all nodes of the cluster know subscriptions.
-pub(super) fn are_supported(node: &NodeContext) -> bool {
-    node.storage.engine.supports(ProtocolFeature::RoomSubscriptions)
-}
-
 async fn read_of_user(
     node: &NodeContext,
     user: &BareJid,
 ) -> Result<Vec<(BareJid, Subscriber)>, Interruption> {
     let mut found = Vec::new();
-    if !are_supported(node) {
-        return Ok(found);
-    }
     let query = ListRoomMemberships(ListRoomsOfUser { user: user.clone(), after: None });
     for (room, row) in node.storage.list(query).await? {
         let member = row.map(|row| Membership::from_row(&row)).transpose()?;

@@ -19,11 +19,10 @@ use althing_engine::session::member_lists::MemberLists;
 use althing_engine::session::state::online::OnlineAccounts;
 use althing_proto::jid::BareJid;
 use althing_storage::{
-    ChangeGroupMember, ChangeGroupMembers, CreateDomainGroup, CreateGroup, CreateMarkedGroup, DeleteGroup,
-    ExpelGroupMembers, GetGroupMembers, Group, GroupMember, GroupMemberOutcome, GroupName,
-    GroupRostersUpdated, IsGroupVisible, ListGroups, MAX_CHANGED_MEMBERS, MAX_GROUP_MEMBERS,
-    MAX_GROUP_NAME_BYTES, MAX_GROUPS_OF_USER, MemberList, SetGroupVisible, StorageError, SummarizeAccounts,
-    UpdateGroupRosters, current_cause, with_cause,
+    ChangeGroupMembers, CreateDomainGroup, CreateGroup, CreateMarkedGroup, DeleteGroup, ExpelGroupMembers,
+    GetGroupMembers, Group, GroupMember, GroupMemberOutcome, GroupName, GroupRostersUpdated, IsGroupVisible,
+    ListGroups, MAX_CHANGED_MEMBERS, MAX_GROUP_MEMBERS, MAX_GROUP_NAME_BYTES, MAX_GROUPS_OF_USER, MemberList,
+    SetGroupVisible, StorageError, SummarizeAccounts, UpdateGroupRosters, current_cause, with_cause,
 };
 
 use super::event;
@@ -56,8 +55,7 @@ pub enum GroupError {
     NoAccount(BareJid),
     /// The group with this name is full.
     #[error(
-        "the group \"{}\" is full: the limit is {MAX_GROUP_MEMBERS} members, which visible groups share, and 500 \
-         while a node has an earlier release",
+        "the group \"{}\" is full: the limit is {MAX_GROUP_MEMBERS} members, which visible groups share",
         GroupName::from_key(.0)
     )]
     Full(String),
@@ -89,8 +87,8 @@ impl From<StorageError> for GroupError {
 pub struct MemberChanged {
     /// `false` if the user was a member already, or was none.
     pub is_changed: bool,
-    /// Number of members that are not contacts of the user, because one of the two rosters is full. This happens only while a
-    /// node has an earlier release.
+    /// Number of members that are not contacts of the user, because one of the two rosters is full. This happens only if an
+    /// earlier release has stored the members in the user's roster.
     pub skipped: u32,
 }
 
@@ -250,8 +248,7 @@ pub async fn change_members(
 
 /// Whether non-members see the group.
 pub async fn is_visible(node: &NodeContext, group: &str) -> Result<bool, StorageError> {
-    Ok(node.storage.engine.supports(ProtocolFeature::VisibleGroups)
-        && node.storage.ask(IsGroupVisible { name: group.to_owned() }).await?)
+    node.storage.ask(IsGroupVisible { name: group.to_owned() }).await
 }
 
 /// Shows a group to non-members or hides it, and returns whether this is a change. Like [`change_member`], it outlasts its caller,
@@ -331,7 +328,7 @@ struct Update {
     /// The result for each user so far.
     outcomes: Vec<GroupMemberOutcome>,
     skipped: u32,
-    /// The version of the group after the last commit. `None` while the items of all pairs are stored.
+    /// The version of the group after the last commit, if there was one.
     version: Option<u64>,
 }
 
@@ -369,12 +366,7 @@ impl Update {
             let users: Vec<BareJid> = batch.iter().map(|(user, _)| user.clone()).collect();
             let nonce = u64::from_be_bytes(self.node.random().ok_or(StorageError::Busy)?);
             let change = ChangeGroupMembers { name: self.name.clone(), users, is_member, nonce };
-            let is_known = self.node.storage.engine.supports(ProtocolFeature::DerivedRosters);
-            let unfinished = if is_known { self.change_derived(change).await? } else { change.users };
-            for user in unfinished {
-                if !is_known {
-                    self.change_stored(&user, is_member).await?;
-                }
+            for user in self.change_members(change).await? {
                 self.update_rosters(user).await?;
                 if self.deadline.is_some_and(|deadline| Instant::now() > deadline) {
                     return Ok(());
@@ -385,7 +377,7 @@ impl Update {
     }
 
     /// Returns the users who have stored items to update.
-    async fn change_derived(&mut self, change: ChangeGroupMembers) -> Result<Vec<BareJid>, StorageError> {
+    async fn change_members(&mut self, change: ChangeGroupMembers) -> Result<Vec<BareJid>, StorageError> {
         let changed = if self.voids_invitations && !change.is_member {
             self.node.storage.run(ExpelGroupMembers(change.clone())).await?
         } else {
@@ -405,17 +397,6 @@ impl Update {
         self.version = Some(changed.after);
         self.outcomes.extend(changed.outcomes);
         Ok(changed.unfinished)
-    }
-
-    /// The first step in a cluster with a node that cannot derive items.
-    async fn change_stored(&mut self, user: &BareJid, is_member: bool) -> Result<(), StorageError> {
-        let change = ChangeGroupMember { name: self.name.clone(), user: user.clone(), is_member };
-        let outcome = match self.node.storage.run(change).await {
-            Err(StorageError::UnknownUser { .. }) => GroupMemberOutcome::NoAccount,
-            other => other?,
-        };
-        self.outcomes.push(outcome);
-        Ok(())
     }
 
     /// Updates the stored items between a user and the other members.
@@ -547,9 +528,6 @@ fn is_online(node: &NodeContext, user: &BareJid) -> bool {
 /// Removes a user whose account is about to be deleted from all groups. The store would do so too, but notifies nobody.
 pub(crate) async fn leave_all(node: &Arc<NodeContext>, user: &BareJid) -> Result<(), GroupError> {
     let question = SummarizeAccounts { users: vec![user.clone()] };
-    if !node.storage.engine.supports(ProtocolFeature::AccountActivity) {
-        return Ok(());
-    }
     let summary = node.storage.ask(question).await?.pop().flatten();
     for group in summary.map(|summary| summary.groups).unwrap_or_default() {
         // Otherwise any invitee could close the team's link, by deleting the new account.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::core::module::{AccountChange, Reaction};
@@ -50,12 +49,9 @@ async fn end_subscriptions(node: &Arc<NodeContext>, user: &BareJid) -> Result<()
         );
     }
     // Members of visible groups have no stored subscription to end.
-    let mut items = if node.storage.engine.supports(ProtocolFeature::VisibleGroups)
-        && let Some(own) = node.storage.ask(LoadOwnRoster { owner: user.clone() }).await?
-    {
-        own.items(&[])
-    } else {
-        node.storage.ask(LoadRoster { owner: user.clone() }).await?.items
+    let mut items = match node.storage.ask(LoadOwnRoster { owner: user.clone() }).await? {
+        Some(own) => own.items(&[]),
+        None => node.storage.ask(LoadRoster { owner: user.clone() }).await?.items,
     };
     // Connected contacts come first, because the others have no client to notify.
     items.sort_by_cached_key(|item| !is_here(node, &item.jid));

@@ -14,7 +14,6 @@ use ring::hmac;
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::housekeeping::{self, Ownership, UnrecordedFile};
 use althing_engine::core::jobs::{Job, Next, Scope};
@@ -139,8 +138,7 @@ impl Store {
     async fn of(node: &NodeContext) -> Result<Option<Store>, StorageError> {
         // Each store creates this secret, and no backup contains it.
         let Some(secret) = node.stream_secret.get() else { return Ok(None) };
-        let was_restored = node.storage.engine.supports(ProtocolFeature::AwaitedRestore)
-            && node.storage.ask(WasRestored).await?;
+        let was_restored = node.storage.ask(WasRestored).await?;
 
         let purpose = if was_restored { "upload directory after a restore" } else { "upload directory" };
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), purpose.as_bytes());

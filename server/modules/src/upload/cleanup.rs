@@ -12,7 +12,6 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use althing_base::runtime::clock;
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::incidents::Incident;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
@@ -219,7 +218,7 @@ async fn settle_slots(
     now: Timestamp,
 ) -> Result<(), StorageError> {
     let mut after = None;
-    while Scope::OneNode.includes(node) && node.links.supports(ProtocolFeature::UploadRecords) {
+    while Scope::OneNode.includes(node) {
         let due = node.storage.ask(FindDueSlots { after, now }).await?;
         for ids in [&due.open[..], &due.closed[..]].concat().chunks(FILES_PER_CHANGE) {
             let (mut uploaded, mut missing, mut unused) = (Vec::new(), Vec::new(), Vec::new());

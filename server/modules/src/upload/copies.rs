@@ -14,7 +14,6 @@ use tracing::warn;
 
 use althing_cluster::boxed;
 use althing_cluster::executor::TaskRefusal;
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::link::LinkError;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::{CopyUpload, ReadUpload, UploadCopy};
@@ -45,10 +44,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The time in which a majority has to copy a file, and one second more for each MiB.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The nodes that keep copies. `None` if no copies are made: on a single server, and while a node runs an older release.
+/// The nodes that keep copies. `None` on a single server, which makes no copies.
 pub(super) fn replicas(node: &NodeContext) -> Option<Vec<NodeId>> {
-    let engine = &node.storage.engine;
-    engine.replicas().filter(|_| engine.supports(ProtocolFeature::UploadCopies))
+    node.storage.engine.replicas()
 }
 
 /// Whether this node is one of the [`replicas`].

@@ -3,7 +3,6 @@
 use minidom::Element;
 use tracing::{debug, info, warn};
 
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
@@ -67,7 +66,7 @@ async fn keep_open_slot(
 ) -> Result<(), StorageError> {
     let slot = quota::open_slot(file.size, file.stored);
     let is_open = file.node == IN_BUCKET && slot.closes_at > node.now();
-    if !is_open || !node.links.supports(ProtocolFeature::UploadRecords) {
+    if !is_open {
         return Ok(());
     }
 

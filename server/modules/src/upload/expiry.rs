@@ -11,7 +11,6 @@ use std::time::Duration;
 use tracing::warn;
 
 use althing_base::config::Upload as Settings;
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::task::ReadUploadExpiry;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
@@ -79,9 +78,6 @@ pub(super) async fn record_setting(node: &NodeContext) -> Result<(), StorageErro
 /// Runs until it is dropped.
 pub(super) async fn run(node: &Arc<NodeContext>) {
     let record = async || {
-        if !node.storage.engine.supports(ProtocolFeature::UploadCleanup) {
-            return Ok(Next::NotReady);
-        }
         record_setting(node).await?;
         Ok(Next::Interval)
     };

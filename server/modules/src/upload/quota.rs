@@ -7,13 +7,12 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use althing_base::config::{Config, Upload as Settings};
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    CheckUploadSpace, IN_BUCKET, ListUploadsOf, RecordUpload, StorageError, StoreUpload, UploadLimit,
-    UploadSlot, UploadSpace, counted_upload_bytes,
+    CheckUploadSpace, IN_BUCKET, ListUploadsOf, RecordUpload, StorageError, UploadLimit, UploadSlot,
+    UploadSpace, counted_upload_bytes,
 };
 
 use super::Uploads;
@@ -176,10 +175,6 @@ async fn record_within(
 ) -> Result<bool, StorageError> {
     let now = node.now();
     let (owner, id, upload) = (slot.user.clone(), slot.id, slot.file(holder, now));
-    if !node.links.supports(ProtocolFeature::UploadRecords) {
-        let limit = limit_bytes.map(|bytes| UploadLimit { bytes, now });
-        return node.storage.run(StoreUpload { user: owner, id, upload, limit }).await;
-    }
     let slot = (holder == IN_BUCKET).then(|| open_slot(slot.size, now));
     node.storage.run(RecordUpload { owner, id, upload, limit_bytes, slot }).await
 }

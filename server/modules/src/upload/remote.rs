@@ -7,7 +7,6 @@ use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tracing::info;
 
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::link::LinkError;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::NodeState;
@@ -46,7 +45,6 @@ pub(super) async fn locate(node: &NodeContext, id: UploadId, end: u64, tried: &[
     for nodes in [first, second] {
         let mut answers = FuturesUnordered::new();
         for other in nodes {
-            // Older releases know this task too.
             let last_byte = ReadUpload { id, from: end.saturating_sub(1), length: 1 };
             answers.push(async move { (other, node.links.request(other, last_byte, FIND_TIMEOUT).await) });
         }
@@ -104,9 +102,6 @@ pub async fn delete_here(node: &NodeContext, id: UploadId) {
 /// Deletes all copies of a file whose record is deleted. A node that misses this deletes its copy in a later cleanup.
 pub(super) async fn delete_everywhere(node: &NodeContext, id: UploadId) {
     delete_here(node, id).await;
-    if !node.links.supports(ProtocolFeature::UploadCleanup) {
-        return;
-    }
     let task = DeleteUpload { id };
     for (other, answer) in node.links.request_each(others_up(node), &task, FIND_TIMEOUT).await {
         if let Err(error) = answer {

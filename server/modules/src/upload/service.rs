@@ -8,7 +8,6 @@ use futures_util::future::{BoxFuture, join_all};
 use minidom::Element;
 
 use althing_base::config::{Config, Upload as Settings};
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::auth::policy::{Ability, allows};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
@@ -79,9 +78,6 @@ impl Service {
         let Some(request) = payload.filter(|payload| is_legacy || payload.has_ns(ns::UPLOAD)) else {
             return stanza.error(StanzaCondition::ServiceUnavailable);
         };
-        if is_legacy && let Err(error) = crate::check_legacy_namespaces(node) {
-            return stanza.error(error);
-        }
         let granted = match owner(stanza.from(), node) {
             Some(owner) => self.grant(&legacy::current_request(request), owner, node).await,
             None => {
@@ -117,9 +113,6 @@ impl Service {
         let (Some(secret), Some(id)) = (node.stream_secret.get(), node.random()) else {
             return Err(busy("the server has just started: try again soon"));
         };
-        if owner.node().is_none() && !node.links.supports(ProtocolFeature::UploadRecords) {
-            return Err(busy("files can be uploaded when all nodes run the same release"));
-        }
         let unavailable = |error: &StorageError| {
             tracing::debug!(%error, "upload slot refused: the store is not responding");
             busy("the server cannot check your quota now: try again soon")
@@ -131,7 +124,7 @@ impl Service {
         let slot = request.grant(id, owner, now);
         let get = format!("{}{}", self.url, slot::path(&slot.id, &slot.name));
         let Some(bucket) = node.state::<Uploads>().bucket.load_full() else {
-            // Some clients ignore a slot's headers, and nodes of earlier releases ignore the query. Either one is sufficient.
+            // Some clients ignore a slot's headers. Either the header or the query is sufficient.
             let key = SlotKey::new(secret);
             let query = key.seal(&slot).ok_or(StanzaCondition::InternalServerError)?;
             return Ok(Granted { put: format!("{get}?{query}"), authorization: Some(key.sign(&slot)), get });

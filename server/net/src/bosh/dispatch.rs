@@ -223,7 +223,7 @@ fn forward(node: &Arc<NodeContext>, owner: NodeId, task: ForwardBoshRequest) -> 
         LinkError::TooLarge(_) => {
             terminal(Condition::PolicyViolation, "the request is too large for a cluster")
         }
-        LinkError::NotMember(_) | LinkError::TooOld { .. } => unknown_session(),
+        LinkError::NotMember(_) => unknown_session(),
         _ => Answer::busy(),
     };
     let (own, id, bytes) = (Arc::downgrade(node), task.id, task.body.len());

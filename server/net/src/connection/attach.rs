@@ -84,7 +84,7 @@ impl Connection {
             // Opened first, because the session's bytes can overtake the reply.
             let tunnel = Tunnel::open(node, (route.node, route.incarnation), id, Role::Relay);
             let reply: Result<Option<u32>, LinkError> = async {
-                let request = resume::with_age(node, route.node, wire::encode(&request)?, opened)?;
+                let request = resume::with_age(wire::encode(&request)?, opened)?;
                 let task = AttachStream { jid: jid.clone(), owner: route.index, id, request };
                 node.links.request(route.node, task, ATTACH_TIMEOUT).await
             }

@@ -28,7 +28,7 @@ use althing_engine::routing::components::attach::cut_off;
 use althing_engine::routing::servers::incoming::{IncomingPair, IncomingStreams, Registration, flush, pace};
 use althing_engine::routing::servers::intake::Intake;
 use althing_engine::routing::servers::link::{ConnectFailure, FailureKind};
-use althing_engine::routing::servers::{is_active, sending};
+use althing_engine::routing::servers::sending;
 use althing_engine::routing::{failover, spawn_effects};
 use althing_proto::jid::{DomainRef, Jid};
 use althing_proto::stanza::StanzaCondition;
@@ -249,11 +249,6 @@ impl Connection {
         let (mut is_stopping, mut bytes) = (false, Vec::new());
         if is_direct_tls {
             self.perform(vec![IncomingAction::StartTls(None)]).await?;
-        }
-        if !is_active(&node) {
-            let text = "streams from remote servers are accepted once all nodes of this cluster are upgraded";
-            self.handle(IncomingInput::Fail(StreamError::new(StreamCondition::ResourceConstraint, text)))
-                .await?;
         }
         while !self.machine.is_ended() {
             let may_read = self.paused_until.is_none() && self.intake.has_capacity();

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tracing::info;
 
-use althing_cluster::feature::Feature;
 use althing_engine::auth::policy::{Ability, allows, privilege_of};
 use althing_engine::auth::{self, life_cycle, sign_on};
 use althing_engine::core::context::NodeContext;
@@ -23,7 +22,6 @@ use althing_storage::{
 };
 
 use super::{Declaration, declarations, rooms};
-use crate::handler::Handler;
 use crate::manifest::Description;
 use crate::registry;
 
@@ -108,13 +106,6 @@ impl<'a> BotChange<'a> {
         domains: &[String],
         adopted: &'a [BareJid],
     ) -> Result<Self, BotError> {
-        // An older node could not read the description, and would run none of the plug-in's hooks.
-        let is_new = |handler: &Handler| matches!(handler, Handler::Bot { .. } | Handler::Command { .. });
-        if description.handlers.iter().any(is_new) && !node.storage.engine.supports(Feature::Bots) {
-            let text =
-                "a node of the cluster runs a release without bots and commands: upgrade all nodes first";
-            return Err(BotError::Conflict(text.to_owned()));
-        }
         let before = current.into_iter().flat_map(declarations).map(|bot| bot.user.clone()).collect();
         let after = declarations(description).collect();
         let mut change = BotChange { node, head, before, after, adopted, reassigned: Vec::new() };

@@ -20,7 +20,6 @@ use tracing::warn;
 
 use althing_base::config::Backup;
 use althing_base::runtime::clock;
-use althing_cluster::feature::Feature;
 use althing_cluster::priority;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::housekeeping;
@@ -50,11 +49,6 @@ const CHANGES_TIMEOUT: Duration = Duration::from_secs(280);
 /// How long the writer waits for an unavailable store before it starts over.
 const STORE_OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whether the backups are continuous. Until all members are upgraded, the schedule makes single files instead.
-pub fn is_active(node: &NodeContext) -> bool {
-    node.config().has_continuous_backups() && node.storage.engine.supports(Feature::ContinuousBackups)
-}
-
 /// A number that is unique, but need not be secret.
 fn random() -> u64 {
     RandomState::new().hash_one(clock::now().as_millis())
@@ -62,10 +56,8 @@ fn random() -> u64 {
 
 /// Whether this node has the replica that backups are written from.
 pub(super) fn is_writer(node: &NodeContext) -> bool {
-    let engine = &node.storage.engine;
-    engine.supports(Feature::ContinuousBackups)
-        && !housekeeping::is_paused(node)
-        && engine.replicas().is_none_or(|replicas| replicas.first() == Some(&node.node_id))
+    !housekeeping::is_paused(node)
+        && node.storage.engine.replicas().is_none_or(|replicas| replicas.first() == Some(&node.node_id))
 }
 
 /// PURE: whether a backup was requested that no writer has begun.
@@ -79,7 +71,7 @@ pub async fn run(node: Arc<NodeContext>) {
     let mut may_be_recording = true;
     let round = async || {
         let config = node.config().backup.clone();
-        let is_wanted = is_writer(&node) && is_active(&node);
+        let is_wanted = is_writer(&node) && node.config().has_continuous_backups();
         worker.take_if(|worker| !is_wanted || worker.config != config);
         if !is_writer(&node) || (worker.is_none() && !node.lease.holds()) {
             may_be_recording = true;
@@ -431,7 +423,7 @@ impl Server for NodeServer {
 /// # Errors
 /// The store cannot be read.
 pub async fn state(node: &NodeContext) -> Result<Option<State>, StorageError> {
-    if !is_active(node) {
+    if !node.config().has_continuous_backups() {
         return Ok(None);
     }
     let state = State::of(&node.storage.ask(GetBackupHead).await?);

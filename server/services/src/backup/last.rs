@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use althing_base::config::{Backend, Config};
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::time::Timestamp;
@@ -36,13 +35,8 @@ const MAX_DELETED: usize = 30;
 pub struct Results {
     /// The time of the last complete backup.
     pub last_success: Option<Timestamp>,
-    /// Empty while a member runs an earlier release.
+    /// The recent runs, and the state of the schedule.
     pub history: BackupHistory,
-}
-
-/// Whether all members support the history, which the schedule needs.
-pub fn has_history(node: &NodeContext) -> bool {
-    node.storage.engine.supports(Feature::BackupHistory)
 }
 
 /// Records that a backup is complete now.
@@ -53,17 +47,12 @@ pub async fn record(node: &NodeContext) -> Result<(), StorageError> {
 
 /// Adds a backup to the history, or updates it.
 pub async fn record_run(node: &NodeContext, run: BackupRun) -> Result<(), StorageError> {
-    if has_history(node) {
-        node.storage.run(ChangeBackupHistory::Record(Box::new(run))).await?;
-    }
+    node.storage.run(ChangeBackupHistory::Record(Box::new(run))).await?;
     refresh(node).await.map(drop)
 }
 
 /// The backups that the server has deleted, each with the time and its location. The last deletion comes first.
 pub async fn deleted(node: &NodeContext) -> Result<Vec<(Timestamp, String)>, StorageError> {
-    if !node.storage.engine.supports(Feature::DeletedBackups) {
-        return Ok(Vec::new());
-    }
     node.storage.ask(GetDeletedBackups).await
 }
 
@@ -73,7 +62,7 @@ pub(super) async fn record_deleted(
     locations: &[String],
     time: Timestamp,
 ) -> Result<(), StorageError> {
-    if locations.is_empty() || !node.storage.engine.supports(Feature::DeletedBackups) {
+    if locations.is_empty() {
         return Ok(());
     }
     let earlier = deleted(node).await?;
@@ -84,14 +73,10 @@ pub(super) async fn record_deleted(
 
 /// Reads the results, and updates this node's metric and conditions.
 pub async fn refresh(node: &NodeContext) -> Result<Results, StorageError> {
-    let mut results = Results::default();
-    if !node.storage.engine.supports(Feature::LastBackup) {
-        return Ok(results);
-    }
-    results.last_success = node.storage.ask(GetLastBackup).await?;
-    if has_history(node) {
-        results.history = node.storage.ask(GetBackupHistory).await?;
-    }
+    let last_success = node.storage.ask(GetLastBackup).await?;
+    let history = node.storage.ask(GetBackupHistory).await?;
+    let mut results = Results { last_success, history };
+
     let config = node.config();
     let state = continuous::state(node).await?;
     let mut restorable = results.last_success;
@@ -120,14 +105,14 @@ pub async fn refresh(node: &NodeContext) -> Result<Results, StorageError> {
 /// Keeps the metric and the conditions up to date. Never returns.
 pub async fn follow(node: Arc<NodeContext>) {
     let round = async || {
-        if !node.lease.holds() || !node.storage.engine.supports(Feature::LastBackup) {
+        if !node.lease.holds() {
             return Ok(Next::NotReady);
         }
         let is_enabled = refresh(&node).await?.history.enabled_at.is_some();
         let has_schedule =
             node.config().backup.destination.is_some() || BackupJob::from_environment().is_some();
         // The node that runs the schedule may lack the setting. The missing backups must raise a warning then too.
-        if !is_enabled && has_history(&node) && has_schedule {
+        if !is_enabled && has_schedule {
             node.storage.run(ChangeBackupHistory::Enable(node.now())).await?;
         }
         Ok(if has_schedule { Next::After(SCHEDULE_READ_INTERVAL) } else { Next::Interval })

@@ -20,12 +20,12 @@ use althing_storage::{BackupHistory, BackupRun, ChangeBackupHistory, DiskFile};
 
 use super::destination::Destination;
 use super::file::{Head, Trigger};
+use super::last;
 use super::rotation::Limit;
 use super::settings::Settings;
 use super::source::{BackupSources, read_piece};
 use super::space::DataDisk;
 use super::writing::{Options, Source, Stage, Written, conclude};
-use super::{continuous, last};
 
 /// Interval at which the history is read, which is also how requests from other nodes arrive.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -89,11 +89,8 @@ pub(super) async fn make_due_backup(
 ) -> anyhow::Result<Next> {
     let config = node.config().backup.clone();
     let Some(destination) = &config.destination else { return Ok(Next::Interval) };
-    if continuous::is_active(node) {
+    if node.config().has_continuous_backups() {
         return Ok(Next::Interval);
-    }
-    if !last::has_history(node) {
-        return Ok(Next::NotReady);
     }
     let mut saved = Ok(());
     while saved.is_ok()

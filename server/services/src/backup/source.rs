@@ -8,7 +8,6 @@ use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::{BeginBackup, EndBackup, ReadBackup};
 use althing_engine::core::context::NodeContext;
@@ -39,8 +38,7 @@ impl BackupSources {
         let has_replica = engine.backup_source().is_ok();
         // A replica with a nearly full disk may have stopped applying changes.
         let is_low = engine.free_space().await?.is_some_and(|space| space.is_low);
-        let can_delegate = engine.postgres().is_none() && engine.supports(Feature::RemoteBackup);
-        let Some(mut replicas) = engine.replicas().filter(|_| can_delegate) else {
+        let (None, Some(mut replicas)) = (engine.postgres(), engine.replicas()) else {
             return Ok(node.state::<CurrentBackup>().begin(node, id).await?);
         };
         let mut own_error = None;

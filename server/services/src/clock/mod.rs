@@ -15,7 +15,6 @@ use tokio::time::Instant;
 use althing_base::config::Config;
 use althing_base::runtime::clock::{self, Offset, offset_of, system_offset, time_at};
 use althing_cluster::cluster::Cluster;
-use althing_cluster::feature::Feature;
 use althing_cluster::incidents::Incident;
 use althing_cluster::lease::boot_time;
 use althing_cluster::node_id::NodeId;
@@ -212,12 +211,12 @@ async fn compare(node: &NodeContext, cluster: &Cluster) {
     node.state::<Clock>().is_checked.send_replace(true);
 }
 
-/// `None` if the voter is unreachable or slow, or runs an older release.
+/// `None` if the voter is unreachable or slow.
 async fn ask(node: &NodeContext, voter: NodeId) -> Option<Vote> {
     if voter == node.node_id {
         return Some(Vote { system: system_offset(), settled: None });
     }
-    if !node.links.is_connected(voter) || !node.links.peer_supports(voter, Feature::ClockReading) {
+    if !node.links.is_connected(voter) {
         return None;
     }
     let began = boot_time();

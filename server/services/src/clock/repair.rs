@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use althing_base::runtime::clock::time_at;
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_proto::jid::BareJid;
@@ -32,10 +31,12 @@ const STEP_DELAY: Duration = Duration::from_millis(20);
 pub async fn run(node: Arc<NodeContext>) {
     let (mut searched, mut repeat_at, mut last_times) = (None::<u64>, None::<Instant>, None::<Times>);
     let round = async || {
-        let (keeper, engine) = (keeper_of(&node), &node.storage.engine);
-        let is_available =
-            node.lease.holds() && engine.supports(Feature::ClockRepair) && !engine.is_restoring();
-        let Some(times) = keeper.settled().filter(|_| is_available) else { return Ok(Next::NotReady) };
+        if !node.lease.holds() || node.storage.engine.is_restoring() {
+            return Ok(Next::NotReady);
+        }
+        let keeper = keeper_of(&node);
+        let Some(times) = keeper.settled() else { return Ok(Next::NotReady) };
+
         // After a jump forward, the times that were found may no longer be in the future.
         let has_jumped = last_times.replace(times).is_some_and(|last| times.has_jumped(last));
         let is_new =

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::try_join_all;
 use tracing::info;
 
-use althing_cluster::feature::Feature;
 use althing_engine::auth::holds;
 use althing_engine::auth::life_cycle::announce;
 use althing_engine::auth::policy::{Ability, allows};
@@ -186,17 +185,9 @@ impl Round<'_> {
         let accounts = storage.list(list.clone()).await?;
         let links: BTreeMap<_, _> =
             storage.list(ListEntryLinks { list: list.clone() }).await?.into_iter().collect();
-        let mut bound = BTreeSet::new();
-        if storage.engine.supports(Feature::Holds) {
-            bound.extend(
-                storage
-                    .list(ListBoundAccounts { list: list.clone() })
-                    .await?
-                    .into_iter()
-                    .map(|(user, _)| user),
-            );
-            bound.retain(|user| allows(self.node, user, Ability::SingleSignOn));
-        }
+        let bound = storage.list(ListBoundAccounts { list: list.clone() }).await?;
+        let mut bound = BTreeSet::from_iter(bound.into_iter().map(|(user, _)| user));
+        bound.retain(|user| allows(self.node, user, Ability::SingleSignOn));
         Ok(Stored {
             accounts: accounts.into_iter().filter(|user| self.is_managed(user)).collect(),
             disabled: storage.list(ListDisabled { list }).await?.into_iter().collect(),

@@ -230,9 +230,8 @@ impl Round<'_> {
         wanted: &Wanted,
         filled: &BTreeSet<String>,
     ) -> Result<BTreeSet<String>, SyncError> {
-        let (config, has_domain_groups) =
-            (self.config, self.node.storage.engine.supports(Feature::DomainGroups));
-        let needs_own = has_domain_groups && self.node.config().is_isolated(&config.domain);
+        let config = self.config;
+        let needs_own = self.node.config().is_isolated(&config.domain);
         let (mut chosen, mut undecided) = (BTreeSet::new(), Vec::new());
         for name in wanted.roster_groups.keys() {
             let own = GroupName { domain: Some(&config.domain), name }.key();
@@ -250,17 +249,13 @@ impl Round<'_> {
             let mut is_usable = filled.contains(name);
             if !is_usable {
                 let members = self.members_of(name).await?;
-                is_usable = members.iter().all(|user| user.domain().as_str() == config.domain)
-                    && !(members.is_empty() && has_domain_groups);
+                is_usable =
+                    !members.is_empty() && members.iter().all(|user| user.domain().as_str() == config.domain);
             }
             if is_usable && !taken.contains(name) {
                 chosen.insert(name.clone());
-            } else if has_domain_groups {
-                chosen.insert(own);
             } else {
-                self.note(format_args!(
-                    "\"{name}\" is skipped until all nodes are upgraded: another domain uses a group with this name"
-                ));
+                chosen.insert(own);
             }
         }
         Ok(chosen)

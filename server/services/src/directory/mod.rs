@@ -30,7 +30,6 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use althing_base::config::{LdapSource, LdapSync};
-use althing_cluster::feature::Feature;
 use althing_engine::core::cached_tables::CachedTable;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::directory_admins::DirectoryAdmins;
@@ -56,9 +55,7 @@ const BOTS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The administrators that the directories name, and the results of their last rounds.
 pub static ADMINS_TABLE: CachedTable =
-    CachedTable::new("directory_admins", Feature::Directories, READ_INTERVAL, |node| {
-        Box::pin(load_states(node))
-    });
+    CachedTable::new("directory_admins", READ_INTERVAL, |node| Box::pin(load_states(node)));
 
 /// Tells this node of a request that it has stored itself, before it would read it.
 #[derive(Default)]
@@ -72,9 +69,6 @@ pub async fn run(node: Arc<NodeContext>) {
 
 /// Updates this node's copy of the administrators, the metric and the health conditions. They stay as they are if the store fails.
 pub async fn read_states(node: &NodeContext) -> Result<(), StorageError> {
-    if !node.storage.engine.supports(Feature::Directories) {
-        return Ok(());
-    }
     ADMINS_TABLE.load_with(node, load_states(node)).await
 }
 
@@ -110,9 +104,7 @@ async fn make_rounds(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
         sleep(BOTS_CHECK_INTERVAL).await;
     }
     let (config, mut result) = (Arc::clone(&node.config()), Ok(Next::Interval));
-    for (source, settings) in
-        config.sources.synchronized().filter(|_| node.storage.engine.supports(Feature::Directories))
-    {
+    for (source, settings) in config.sources.synchronized() {
         if let Err(error) = Box::pin(make_due_round(node, source, settings)).await {
             result = Err(anyhow::Error::new(error).context(source.domain.clone()));
             sleep(STORE_RETRY_DELAY).await;

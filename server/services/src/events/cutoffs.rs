@@ -13,7 +13,7 @@ pub(super) struct Cutoffs(Vec<u64>);
 
 impl Cutoffs {
     pub(super) async fn read(node: &NodeContext, filter: &Filter) -> Result<Self, StorageError> {
-        if filter.domains.is_empty() || !node.storage.engine.supports(Feature::IsolatedDomains) {
+        if filter.domains.is_empty() {
             return Ok(Cutoffs(Vec::new()));
         }
         let mut addresses = Vec::new();

@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep_until};
 use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_storage::{
-    EventCursor, EventKinds, EventLog, EventPage, EventText, GetEventLog, MAX_PAGE, ReadEventTexts,
-    ReadEvents, StorageError,
+    EventCursor, EventKinds, EventPage, EventText, GetEventLog, MAX_PAGE, ReadEventTexts, ReadEvents,
+    StorageError,
 };
 
 pub use render::Event;
@@ -88,11 +88,7 @@ impl Bounds {
 /// # Errors
 /// The store does not answer.
 pub async fn bounds(node: &NodeContext, kinds: EventKinds) -> Result<Bounds, StorageError> {
-    let log = if node.storage.engine.supports(Feature::Events) {
-        node.storage.ask(GetEventLog).await?
-    } else {
-        EventLog::default()
-    };
+    let log = node.storage.ask(GetEventLog).await?;
     Ok(Bounds { first: log.start(kinds), last: log.end() })
 }
 
@@ -126,9 +122,6 @@ async fn read_now(
     mut next: EventCursor,
     limit: usize,
 ) -> Result<Batch, ReadError> {
-    if !node.storage.engine.supports(Feature::Events) {
-        return Ok(Batch { events: Vec::new(), next, lag: 0 });
-    }
     let (kinds, config) = (filter.visible_kinds(), Arc::clone(&node.config()));
     let cutoffs = cutoffs::Cutoffs::read(node, filter).await?;
     let (mut found, mut last) = (Vec::new(), 0);

@@ -11,7 +11,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::{BindIndex, Route};
 use althing_cluster::task::DescribeSessions;
@@ -69,8 +68,7 @@ impl Reporter {
             self.swept = None;
             return Ok(Next::NotReady);
         }
-        let is_on = node.storage.engine.supports(Feature::Plugins)
-            && node.storage.ask(GetEventSwitch).await?.contains(EventKind::AccountPresence);
+        let is_on = node.storage.ask(GetEventSwitch).await?.contains(EventKind::AccountPresence);
         let changed = node.sessions.take_changed(is_on);
         if !is_on {
             *self = Reporter::default();

@@ -9,11 +9,9 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 
 use althing_base::rules::{alerts, own_xml};
-use althing_cluster::feature::Feature;
-use althing_cluster::link::LinkError;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::BindIndex;
-use althing_cluster::task::{CountReceivedMessages, DescribeSessions};
+use althing_cluster::task::CountReceivedMessages;
 use althing_engine::core::context::NodeContext;
 use althing_modules::archive::json_payload;
 use althing_modules::rooms::operator::{self, RoomError};
@@ -22,8 +20,8 @@ use althing_proto::muc::Affiliation;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    EventText, FindDueWatches, FindWaitingMessages, GetAccountStatus, GetReadPosition, RecordUndelivered,
-    StorageError, WaitingMessage, WaitingMessages, has_read_in_room,
+    EventText, FindDueWatches, GetAccountStatus, GetReadPosition, RecordUndelivered, StorageError,
+    WaitingMessage, WaitingMessages, has_read_in_room,
 };
 
 use super::read_texts;
@@ -40,10 +38,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Checks the oldest messages that were stored before a time. Returns whether there were any.
 pub(super) async fn check(node: &NodeContext, before: Timestamp) -> Result<bool, StorageError> {
     let due = FindDueWatches { before, now: node.now() };
-    let WaitingMessages { chunks, messages } = match node.storage.engine.supports(Feature::DueWatches) {
-        true => node.storage.ask(due).await?,
-        false => node.storage.ask(FindWaitingMessages { before }).await?,
-    };
+    let WaitingMessages { chunks, messages } = node.storage.ask(due).await?;
     if chunks.is_empty() {
         return Ok(false);
     }
@@ -146,15 +141,14 @@ async fn absent_members(
     let received = |user: &BareJid| counts.get(user).copied().unwrap_or(0);
     members.retain(|user| received(user) < messages.len() as u64);
     // An owner can make any address a member, and could fill the log with invented ones.
-    let (mut absent, has_positions) = (Vec::new(), node.storage.engine.supports(Feature::ReadPositions));
+    let mut absent = Vec::new();
     for page in members.chunks(USERS_PER_EVENT) {
         let queries = Vec::from_iter(page.iter().map(|user| {
-            let position = has_positions.then(|| GetReadPosition { user: user.clone(), with: room.clone() });
-            (GetAccountStatus { user: user.clone() }, Vec::from_iter(position))
+            let position = GetReadPosition { user: user.clone(), with: room.clone() };
+            (GetAccountStatus { user: user.clone() }, position)
         }));
         let found = node.storage.ask(queries).await.map_err(RoomError::Storage)?;
-        for (user, (status, mut position)) in page.iter().zip(found) {
-            let position = position.pop().flatten();
+        for (user, (status, position)) in page.iter().zip(found) {
             let read = messages
                 .iter()
                 .take_while(|id| position.is_some_and(|it| has_read_in_room(it, **id)))
@@ -175,18 +169,9 @@ async fn count_received(
     mut users: HashMap<BindIndex, BareJid>,
     messages: &[StanzaId],
 ) -> Vec<(BareJid, u64)> {
-    let sessions: Vec<_> = users.keys().copied().collect();
-    let task = CountReceivedMessages { sessions: sessions.clone(), messages: messages.to_vec() };
-    let counts = match node.links.request(owner, task, ANSWER_TIMEOUT).await {
-        Ok(counts) => counts,
-        // An older release reports only who is connected.
-        Err(LinkError::TooOld { .. }) => {
-            let found = node.links.request(owner, DescribeSessions { sessions }, ANSWER_TIMEOUT).await;
-            let connected = found.unwrap_or_default().into_iter().filter(|session| session.address.is_some());
-            connected.map(|session| (session.owner, messages.len() as u64)).collect()
-        }
-        Err(_) => Vec::new(),
-    };
+    let task =
+        CountReceivedMessages { sessions: users.keys().copied().collect(), messages: messages.to_vec() };
+    let counts = node.links.request(owner, task, ANSWER_TIMEOUT).await.unwrap_or_default();
     counts.into_iter().filter_map(|(index, count)| Some((users.remove(&index)?, count))).collect()
 }
 

@@ -49,9 +49,6 @@ async fn round(
     has_watched: &Cell<bool>,
     next_expiry: &mut Instant,
 ) -> anyhow::Result<Next> {
-    if !node.storage.engine.supports(Feature::Events) {
-        return Ok(Next::NotReady);
-    }
     let NewEvents { keys, mut has_more, kinds, log } = node.storage.ask(FindNewEvents).await?;
     has_watched.set(!log.watched.is_empty());
     node.metrics.events.bytes.set(i64::try_from(log.main.bytes + log.audit.bytes).unwrap_or(i64::MAX));

@@ -8,7 +8,6 @@ use tokio::time::Instant;
 use tracing::info;
 
 use althing_base::config::OidcSource;
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_engine::routing::bots;
@@ -37,9 +36,7 @@ pub async fn run(node: Arc<NodeContext>) {
     let mut rounds = BTreeMap::<String, LastRound>::new();
     let round = async || {
         // Bots would count as unlinked accounts.
-        let is_runner = Scope::OneNode.includes(&node)
-            && node.storage.engine.supports(Feature::Holds)
-            && bots::are_known(&node);
+        let is_runner = Scope::OneNode.includes(&node) && bots::are_known(&node);
         let mut sources = node.config().extensions().sources.oidc.clone();
         sources.retain(|source| is_runner && node.serves(&source.domain));
         rounds.retain(|_, last| last.next_at > Instant::now() && sources.contains(&last.settings));

@@ -21,7 +21,6 @@ use std::sync::Arc;
 
 use tracing::warn;
 
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_modules::rooms::operator::RoomError;
 use althing_proto::jid::BareJid;
@@ -33,8 +32,8 @@ use althing_storage::{
 pub use job::run;
 pub(crate) use people::claimed_before;
 pub(crate) use reconcile::{Options, ReconcileError, Reconciled};
+use rules::Plan;
 pub(crate) use rules::{Directory, Sources, Target};
-use rules::{Person, Plan};
 
 /// Applies the stored groups of one person. After an error, a retry or the next round completes it.
 pub async fn update_user(node: &Arc<NodeContext>, user: &BareJid) -> Result<(), StorageError> {
@@ -48,22 +47,10 @@ pub async fn update_users(
     users: &[BareJid],
 ) -> Result<(), StorageError> {
     let mut sources = Sources::mapped(node, domain);
-    if sources.mapping.is_empty() || !node.storage.engine.supports(Feature::Holds) {
+    if sources.mapping.is_empty() {
         return Ok(());
     }
     Box::pin(sources.read_people(node, users)).await?;
-    Box::pin(sources.apply_to_people(node, domain)).await
-}
-
-/// Applies a person's groups while older nodes keep them from being stored.
-pub async fn apply_unstored(
-    node: &Arc<NodeContext>,
-    user: &BareJid,
-    groups: BTreeSet<String>,
-) -> Result<(), StorageError> {
-    let domain = user.domain().as_str();
-    let mut sources = Sources::mapped(node, domain);
-    sources.people.insert(user.clone(), Person::with_groups(groups));
     Box::pin(sources.apply_to_people(node, domain)).await
 }
 

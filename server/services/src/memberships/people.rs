@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use althing_base::config::OidcSource;
-use althing_cluster::feature::Feature;
 use althing_engine::auth::holds::{self, Standing};
 use althing_engine::auth::policy::{Ability, allows};
 use althing_engine::core::context::NodeContext;
@@ -49,10 +48,10 @@ impl Sources {
         }
     }
 
-    /// All people of a domain. There are none without a provider, or while older nodes apply groups without storing them.
+    /// All people of a domain. There are none without a provider.
     pub(crate) async fn of_domain(node: &NodeContext, domain: &str) -> Result<Self, StorageError> {
         let mut sources = Sources::mapped(node, domain);
-        if node.config().oidc(domain).is_some() && node.storage.engine.supports(Feature::Holds) {
+        if node.config().oidc(domain).is_some() {
             let users = node.storage.list(ListAccounts::of(domain, None, usize::MAX)).await?;
             sources.read_people(node, &users).await?;
         }

@@ -39,12 +39,6 @@ pub(crate) struct Person {
 }
 
 impl Person {
-    /// Someone who is in exactly these groups.
-    pub(crate) fn with_groups(groups: BTreeSet<String>) -> Self {
-        let reports = GroupReports { claimed: GroupReport::Silent, provisioned: GroupReport::Listed(groups) };
-        Person { reports, ..Person::default() }
-    }
-
     fn opinion(&self, group: &str) -> Opinion {
         let GroupReports { claimed, provisioned } = &self.reports;
         let is_listed = |report| matches!(report, &GroupReport::Listed(_));

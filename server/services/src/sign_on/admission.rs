@@ -9,7 +9,6 @@ use std::sync::Arc;
 use tracing::{info, warn};
 
 use althing_base::config::OidcSource;
-use althing_cluster::feature::Feature;
 use althing_engine::auth::deleted_names::{self, Applicant};
 use althing_engine::auth::holds::{self, Standing};
 use althing_engine::auth::life_cycle;
@@ -94,13 +93,12 @@ pub fn is_claimable(node: &NodeContext, user: &BareJid) -> bool {
 /// Whether provisioning has been seen to send the ids of logins in this domain. Entra ID's default mapping sends nicknames instead.
 pub async fn have_ids_agreed(node: &NodeContext, source: &OidcSource) -> Result<bool, StorageError> {
     let query = HaveIdsAgreed { domain: source.domain.clone(), issuer: source.issuer.clone() };
-    Ok(node.storage.engine.supports(Feature::Holds) && node.storage.ask(query).await?)
+    node.storage.ask(query).await
 }
 
 fn source_for(node: &NodeContext, domain: &str) -> Result<OidcSource, Step> {
-    let source =
-        node.config().oidc(domain).filter(|_| node.storage.engine.supports(Feature::SignOn)).cloned();
-    let cure = "Upgrade all nodes, and give them the same sources.oidc.";
+    let source = node.config().oidc(domain).cloned();
+    let cure = "Give all nodes the same sources.oidc.";
     source
         .ok_or_else(|| Step::unavailable(STEP, "single sign-on is not available yet: try again later", cure))
 }

@@ -1,21 +1,17 @@
 //! Applies the claims of a login or a refresh: the name to the profile, and the groups to memberships and console roles.
 //! Provisioning sets names and groups here too.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tracing::warn;
 
 use althing_base::config::{Config, OidcSource};
-use althing_cluster::feature::Feature;
 use althing_engine::auth::sign_on::{state_of, update};
 use althing_engine::auth::sources::oidc::Verified;
 use althing_engine::core::context::NodeContext;
 use althing_modules::pubsub::profile::PublishError;
 use althing_proto::jid::BareJid;
-use althing_storage::{
-    GetBindings, GetGroupReports, GroupNews, GroupReport, ProviderGrant, ReportGroups, StorageError,
-};
+use althing_storage::{GetGroupReports, GroupNews, GroupReport, ProviderGrant, ReportGroups, StorageError};
 
 use crate::directory::profiles::{copy_name, one_line};
 use crate::memberships;
@@ -98,11 +94,7 @@ pub async fn set_groups(
     user: &BareJid,
     groups: &[String],
 ) -> Result<(), StorageError> {
-    let groups = groups.iter().cloned().collect();
-    if !node.storage.engine.supports(Feature::Holds) {
-        return memberships::apply_unstored(node, user, groups).await;
-    }
-    let news = Box::new(GroupNews::Provisioned(groups));
+    let news = Box::new(GroupNews::Provisioned(groups.iter().cloned().collect()));
     node.storage.run(ReportGroups { user: user.clone(), news }).await?;
     memberships::update_user(node, user).await
 }
@@ -142,9 +134,6 @@ impl GroupsClaim<'_> {
     /// Stores the groups, and applies them if they have changed.
     async fn apply(&self, node: &Arc<NodeContext>) -> Result<(), StorageError> {
         let user = self.user;
-        if !node.storage.engine.supports(Feature::Holds) {
-            return self.apply_beside_older_nodes(node).await;
-        }
         let stored = node.storage.ask(GetGroupReports { user: user.clone() }).await?;
         let report = match &stored.claimed {
             GroupReport::Unknown => self.report(&memberships::claimed_before(Some(self.before))),
@@ -164,13 +153,5 @@ impl GroupsClaim<'_> {
             node.storage.run(ReportGroups { user: user.clone(), news: Box::new(news) }).await?;
         }
         memberships::update_user(node, user).await
-    }
-
-    async fn apply_beside_older_nodes(&self, node: &Arc<NodeContext>) -> Result<(), StorageError> {
-        let provisioning = node.storage.ask(GetBindings { user: self.user.clone() }).await?.provisioning;
-        if self.has_filled_memberships() || (self.has_claim && provisioning.is_none()) {
-            memberships::apply_unstored(node, self.user, BTreeSet::from_iter(self.groups.to_vec())).await?;
-        }
-        Ok(())
     }
 }

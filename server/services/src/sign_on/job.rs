@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use althing_base::config::Config;
-use althing_cluster::feature::Feature;
 use althing_engine::auth::life_cycle;
 use althing_engine::auth::policy::{Ability, allows, privilege_of};
 use althing_engine::auth::sign_on::{end_suspended_sessions, state_of, update};
@@ -50,7 +49,7 @@ pub async fn run(node: Arc<NodeContext>) {
     let mut watches = BTreeMap::<String, RefCell<Watch>>::new();
     let round = async || {
         let config = Arc::clone(&node.config());
-        let is_runner = Scope::OneNode.includes(&node) && node.storage.engine.supports(Feature::SignOn);
+        let is_runner = Scope::OneNode.includes(&node);
         let mut earlier = std::mem::take(&mut watches);
         for source in
             config.extensions().sources.oidc.iter().filter(|it| is_runner && node.serves(&it.domain))

@@ -15,11 +15,9 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use tracing::debug;
 
-use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::NodeState;
 use althing_cluster::supervisor::{Panic, catch_panic};
-use althing_cluster::task::ReloadWebhooks;
 use althing_engine::core::cached_tables::CachedTable;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::shares::available_nodes;
@@ -34,15 +32,12 @@ const HOSTS_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_HEALTHY_LAG: Duration = Duration::from_secs(60);
 
 /// The stored webhooks. A load only wakes [`supervise`], which owns the senders and retries its own reads.
-pub static TABLE: CachedTable = CachedTable {
-    older_task: Some(|| ReloadWebhooks {}.into()),
-    ..CachedTable::new("webhook_list", Feature::Events, Duration::from_secs(30), |node| {
-        Box::pin(async move {
-            reload_here(node);
-            Ok(())
-        })
+pub static TABLE: CachedTable = CachedTable::new("webhook_list", Duration::from_secs(30), |node| {
+    Box::pin(async move {
+        reload_here(node);
+        Ok(())
     })
-};
+});
 
 /// What the webhooks of a node share.
 #[derive(Default)]
@@ -175,7 +170,7 @@ pub async fn supervise(node: Arc<NodeContext>) {
         let candidates = candidates(&node);
         if senders.remove_ended() || known.as_ref() != Some(&candidates) {
             known = None;
-            if node.lease.holds() && node.storage.engine.supports(Feature::Events) {
+            if node.lease.holds() {
                 match senders.reload(&node, &candidates).await {
                     Ok(true) => known = Some(candidates),
                     Ok(false) => {}

@@ -119,9 +119,8 @@ pub(super) fn replicas(args: &ReplicasArgs) -> anyhow::Result<()> {
     }
     let status = read(&mut node)?;
     ensure!(!status.groups.is_empty(), "this node is a single server: cluster.enabled is false");
-    let replicas = status.replicas.context(
-        "the replica count is not set yet: this node has not found its cluster, or some members run an older release",
-    )?;
+    let replicas =
+        status.replicas.context("the replica count is not set yet: this node has not found its cluster")?;
     let seated = status.members.iter().filter(|member| member.role == Some(Role::Replica));
     let names: Vec<&str> = seated.map(|member| member.name.as_str()).collect();
     let format = args.waiting.format;

@@ -48,7 +48,7 @@ pub(super) fn text(shares: &Shares) -> String {
 
     let unknown = shares.names_in(BalancingState::Unknown);
     if !unknown.is_empty() {
-        let reasons = "down, not responding, or older than 0.9.0";
+        let reasons = "down or not responding";
         let _ = writeln!(out, "          The shares exclude {} ({reasons}).", unknown.join(", "));
     }
     out
@@ -123,7 +123,7 @@ b     25%     10 (25%)  5 (50%)  0         0 (0%)    0.10 ##          resting
 c     25%     ?         ?        ?         ?         ?                unknown
 
 balance   running on a
-          The shares exclude c (down, not responding, or older than 0.9.0).
+          The shares exclude c (down or not responding).
 ";
         assert_eq!(text(&Shares { items }), expected);
     }

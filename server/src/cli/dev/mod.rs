@@ -265,7 +265,7 @@ async fn init_cluster(nodes: &[NodeFiles]) -> ! {
     std::future::pending().await
 }
 
-/// A link into the console. `None` without the port of the API or the admin socket, and while a node runs an older release.
+/// A link into the console. `None` without the port of the API or the admin socket.
 async fn console_link(nodes: &[NodeFiles]) -> Option<String> {
     let first = nodes.first().filter(|first| !first.config.listen.api.is_empty())?;
     let mut client = AdminClient::connect(&first.config.node.data_dir).await.ok()??;

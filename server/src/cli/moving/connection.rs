@@ -4,7 +4,6 @@ use anyhow::bail;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use althing_admin::control::client::OlderRelease;
 use althing_admin::control::groups::{GroupAnswer, GroupRequest};
 use althing_admin::control::protocol::{Answer, OperationInput, Request};
 use althing_admin::operations::Operation;
@@ -16,7 +15,7 @@ use althing_base::config::OwnSettings;
 use althing_modules::rooms::subscriptions::Subscriber;
 use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
-use althing_storage::{self as storage, Command, DiskFile, FindPerson, Imported, Person, Query};
+use althing_storage::{self as storage, Command, DiskFile, Imported, Query};
 use althing_transfer::{Action, ImportSettings, Observer, Server, Store};
 
 use crate::cli::OTHER_ANSWER;
@@ -42,17 +41,6 @@ fn operation<O: Operation>(input: Value) -> Request {
     Request::Operation { name: O::SPEC.name.to_owned(), input: OperationInput(input) }
 }
 
-/// Whether all nodes know this type of query.
-fn knows(node: &mut Connection, query: Query) -> anyhow::Result<bool> {
-    // A node's settings do not list its queries, and released nodes report errors only as text.
-    // Any other error must stop an export.
-    const TOO_OLD: [&str; 2] = ["from different releases", "running an older release"];
-    match Server::ask(node, query) {
-        Err(error) if TOO_OLD.iter().any(|text| format!("{error:#}").contains(text)) => Ok(false),
-        answer => answer.map(|_| true),
-    }
-}
-
 impl Server for Connection {
     fn settings(&mut self) -> anyhow::Result<ImportSettings> {
         if let AccountSource::Store(accounts) = &self.access.source {
@@ -68,29 +56,14 @@ impl Server for Connection {
         Ok(storage::Answer::decode(&bytes)?)
     }
 
-    fn has_bindings(&mut self) -> anyhow::Result<bool> {
-        knows(self, FindPerson { domain: String::new(), person: Person::default() }.into())
-    }
-
-    fn has_holds(&mut self) -> anyhow::Result<bool> {
-        knows(self, storage::HaveIdsAgreed { domain: String::new(), issuer: String::new() }.into())
-    }
-
-    fn has_added_node_options(&mut self) -> anyhow::Result<bool> {
-        knows(self, storage::GetAddedNodeOptions { nodes: Vec::new() }.into())
-    }
-
-    fn has_occupant_rules(&mut self) -> anyhow::Result<bool> {
-        // The rules have no query of their own. This one has the same protocol version.
-        knows(self, storage::ListPastRestores.into())
-    }
-
     fn has_deleted_names(&mut self) -> anyhow::Result<bool> {
-        knows(self, storage::GetHistoryAtDeletion { user: BareJid::new("invalid")? }.into())
-    }
-
-    fn has_plugins(&mut self) -> anyhow::Result<bool> {
-        knows(self, storage::ListPlugins.into())
+        // A node's settings do not list its queries, and released nodes report errors only as text.
+        // Any other error must stop an export.
+        const TOO_OLD: [&str; 2] = ["from different releases", "running an older release"];
+        match Server::ask(self, storage::GetHistoryAtDeletion { user: BareJid::new("invalid")? }.into()) {
+            Err(error) if TOO_OLD.iter().any(|text| format!("{error:#}").contains(text)) => Ok(false),
+            answer => answer.map(|_| true),
+        }
     }
 
     fn has_node(&self) -> bool {
@@ -101,14 +74,8 @@ impl Server for Connection {
         if let AccountSource::Store(accounts) = &self.access.source {
             return Ok(accounts.config.stored_settings().get(domain).cloned().unwrap_or_default());
         }
-        match self.run(&GetDomainSettings { domain: domain.to_owned() }) {
-            Ok(found) => {
-                Ok(found.settings.into_iter().filter_map(|it| Some((it.name, it.own_value?))).collect())
-            }
-            // A node of an older release has no such settings.
-            Err(error) if error.is::<OlderRelease>() => Ok(OwnSettings::new()),
-            Err(error) => Err(error),
-        }
+        let found = self.run(&GetDomainSettings { domain: domain.to_owned() })?;
+        Ok(found.settings.into_iter().filter_map(|it| Some((it.name, it.own_value?))).collect())
     }
 
     fn read_file(&mut self, file: DiskFile, from: u64) -> anyhow::Result<Result<Bytes, Absence>> {

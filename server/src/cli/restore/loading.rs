@@ -6,14 +6,14 @@ use anyhow::ensure;
 use bytes::Bytes;
 use serde_json::json;
 
-use althing_admin::control::client::{OlderRelease, RequestFailed};
+use althing_admin::control::client::RequestFailed;
 use althing_admin::control::moving::RETRY_PERIOD;
 use althing_admin::control::protocol::{ANSWER_BYTES, Answer, OperationInput, Request};
 use althing_admin::control::restore::{GET_PART_BYTES, IS_REFUSED};
 use althing_services::backup::destination::Input;
 use althing_services::backup::encryption::{self, Keys};
 use althing_services::backup::file::{FilePiece, Head, Reader, Totals};
-use althing_storage::embedded::backup::{LARGE_PART_BYTES, PART_BYTES};
+use althing_storage::embedded::backup::LARGE_PART_BYTES;
 use althing_storage::refusals::Amendments;
 use althing_transfer::{TimeLeft, read_ahead, share};
 
@@ -115,13 +115,9 @@ fn part_bytes(node: &mut Connection) -> anyhow::Result<usize> {
     if !node.access.is_running() {
         return Ok(LARGE_PART_BYTES);
     }
-    match node.ask(Request::Operation { name: GET_PART_BYTES.to_owned(), input: OperationInput(json!({})) }) {
-        Err(error) if error.is::<OlderRelease>() => Ok(PART_BYTES),
-        answer => {
-            expect_answer!(Answer::Operation { output } = answer?);
-            Ok(serde_json::from_value(output)?)
-        }
-    }
+    let request = Request::Operation { name: GET_PART_BYTES.to_owned(), input: OperationInput(json!({})) };
+    expect_answer!(Answer::Operation { output } = node.ask(request)?);
+    Ok(serde_json::from_value(output)?)
 }
 
 fn store(node: &mut Connection, id: u64, part: Part) -> anyhow::Result<()> {

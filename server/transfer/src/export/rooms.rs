@@ -164,11 +164,9 @@ impl Export<'_, '_> {
     /// Writes the shared roster groups with their members: all, or those of the exported domain.
     pub(super) fn groups(&mut self) -> anyhow::Result<()> {
         let mut directories = BTreeMap::<String, Vec<String>>::new();
-        if self.store.settings.has_extensions {
-            for domain in self.domains() {
-                for key in self.store.ask(ListDirectoryGroups { domain: domain.clone() })? {
-                    directories.entry(key).or_default().push(domain.clone());
-                }
+        for domain in self.domains() {
+            for key in self.store.ask(ListDirectoryGroups { domain: domain.clone() })? {
+                directories.entry(key).or_default().push(domain.clone());
             }
         }
         for group in self.store.list(ListGroups { after: None, limit: u64::MAX })? {

@@ -15,7 +15,7 @@ impl Loader<'_> {
     /// subscriptions hide the missing ones. It compares the stored rosters, so repeating it undoes no later change.
     pub(super) fn repair_subscriptions(&mut self) -> anyhow::Result<()> {
         let returning = std::mem::take(&mut self.returning);
-        if returning.is_empty() || self.args.dry_run || !self.store.settings.has_extensions {
+        if returning.is_empty() || self.args.dry_run {
             return Ok(());
         }
         self.flush()?;

@@ -30,7 +30,6 @@ impl Loader<'_> {
         let wanted = HostSettings { rooms, pubsub, upload, admins, retention_days, is_isolated };
         let jid = BareJid::new(&name).with_context(|| format!("{name:?} is not a domain"))?;
         let name = jid.domain().as_str();
-        self.store.require_extensions()?;
         let is_new = !self.store.settings.hosts.contains_key(name);
         match self.store.settings.hosts.get(name) {
             Some(here) => {

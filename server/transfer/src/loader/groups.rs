@@ -100,12 +100,11 @@ impl Loader<'_> {
                 Err(unusable) => self.report_unusable(origin, unusable),
             }
         }
-        if let Some(domain) = wanted.domain {
-            self.store.require_extensions()?;
-            if !self.store.settings.hosts.contains_key(domain) {
-                self.report.skip(origin, &SkipReason::Domain(domain.to_owned()).to_string());
-                return Ok(());
-            }
+        if let Some(domain) = wanted.domain
+            && !self.store.settings.hosts.contains_key(domain)
+        {
+            self.report.skip(origin, &SkipReason::Domain(domain.to_owned()).to_string());
+            return Ok(());
         }
         let Some(key) = self.choose_key(origin, wanted, &users, directories.unwrap_or_default())? else {
             return Ok(());
@@ -206,7 +205,6 @@ impl Loader<'_> {
                 && let Some(user) =
                     users.iter().find(|user| user.domain().as_str() == domain && self.is_selected(user))
             {
-                self.store.require_extensions()?;
                 let action = ImportAction::Extended(ExtendedAction::DirectoryGroup(key.to_owned()));
                 self.record_membership(ImportUpdate {
                     owner: BareJid::from_parts(None, user.domain()),

@@ -1,12 +1,11 @@
 //! Decides whether an account in the source and the one with its name here belong to the same person.
 
-use anyhow::Context;
-
 use althing_base::runtime::clock;
 use althing_proto::jid::BareJid;
 use althing_storage::{
-    CopiedProfile, EntryLink, ExtendedAction, GetAccount, GetEntryLink, ImportAction, ImportBindings,
-    ImportData, ImportPlace, ImportProvisioned, ImportState, Imported, ImportedIdentity, SummarizeAccounts,
+    CopiedProfile, EntryLink, ExtendedAction, GetAccount, GetBindings, GetEntryLink, ImportAction,
+    ImportBindings, ImportPlace, ImportProvisioned, ImportState, Imported, ImportedIdentity,
+    SummarizeAccounts,
 };
 
 use super::{Loader, Note, OTHER_SOURCE, Owner, SkipReason, digest_of};
@@ -47,10 +46,7 @@ impl Loader<'_> {
             self.report.skip(&owner.origin, &SkipReason::AccountExists.to_string());
             return Ok(false);
         }
-        if identity.link.is_some() {
-            self.store.require_extensions()?;
-        }
-        owner.overwrites = is_unused && self.store.settings.has_extensions;
+        owner.overwrites = is_unused;
         owner.link = match (identity.link.take(), here) {
             // The next synchronization copies the directory's values into the imported profile.
             (None, Some(here)) if owner.overwrites => {
@@ -66,7 +62,7 @@ impl Loader<'_> {
             return self.bind_account(owner);
         }
         // Rooms recognize authors by this id. An account that is in use keeps its own.
-        if self.store.settings.has_extensions && (!owner.exists || is_unused) {
+        if !owner.exists || is_unused {
             identity.id.get_or_insert_default();
         } else if identity.id.take().is_some() {
             self.report.warn(
@@ -75,10 +71,7 @@ impl Loader<'_> {
         }
         identity.link.clone_from(&owner.link);
         let (now, merges, recreates) = (clock::now(), merges || is_unused, self.is_named(&owner.jid));
-        let action = match self.store.settings.has_extensions {
-            true => ImportAction::Extended(ExtendedAction::Account { now, merges, recreates, identity }),
-            false => ImportAction::Put(ImportData::Account { now, merges, recreates }),
-        };
+        let action = ImportAction::Extended(ExtendedAction::Account { now, merges, recreates, identity });
         let effect = if owner.exists { Effect::Known } else { Effect::New };
         self.queue(
             &owner.jid,
@@ -91,9 +84,7 @@ impl Loader<'_> {
     /// Returns whether the bindings prove that the account here has the same person, or the reason to skip the account.
     fn compare_people(&mut self, owner: &mut Owner) -> anyhow::Result<Result<bool, SkipReason>> {
         let Some(bindings) = &owner.bindings else { return Ok(Ok(false)) };
-        let here = self.store.bindings(&owner.jid)?;
-        let here = here
-            .context("a node runs an older release, which cannot bind accounts: upgrade all nodes first")?;
+        let here = self.store.ask(GetBindings { user: owner.jid.clone() })?;
         let is_same = bindings.has_same_person(&here);
         if is_same == Some(false) {
             owner.bindings = None;
@@ -121,14 +112,8 @@ impl Loader<'_> {
                 return Ok(self.skip_account(owner, &SkipReason::OtherPerson));
             }
         }
-        match owner.provisioned.clone() {
-            Some(state) if self.store.has_holds()? => {
-                self.store.server.import(ImportProvisioned { user: user.clone(), state }.into())?;
-            }
-            Some(_) => {
-                self.report.warn("the state from SCIM is not imported, because a node runs an older release")
-            }
-            None => {}
+        if let Some(state) = owner.provisioned.clone() {
+            self.store.server.import(ImportProvisioned { user: user.clone(), state }.into())?;
         }
         Ok(true)
     }

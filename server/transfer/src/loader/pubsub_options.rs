@@ -34,11 +34,6 @@ impl Loader<'_> {
         if changes.is_empty() || self.args.dry_run {
             return Ok(());
         }
-        if !self.store.has_added_node_options()? {
-            let reason = "some options of pubsub nodes need this release on all cluster nodes: upgrade and import again";
-            self.report.skip(origin, reason);
-            return Ok(());
-        }
         self.flush()?;
         for change in changes {
             if althing_storage::Change::check(&change).is_err() {

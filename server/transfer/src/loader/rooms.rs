@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use althing_base::runtime::clock;
-use althing_modules::rooms::operator::{OCCUPANT_RULE_OPTIONS, PREFIX};
-use althing_moving::model::{Origin, RoomSubscription, Setting};
+use althing_moving::model::{Origin, RoomSubscription};
 use althing_proto::jid::BareJid;
 use althing_storage::{GetImportState, ImportAction, ImportPlace, ImportState, RoomChange};
 
@@ -25,39 +24,7 @@ const STRICTER_ROOM: &str = "the room keeps restrictions or a password that it d
 const WITHHELD_AFFILIATIONS: &str = "nobody is added to the room or promoted, because its affiliations have also changed here: \
                                      use `althing room affiliate` for those who belong in it";
 
-/// The field of the configuration form that allows subscriptions.
-const SUBSCRIPTION_OPTION: &str = "muc#roomconfig_allow_subscription";
-const OLDER_NODE: &str =
-    "a node runs an older release, which has no room subscriptions: upgrade all nodes, and import again";
-const OLDER_NODE_RULES: &str = "a node runs an older release, which cannot restrict queries or visitors in a room: \
-                                upgrade all nodes, and import again";
-
 impl Loader<'_> {
-    /// Leaves out the options for subscriptions and the rules for occupants while a node runs a release without them.
-    pub(super) fn supported_room_config(
-        &mut self,
-        origin: &Origin,
-        mut config: Vec<Setting>,
-    ) -> anyhow::Result<Vec<Setting>> {
-        let is_on = |setting: &Setting| {
-            setting.var == SUBSCRIPTION_OPTION && setting.values.iter().any(|it| it == "1" || it == "true")
-        };
-        if config.iter().any(is_on) && !self.store.has_room_subscriptions()? {
-            self.report.skip(origin, OLDER_NODE);
-            config.retain(|setting| !is_on(setting));
-        }
-
-        let is_rule = |setting: &Setting| {
-            setting.var.strip_prefix(PREFIX).is_some_and(|name| OCCUPANT_RULE_OPTIONS.contains(&name))
-                && setting.values.iter().any(|it| it == "0" || it == "false")
-        };
-        if config.iter().any(is_rule) && !self.store.has_occupant_rules()? {
-            self.report.skip(origin, OLDER_NODE_RULES);
-            config.retain(|setting| !is_rule(setting));
-        }
-        Ok(config)
-    }
-
     /// Adds a subscription to the current room.
     pub(super) fn add_room_subscription(
         &mut self,
@@ -71,7 +38,6 @@ impl Loader<'_> {
                 "only accounts of this server can subscribe to a room: other subscribers have to join it"
                     .to_owned(),
             )),
-            _ if !self.store.has_room_subscriptions()? => Err(Unusable::Skipped(OLDER_NODE.to_owned())),
             (Ok(user), Draft::Room(room)) => {
                 let user = user.into_bare();
                 if self.is_deleted(&user)? {

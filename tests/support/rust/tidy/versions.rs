@@ -50,11 +50,11 @@ mod tests {
     #[test]
     fn versions_may_be_passed_on_but_not_compared() {
         assert!(is_raw("if node.links.spoken() < 7 {"));
-        assert!(is_raw("links.spoken_by(peer) >= Feature::Metadata.since()"));
+        assert!(is_raw("links.spoken_by(peer) >= Feature::Notes.since()"));
         assert!(is_raw("storage.engine.has_version(7)"));
         assert!(is_raw("const NOTES_VERSION: u16 = 7;"));
         assert!(!is_raw("handed.encode(node.links.spoken_by(to))"));
         assert!(!is_raw("if now.since(last) < INTERVAL {"));
-        assert!(!is_raw("pub const RIGHTS_VERSION: u16 = Feature::Rights.since();"));
+        assert!(!is_raw("pub const NOTES_VERSION: u16 = Feature::Notes.since();"));
     }
 }

@@ -3,7 +3,7 @@
 use althing_engine::auth::policy::{Ability, allows};
 use althing_engine::core::command::{Call, Command, NextStep, NoteKind, Step};
 use althing_engine::core::context::NodeContext;
-use althing_modules::invitations::accept::{self, Acceptable, Accepted};
+use althing_modules::invitations::accept::{Acceptable, Accepted};
 use althing_modules::invitations::{Offer, is_enabled_on};
 use althing_proto::form::{Field, Form};
 use althing_proto::jid::{BareJid, Jid};
@@ -28,7 +28,6 @@ impl Command for AcceptInvitation {
             && node.serves(asker.domain().as_str())
             && is_enabled_on(node, asker.domain().as_str())
             && allows(node, asker, Ability::Invite)
-            && accept::is_supported(node)
     }
 
     fn next(&self, call: Call) -> NextStep {

@@ -4,7 +4,7 @@ use althing_engine::core::command::{Call, Command, NextStep, NoteKind, Step};
 use althing_engine::core::context::NodeContext;
 use althing_modules::commands::not_acceptable;
 use althing_modules::groups::has_group;
-use althing_modules::invitations::{is_enabled_on, team};
+use althing_modules::invitations::is_enabled_on;
 use althing_modules::rooms::operator;
 use althing_proto::form::{Answers, Field, FieldKind, Form};
 use althing_proto::jid::{BareJid, Jid};
@@ -36,7 +36,6 @@ impl Command for InviteTeam {
         node.is_any_admin(asker)
             && is_enabled_on(node, domain)
             && !node.config().has_external_accounts(domain)
-            && team::is_supported(node)
     }
 
     fn next(&self, mut call: Call) -> NextStep {

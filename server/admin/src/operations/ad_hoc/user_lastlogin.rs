@@ -1,6 +1,5 @@
 //! Shows when users have logged in last (XEP-0133 §4.9).
 
-use althing_cluster::feature::Feature;
 use althing_engine::core::command::{NextStep, NoteKind, SimpleCommand};
 use althing_proto::form::{Answers, Field, Form};
 use althing_proto::jid::BareJid;
@@ -44,12 +43,9 @@ fn act(call: Call, answers: Answers) -> NextStep {
     })
 }
 
-/// The last login that the store knows. It knows none while a node of an older release runs.
+/// The last login that the store knows.
 async fn stored(call: &Call, user: &BareJid) -> Result<Option<Timestamp>, StanzaError> {
-    let (storage, question) = (&call.node.storage, SummarizeAccounts { users: vec![user.clone()] });
-    if !storage.engine.supports(Feature::AccountActivity) {
-        return Ok(None);
-    }
-    let summary = storage.ask(question).await.map_err(|error| failed(&error))?.pop().flatten();
+    let question = SummarizeAccounts { users: vec![user.clone()] };
+    let summary = call.node.storage.ask(question).await.map_err(|error| failed(&error))?.pop().flatten();
     Ok(summary.and_then(|summary| summary.last_login))
 }

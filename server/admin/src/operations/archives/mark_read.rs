@@ -38,11 +38,6 @@ impl Operation for MarkConversationRead {
         if is_room(call.node, &with) {
             call.room(&self.with)?;
         }
-        if !call.node.storage.engine.supports(Feature::ReadPositions) {
-            return Err(Error::unavailable(
-                "this is available once all nodes of the cluster run this release",
-            ));
-        }
         call.need_existing(&user).await?;
         let mark = self.id.as_deref().map_or(Mark::Last, Mark::Id);
         match mark_read(call.node, &user, &with, mark).await? {

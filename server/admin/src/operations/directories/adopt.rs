@@ -4,7 +4,6 @@ use althing_engine::auth::sources::{StepResult, source_of};
 use althing_engine::auth::{holds, life_cycle, sign_on};
 use althing_storage::{GetEntryLink, LifeCycle, LinkAccount};
 
-use super::need_current_nodes;
 use crate::operations::prelude::*;
 
 /// Reassign an account to its new directory entry
@@ -30,7 +29,6 @@ impl Operation for AdoptAccount {
         let source = source_of(node, &user).filter(|source| source.is_directory());
         let source =
             source.ok_or_else(|| Error::conflict(format!("{user} does not come from sources.ldap")))?;
-        need_current_nodes(call)?;
         let entry = source.find_entry(node, &user).await.map_err(|step| match step.result {
             StepResult::Unavailable => Error::unavailable("the directory is not responding: see the log"),
             _ => Error::not_found(format!("the directory has no active entry for {user}, or several")),

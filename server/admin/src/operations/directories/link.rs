@@ -7,7 +7,6 @@ use althing_services::sign_on::{have_ids_agreed, is_claimable};
 use althing_storage::{BindAccount, BindOutcome, Person, StorageError};
 
 use crate::operations::prelude::*;
-use crate::operations::users::need_bindings;
 
 /// Link an account to its provisioned person
 ///
@@ -37,7 +36,6 @@ impl Operation for LinkByExternalId {
         let source = node.config().oidc(domain).cloned();
         let source =
             source.ok_or_else(|| Error::conflict(format!("{domain} has no provider in sources.oidc")))?;
-        need_bindings(call)?;
         let state = holds::read_one(node, &user).await?;
         let Standing { access, holds, bindings } =
             state.ok_or_else(|| StorageError::UnknownUser { user: user.clone() })?;

@@ -2,7 +2,6 @@
 
 use althing_storage::{GetDirectoryState, SyncCounts, SyncReport};
 
-use super::need_current_nodes;
 use crate::operations::prelude::*;
 
 /// List synchronized directories
@@ -84,7 +83,6 @@ impl Operation for ListDirectories {
             call.node.config().sources.synchronized().map(|(source, _)| source.domain.clone()).collect();
         let mut directories = Vec::new();
         for domain in domains {
-            need_current_nodes(call)?;
             let state = *call.node.storage.ask(GetDirectoryState { domain: domain.clone() }).await?;
             directories.push(Directory {
                 domain,

@@ -6,8 +6,7 @@ mod list;
 mod reset_binding;
 mod sync;
 
-use super::{Call, Entry, Error};
-use althing_cluster::feature::Feature;
+use super::Entry;
 
 pub use adopt::AdoptAccount;
 pub use link::LinkByExternalId;
@@ -22,10 +21,3 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<ResetBinding>(),
     Entry::of::<LinkByExternalId>(),
 ];
-
-fn need_current_nodes(call: &Call<'_>) -> Result<(), Error> {
-    if call.node.storage.engine.supports(Feature::Directories) {
-        return Ok(());
-    }
-    Err(Error::unavailable("this is available once all nodes of the cluster run this release"))
-}

@@ -1,6 +1,5 @@
 //! Gives an account to the next person who logs in with its name.
 
-use althing_cluster::feature::Feature;
 use althing_engine::auth::life_cycle;
 use althing_engine::auth::policy::{Ability, allows};
 use althing_proto::jid::BareJid;
@@ -11,7 +10,7 @@ use althing_storage::{
 };
 
 use crate::operations::prelude::*;
-use crate::operations::users::{need_bindings, permit};
+use crate::operations::users::permit;
 
 /// Reassign an account to the next person with its name
 ///
@@ -58,13 +57,12 @@ impl Operation for ResetBinding {
                 "{user} does not come from sources.ldap, sources.oidc or sources.jwt"
             )));
         }
-        need_bindings(call)?;
         let queries = (GetAccount { user: user.clone() }, GetBindings { user: user.clone() });
         let ((account, bindings), link) =
             node.storage.ask((queries, GetEntryLink { user: user.clone() })).await?;
         // The provider may have people whom the directory has never listed.
         let has_directory = has_directory && (oidc.is_none() || link.is_some());
-        let is_identified = bindings.have_same_id() && node.storage.engine.supports(Feature::Holds);
+        let is_identified = bindings.have_same_id();
         let opens_binding = oidc.is_some_and(|source| match &bindings.oidc {
             Some(binding) if self.former_issuer => !binding.is_open && binding.person.issuer != source.issuer,
             Some(binding) => {
@@ -94,9 +92,10 @@ impl Operation for ResetBinding {
                 Box::pin(forget_provisioned_groups(call, &user)).await?;
             }
             let release = ReleaseAccount { user: user.clone(), opens_binding, now: node.now() };
-            match self.former_issuer && opens_binding && node.storage.engine.supports(Feature::Holds) {
-                true => node.storage.run(MoveToNewIssuer(release)).await?,
-                false => node.storage.run(release).await?,
+            if self.former_issuer && opens_binding {
+                node.storage.run(MoveToNewIssuer(release)).await?;
+            } else {
+                node.storage.run(release).await?;
             }
             tracing::info!(jid = %user, "account binding reset by {}", call.caller.role);
             life_cycle::announce(node, &user, LifeCycle::PasswordReset, None).await?;
@@ -110,9 +109,7 @@ impl Operation for ResetBinding {
 /// The next holder must not inherit the private rooms that SCIM has given to the last one. Their first login replaces the claims.
 async fn forget_provisioned_groups(call: &Call<'_>, user: &BareJid) -> Result<(), Error> {
     let storage = &call.node.storage;
-    if storage.engine.supports(Feature::Holds)
-        && storage.ask(GetGroupReports { user: user.clone() }).await?.provisioned.groups().next().is_some()
-    {
+    if storage.ask(GetGroupReports { user: user.clone() }).await?.provisioned.groups().next().is_some() {
         let news = Box::new(GroupNews::Provisioned(Default::default()));
         storage.run(ReportGroups { user: user.clone(), news }).await?;
         memberships::update_user(call.node, user).await?;

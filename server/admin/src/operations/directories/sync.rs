@@ -3,7 +3,6 @@
 use althing_services::directory::NewRequests;
 use althing_storage::{ChangeDirectory, DirectoryChange};
 
-use super::need_current_nodes;
 use crate::operations::prelude::*;
 
 /// Synchronize a domain with its directory now
@@ -48,7 +47,6 @@ impl Operation for SyncDirectory {
         if node.workers.get().is_none() {
             return Err(Error::conflict("synchronization requires a running server: start it first"));
         }
-        need_current_nodes(call)?;
         let change = DirectoryChange::Request { is_forced: self.force };
         let request = node.storage.run(ChangeDirectory { domain, change }).await?;
         node.state::<NewRequests>().0.notify_one();

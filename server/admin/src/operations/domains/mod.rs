@@ -83,10 +83,7 @@ struct Known {
 
 impl Known {
     async fn read(node: &NodeContext) -> Result<Self, Error> {
-        let (stored, isolated) = match domains::is_supported(node) {
-            true => domains::read(&node.storage).await?,
-            false => (Vec::new(), Vec::new()),
-        };
+        let (stored, isolated) = domains::read(&node.storage).await?;
         let (config, refused) = node.config().with_added(&stored);
         Ok(Known { stored, config: config.with_stored_isolation(isolated), refused })
     }
@@ -145,18 +142,8 @@ fn configured(name: &str) -> Error {
 
 /// Stores the change, and makes the nodes read it. Returns the number of those that have not answered.
 async fn swap(call: &Call<'_>, change: SwapDomain, is_isolated: Option<bool>) -> Result<usize, Error> {
-    if !domains::is_supported(call.node) {
-        return Err(Error::unavailable("domains can be added when all nodes run this release"));
-    }
-    let storage = &call.node.storage;
-    let is_made = match is_isolated {
-        None if change.old == change.new => true,
-        _ if storage.engine.supports(Feature::IsolatedDomains) => {
-            storage.run(ChangeDomain { swap: change, is_isolated }).await?
-        }
-        None => storage.run(change).await?,
-        Some(_) => return Err(Error::unavailable("domains can be isolated when all nodes run this release")),
-    };
+    let is_unchanged = is_isolated.is_none() && change.old == change.new;
+    let is_made = is_unchanged || call.node.storage.run(ChangeDomain { swap: change, is_isolated }).await?;
     if !is_made {
         return Err(Error::conflict("another request changed the domains concurrently: retry this one"));
     }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 use althing_base::config::{Config, EffectiveSettings, OwnSettings, SettingError};
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_services::domains;
 use althing_storage::ChangeDomainSettings;
@@ -109,11 +108,6 @@ impl Operation for PutDomainSettings {
     async fn run(self, call: &Call<'_>) -> Result<DomainSettingsChange, Error> {
         let (node, domain) = (call.node, call.domain(&self.domain)?.as_str().to_owned());
         let values = self.into_values()?;
-        if !node.storage.engine.supports(Feature::DomainSettings) {
-            return Err(Error::unavailable(
-                "domains can have their own settings when all nodes run this release",
-            ));
-        }
         let changed = node.storage.run(ChangeDomainSettings { domain: domain.clone(), values }).await?;
         if changed {
             tracing::info!(domain, "domain settings changed by {}", call.caller.role);

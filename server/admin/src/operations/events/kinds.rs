@@ -34,21 +34,6 @@ impl From<EventKinds> for EventKindList {
     }
 }
 
-async fn enabled_kinds(call: &Call<'_>) -> Result<EventKinds, Error> {
-    let storage = &call.node.storage;
-    Ok(if storage.engine.supports(Feature::Events) {
-        storage.ask(GetEventSwitch).await?
-    } else {
-        EventKinds::default()
-    })
-}
-
-/// Whether a node of the cluster does not know one of these kinds.
-pub(crate) fn is_too_new(call: &Call<'_>, kinds: EventKinds) -> bool {
-    kinds.contains(EventKind::AccountPresence)
-        && !call.node.storage.engine.supports(althing_cluster::feature::Feature::Plugins)
-}
-
 /// List event types
 ///
 /// All types are disabled by default.
@@ -62,7 +47,7 @@ impl Operation for ListEventKinds {
     const SPEC: Spec = Spec::get("list_event_kinds", "/v1/event-kinds", Scope::ServerRead);
 
     async fn run(self, call: &Call<'_>) -> Result<EventKindList, Error> {
-        Ok(enabled_kinds(call).await?.into())
+        Ok(call.node.storage.ask(GetEventSwitch).await?.into())
     }
 }
 
@@ -92,12 +77,7 @@ impl Operation for SwitchEventKinds {
         // Without the kinds of later releases, which would begin while some nodes cannot write them.
         let enable: EventKinds = parse_kinds(&self.enable)?.iter().collect();
         let disable = parse_kinds(&self.disable)?;
-        if !call.node.storage.engine.supports(Feature::Events) || is_too_new(call, enable) {
-            return Err(Error::conflict(
-                "a node of the cluster runs an older release: upgrade all nodes first",
-            ));
-        }
-        let before = enabled_kinds(call).await?;
+        let before = call.node.storage.ask(GetEventSwitch).await?;
         call.node.storage.run(SwitchEvents { enable, disable }).await?;
         if before.contains(EventKind::Audit) {
             call.audit.force();

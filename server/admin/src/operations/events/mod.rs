@@ -5,7 +5,6 @@ mod list;
 
 use super::Entry;
 
-pub(crate) use kinds::is_too_new;
 pub use kinds::{EventKindList, EventKindState, ListEventKinds, SwitchEventKinds, parse_kinds};
 pub use list::{EventBatch, ListEvents};
 

@@ -1,6 +1,5 @@
 //! Finds and deletes the files of any owner.
 
-use althing_cluster::feature::Feature;
 use althing_modules::upload::{FilePage, OwnedFile, delete_file, find_file, list_files};
 use althing_storage::{IN_BUCKET, UploadId};
 
@@ -75,7 +74,6 @@ impl Operation for ListFiles {
         .example(r#"{"owner": "ben@example.org", "min_size": 1000000}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<UploadedFile>, Error> {
-        need_upgraded_cluster(call)?;
         let owner = self.owner.as_deref().map(parse_address).transpose()?.map(|owner| owner.into_bare());
         let after = self.after.as_deref().map(parse_cursor).transpose()?;
         let FilePage { mut files, next } = match &self.url {
@@ -108,7 +106,6 @@ impl Operation for TakeDownFile {
         .example(r#"{"url": "https://example.org/upload/5f0c6e1d9a7b4c3e8d2f1a0b9c8d7e6f/map.png"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<UploadedFile, Error> {
-        need_upgraded_cluster(call)?;
         let file = find_file(call.node, &self.url).await?.ok_or_else(|| {
             Error::not_found("no file has this URL or id: it may have expired, or be on another server")
         })?;
@@ -117,13 +114,6 @@ impl Operation for TakeDownFile {
         Box::pin(delete_file(call.node, &file.owner, &file.id)).await?;
         tracing::info!(jid = %file.owner, "uploaded file deleted by {}", call.caller.role);
         Ok(file.into())
-    }
-}
-
-fn need_upgraded_cluster(call: &Call<'_>) -> Result<(), Error> {
-    match call.node.storage.engine.supports(Feature::UploadCleanup) {
-        true => Ok(()),
-        false => Err(Error::conflict("this is available once all nodes of the cluster run this release")),
     }
 }
 

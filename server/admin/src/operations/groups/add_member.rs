@@ -26,7 +26,7 @@ pub struct AddedGroupMember {
     /// False if the user was already a member.
     pub changed: bool,
     /// The number of members who have not become contacts of the user, because one of the two contact lists is full.
-    /// It is 0 unless a node of the cluster has an earlier release.
+    /// It is 0 unless an earlier release has stored the group's members in the user's contact list.
     pub skipped: u32,
 }
 

@@ -79,11 +79,7 @@ async fn find(call: &Call<'_>, name: &str, domain: Option<&str>) -> Result<Strin
     let (node, exact) = (call.node, exact_key(call, name, domain)?);
     let directories: Vec<String> =
         node.config().sources.synchronized().map(|(source, _)| source.domain.clone()).collect();
-    if domain.is_some()
-        || directories.is_empty()
-        || !node.storage.engine.supports(Feature::DomainGroups)
-        || has_group(node, &exact).await?
-    {
+    if domain.is_some() || directories.is_empty() || has_group(node, &exact).await? {
         return Ok(exact);
     }
     let mut found = None;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use althing_engine::auth::policy::{Ability, allows};
-use althing_modules::invitations::{Created, Draft, InvitationError, create_with_team, id_of, team};
+use althing_modules::invitations::{Created, Draft, InvitationError, create_with_team, id_of};
 use althing_modules::new_address;
 use althing_modules::rooms::operator;
 use althing_proto::jid::BareJid;
@@ -12,7 +12,7 @@ use althing_storage::{
     GetAccountStatus, InvitationPurpose, InvitationRefusal, InvitationTeam, MAX_GROUPS_OF_USER,
 };
 
-use super::{Invitation, need_release};
+use super::Invitation;
 use crate::operations::Role;
 use crate::operations::groups::find_for_invitee;
 use crate::operations::prelude::*;
@@ -88,12 +88,6 @@ impl Operation for CreateInvitation {
         let wants_admin = self.admin_contact.unwrap_or(is_alone && call.caller.role == Role::Operator);
         let mut draft = self.into_draft(call)?;
 
-        need_release(call)?;
-        if team.is_some() && !team::is_supported(node) {
-            return Err(Error::unavailable(
-                "invitations for several people or with rooms are available once all nodes run this release",
-            ));
-        }
         if !node.config().settings_of(draft.domain.as_str()).invitations {
             return Err(Error::conflict(format!(
                 "invitations are off: run `althing domain settings {} invitations=true`, or for domains without a value \
@@ -169,7 +163,7 @@ async fn find_administrator(call: &Call<'_>, domain: &BareJid) -> Result<Option<
 
 impl CreateInvitation {
     /// Checks the number of uses, and that the caller could add members to the rooms directly. `None` for an invitation that
-    /// serves one person and has no rooms, which nodes of earlier releases can also store.
+    /// serves one person and has no rooms.
     fn parse_team(&self, call: &Call<'_>) -> Result<Option<InvitationTeam>, Error> {
         let max_uses = self.max_uses.unwrap_or(1);
         if !(1..=MAX_USES).contains(&max_uses) {

@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use althing_modules::invitations::{Offer, standing, team};
 use althing_storage::{InvitationHash, InvitationTeam};
 
-use super::{Invitation, is_visible, need_release};
+use super::{Invitation, is_visible};
 use crate::operations::prelude::*;
 
 /// List the invitations
@@ -35,7 +35,6 @@ impl Operation for ListInvitations {
     async fn run(self, call: &Call<'_>) -> Result<Page<Invitation>, Error> {
         let only = self.domain.map(|domain| call.domain(&domain)).transpose()?;
         let after = self.after.as_deref().map(parse_cursor).transpose()?;
-        need_release(call)?;
         let list =
             althing_storage::ListInvitations { prefix: Vec::new(), after, limit: self.limit.0 as u64 + 1 };
         let mut page = call.node.storage.ask(list).await?;

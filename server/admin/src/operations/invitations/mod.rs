@@ -97,13 +97,6 @@ impl Invitation {
     }
 }
 
-fn need_release(call: &Call<'_>) -> Result<(), Error> {
-    match call.node.storage.engine.supports(Feature::Invitations) {
-        true => Ok(()),
-        false => Err(Error::unavailable("invitations are available once all nodes run this release")),
-    }
-}
-
 /// Whether an invitation is for the domain `only`, and names only domains of the caller.
 fn is_visible(
     call: &Call<'_>,

@@ -3,7 +3,7 @@
 use althing_modules::invitations::{ID_BYTES, id_of, team};
 use althing_storage::{DeleteInvitation, ListInvitations};
 
-use super::{Invitation, is_visible, need_release};
+use super::{Invitation, is_visible};
 use crate::operations::prelude::*;
 
 /// Revoke an invitation
@@ -28,7 +28,6 @@ impl Operation for RevokeInvitation {
 
     async fn run(self, call: &Call<'_>) -> Result<Invitation, Error> {
         let (node, only) = (call.node, self.domain.map(|domain| call.domain(&domain)).transpose()?);
-        need_release(call)?;
         let unknown = || Error::not_found("there is no such invitation; `althing invite list` shows the ids");
         let number = u64::from_str_radix(&self.id, 16).ok().filter(|_| self.id.len() == 2 * ID_BYTES);
         let prefix = number.ok_or_else(unknown)?.to_be_bytes().into_iter().skip(size_of::<u64>() - ID_BYTES);

@@ -1,6 +1,5 @@
 //! Revokes a key.
 
-use althing_cluster::feature::Feature;
 use althing_engine::auth::key_sessions;
 use althing_plugins::api::KEY_PREFIX;
 use althing_storage::{RemoveApiKey, RetireApiKey};
@@ -33,9 +32,6 @@ impl Operation for RevokeKey {
         let (storage, name) = (&call.node.storage, self.name.clone());
         if let Some(plugin) = name.strip_prefix(KEY_PREFIX) {
             return Err(Error::invalid(format!("to revoke this key, run `althing plugin disable {plugin}`")));
-        }
-        if self.keep_sessions && !storage.engine.supports(Feature::Rights) {
-            return Err(Error::unavailable("sessions can be kept once all nodes run this release"));
         }
         let is_found = match self.keep_sessions {
             true => storage.run(RetireApiKey { name, at: call.node.now() }).await?,

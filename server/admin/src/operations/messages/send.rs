@@ -4,7 +4,6 @@ use serde_json::{Value, json};
 
 use althing_base::rules::delivery_rules::is_chat_state;
 use althing_base::rules::subscription_events::is_event_element;
-use althing_cluster::feature::Feature;
 use althing_engine::assembly::stream_limits;
 use althing_engine::routing::messages::submission::{SendError, Sent, Submission, max_message_bytes, submit};
 use althing_proto::jid::Jid;
@@ -153,9 +152,7 @@ impl SendMessage {
             return Err(Error::invalid(ONLY_TO_OCCUPANTS));
         }
         // A room fills in the archive id, which it chooses itself. The tombstones of a retraction need an id before that.
-        let is_named_by_room = is_for_room
-            && call.node.storage.engine.supports(Feature::RoomPostIds)
-            && !message.has_child("retract", ns::RETRACTION);
+        let is_named_by_room = is_for_room && !message.has_child("retract", ns::RETRACTION);
         if let Some(name) = self.id.or_else(|| (!is_named_by_room).then(|| id.to_string())) {
             if !(1..=MAX_ID_BYTES).contains(&name.len()) {
                 return Err(Error::invalid(format!("an id must have 1 to {MAX_ID_BYTES} bytes")));

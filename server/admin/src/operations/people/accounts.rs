@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use althing_base::config::OidcSource;
-use althing_cluster::feature::Feature;
 use althing_engine::auth::holds::{self, Standing};
 use althing_engine::auth::policy::{Ability, allows};
 use althing_engine::auth::sources::oidc::account_named;
@@ -16,7 +15,6 @@ use althing_storage::{
 
 use super::ProvisionedPerson;
 use crate::operations::prelude::*;
-use crate::operations::users::need_bindings;
 
 /// An account as provisioning sees it.
 pub(super) struct Account {
@@ -79,13 +77,7 @@ impl<'a> People<'a> {
         let source = call.node.config().oidc(call.domain(domain)?.as_str()).cloned();
         let source =
             source.ok_or_else(|| Error::conflict(format!("{domain} has no provider in sources.oidc")))?;
-        need_bindings(call)?;
         Ok(People { call, source })
-    }
-
-    /// Whether all nodes store groups, and know SCIM's hold on unlinked accounts.
-    pub(super) fn has_holds(&self) -> bool {
-        self.call.node.storage.engine.supports(Feature::Holds)
     }
 
     /// The visible accounts that are bound or provisioned, sorted by address.
@@ -94,17 +86,17 @@ impl<'a> People<'a> {
         let list = ListAccounts::of(&self.source.domain, None, usize::MAX);
         let bound = storage.list(ListBoundAccounts { list: list.clone() }).await?;
         let mut is_hidden = BTreeMap::from_iter(bound);
-        if self.has_holds() {
-            let mut unlinked = storage.list(ListProvisioned { list }).await?;
-            unlinked.retain(|(user, _)| !is_hidden.contains_key(user));
-            let removed = Vec::from_iter(
-                unlinked.iter().filter(|(_, is_removed)| *is_removed).map(|(user, _)| user.clone()),
-            );
-            is_hidden.extend(unlinked);
-            for account in self.load_all(removed).await? {
-                is_hidden.insert(account.user.clone(), !account.is_visible());
-            }
+
+        let mut unlinked = storage.list(ListProvisioned { list }).await?;
+        unlinked.retain(|(user, _)| !is_hidden.contains_key(user));
+        let removed = Vec::from_iter(
+            unlinked.iter().filter(|(_, is_removed)| *is_removed).map(|(user, _)| user.clone()),
+        );
+        is_hidden.extend(unlinked);
+        for account in self.load_all(removed).await? {
+            is_hidden.insert(account.user.clone(), !account.is_visible());
         }
+
         Ok(is_hidden.into_iter().filter(|(_, is_hidden)| !is_hidden).map(|(user, _)| user).collect())
     }
 
@@ -203,7 +195,7 @@ impl<'a> People<'a> {
         let named = name.and_then(|name| account_named(&self.source, name));
         let is_other =
             |named: &BareJid| *named != account.user && allows(self.call.node, named, Ability::DirectorySync);
-        let Some(named) = named.filter(is_other).filter(|_| self.has_holds()) else { return Ok(None) };
+        let Some(named) = named.filter(is_other) else { return Ok(None) };
         let Some(entry) = self.entry_of(&account.user).await? else { return Ok(None) };
         self.call.provide(&named).await?;
         let is_same_entry = self.entry_of(&named).await? == Some(entry);

@@ -87,11 +87,6 @@ impl People<'_> {
                 "{user} is a local account or a bot, so nothing was changed. To end its access, run `althing user disable {user}`"
             )));
         }
-        if account.binding.is_none() && !self.has_holds() {
-            return Err(Error::conflict(format!(
-                "{user} is not linked to the provider, and cannot be provisioned until all nodes are upgraded. To end its access, run `althing user disable {user}`"
-            )));
-        }
         let groups = state_of(node, user).await?.and_then(|state| state.grant).map(|grant| grant.groups);
         match privilege_of(node, user, &groups.unwrap_or_default()) {
             Some(_) => self.call.need_provisioning().await,
@@ -198,7 +193,7 @@ impl People<'_> {
         {
             return Err(Error::conflict("another person has this user name or external id"));
         }
-        if is_first && self.has_holds() {
+        if is_first {
             node.storage
                 .run(ReportGroups { user: user.clone(), news: Box::new(GroupNews::NothingProvisioned) })
                 .await?;

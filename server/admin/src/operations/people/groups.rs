@@ -125,11 +125,6 @@ impl Operation for ChangePeopleGroups {
     async fn run(self, call: &Call<'_>) -> Result<ChangedGroups, Error> {
         let people = People::of(call, &self.domain)?;
         call.need_provisioning().await?;
-        if !people.has_holds() {
-            return Err(Error::unavailable(
-                "this is available once all nodes of the cluster run this release",
-            ));
-        }
         if self.changes.iter().map(|change| change.people.len()).sum::<usize>() > MAX_IDS {
             return Err(Error::new(ErrorKind::TooLarge, format!("a request can have up to {MAX_IDS} ids")));
         }

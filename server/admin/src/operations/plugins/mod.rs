@@ -6,7 +6,6 @@ mod logs;
 mod put;
 mod skip;
 
-use althing_cluster::feature::Feature;
 use althing_engine::auth::key_sessions;
 use althing_plugins::api::{KEY_PREFIX, unknown};
 use althing_plugins::{BotChange, BotError, Description, move_cursor, read_cursor, reload_everywhere};
@@ -110,8 +109,7 @@ fn random<const N: usize>(call: &Call<'_>) -> Result<[u8; N], Error> {
 
 /// All plug-ins, sorted by name.
 async fn all(call: &Call<'_>) -> Result<Vec<PluginHead>, Error> {
-    let storage = &call.node.storage;
-    Ok(if storage.engine.supports(Feature::Plugins) { storage.ask(ListHeads).await? } else { Vec::new() })
+    Ok(call.node.storage.ask(ListHeads).await?)
 }
 
 async fn find(call: &Call<'_>, name: &str) -> Result<PluginHead, Error> {

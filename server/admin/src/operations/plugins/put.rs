@@ -2,15 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use althing_cluster::feature::Feature;
 use althing_plugins::api::unknown;
-use althing_plugins::{Candidate, Description, bundled, inspect};
+use althing_plugins::{Candidate, bundled, inspect};
 use althing_storage::{MAX_PLUGINS, PluginHead, PluginSecrets, PluginVersion};
 
 use super::{Content, PluginStatus, all, commit, list, random, subscribe};
+use crate::operations::added_scopes;
 use crate::operations::prelude::*;
 use crate::operations::values::check_name;
-use crate::operations::{AnyScope, added_scopes};
 
 /// Install or update a plug-in
 ///
@@ -54,11 +53,6 @@ impl Operation for PutPlugin {
     async fn run(self, call: &Call<'_>) -> Result<PluginStatus, Error> {
         check_name(&self.name)?;
         call.name_target(&self.name);
-        if !call.node.storage.engine.supports(Feature::Plugins) {
-            return Err(Error::conflict(
-                "a node of the cluster runs a release without plug-ins: upgrade all nodes first",
-            ));
-        }
         let heads = all(call).await?;
         let Some(before) = heads.iter().find(|head| head.name == self.name) else {
             if heads.len() >= MAX_PLUGINS {
@@ -97,24 +91,6 @@ impl Operation for PutPlugin {
         tracing::info!(plugin = self.name, "plug-in updated by {}", call.caller.role);
         Ok(status)
     }
-}
-
-/// Returns the scopes in the manifest, if they are complete and all nodes know them.
-fn check_scopes(call: &Call<'_>, description: &Description) -> Result<Vec<AnyScope>, Error> {
-    let scopes = added_scopes::known(description.scopes());
-    added_scopes::check_bases(&scopes)?;
-
-    for (scope, feature) in
-        [(AnyScope::UsersProvision, Feature::Holds), (AnyScope::DiagnosticsRead, Feature::Diagnostics)]
-    {
-        let name = scope.name();
-        if description.names_scope(name) && !call.node.storage.engine.supports(feature) {
-            return Err(Error::conflict(format!(
-                "a node of the cluster runs a release without the scope {name}, which this plug-in uses: upgrade all nodes first"
-            )));
-        }
-    }
-    Ok(scopes)
 }
 
 impl PutPlugin {
@@ -172,7 +148,8 @@ impl PutPlugin {
         let candidate =
             Candidate { name: &self.name, source, settings: &settings, secrets: &secrets, domains: &domains };
         let mut description = Box::pin(inspect(call.node, candidate)).await.map_err(Error::invalid)?;
-        let scopes = check_scopes(call, &description)?;
+        let scopes = added_scopes::known(description.scopes());
+        added_scopes::check_bases(&scopes)?;
         description.withheld_scopes = match current {
             // Its author may not have known the added scopes. The bundled plug-ins are written for this release.
             Some(current) if current.version.source == source && self.bundled.is_none() => {

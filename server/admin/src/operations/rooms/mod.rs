@@ -167,7 +167,6 @@ fn kind_of(error: &RoomError) -> ErrorKind {
             _ => ErrorKind::Conflict,
         },
         RoomError::Unanswered(_) => ErrorKind::Unknown,
-        RoomError::OlderNode => ErrorKind::Unavailable,
         RoomError::Damaged(_) => ErrorKind::Internal,
         RoomError::Storage(error) => Error::from(error.clone()).kind,
     }

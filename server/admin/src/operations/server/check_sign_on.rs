@@ -7,7 +7,6 @@ use serde_json::{Map, Value};
 
 use althing_base::config::Config;
 use althing_base::tls::a_label;
-use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::ReportTrialLogin;
 use althing_engine::auth::sources::provider_of;
@@ -124,9 +123,6 @@ async fn start(node: &NodeContext, domain: Option<&str>) -> Result<SignOnReport,
     };
     let provider = provider_of(node, domain)
         .ok_or_else(|| Error::conflict(format!("{domain} has no provider in [[sources.oidc]]")))?;
-    if !node.storage.engine.supports(Feature::SignOn) {
-        return Err(Error::unavailable("single sign-on is available once all nodes run this release"));
-    }
     let bases = base_urls(&config, domain);
     let base = bases.first().ok_or_else(|| {
         Error::conflict(

@@ -37,7 +37,7 @@ pub struct BackupSchedule {
     pub keep: usize,
     /// Whether they are encrypted.
     pub is_encrypted: bool,
-    /// When the next one is due; with continuous backups, the next base. Null while a node runs a release before 0.5.0.
+    /// When the next one is due; with continuous backups, the next base.
     pub next: Option<Time>,
 }
 
@@ -124,7 +124,7 @@ impl Operation for GetBackups {
             interval_hours: config.interval_hours,
             keep: config.keep,
             is_encrypted: !config.recipients.is_empty(),
-            next: last::has_history(call.node).then_some(Time(next)),
+            next: Some(Time(next)),
         });
         let runs = history.runs.into_iter().map(ListedBackup::from).collect();
         Ok(Backups { schedule, last_success: last_success.map(Time), runs })

@@ -39,7 +39,7 @@ pub struct GetContinuousBackups {
 /// The continuous backups.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ContinuousBackups {
-    /// Null unless `backup.continuous` is set and all nodes support it.
+    /// Null unless `backup.continuous` is set.
     pub repository: Option<BackupRepository>,
 }
 

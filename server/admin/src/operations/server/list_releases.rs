@@ -36,7 +36,7 @@ pub struct NodeRelease {
     pub id: String,
     /// The node's `node.name`.
     pub name: String,
-    /// Its release, such as `0.7.0`. Null if the node does not respond, unless it last ran a release before 0.7.0.
+    /// Its release, such as `0.9.0`. Null if the node does not respond.
     pub release: Option<String>,
 }
 
@@ -62,9 +62,8 @@ async fn release_of(node: &NodeContext, member: &MemberStatus) -> Option<String>
     if id == node.node_id {
         return Some(env!("CARGO_PKG_VERSION").to_owned());
     }
-    match node.links.older_release(id) {
-        Some(release) => Some(release.to_owned()),
-        None if member.connected => node.links.request(id, ReadRelease {}, scaled(REPLY_TIMEOUT)).await.ok(),
-        None => None,
+    if !member.connected {
+        return None;
     }
+    node.links.request(id, ReadRelease {}, scaled(REPLY_TIMEOUT)).await.ok()
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use althing_cluster::task::ListServerLinks;
 use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
+use althing_engine::routing::servers::incoming;
 use althing_engine::routing::servers::refused_certificates::RefusedCertificates;
 use althing_engine::routing::servers::senders;
 use althing_engine::routing::servers::senders::{SenderStatus, Senders};
-use althing_engine::routing::servers::{incoming, is_active};
 use althing_proto::stream::server::{Authentication, Pair};
 
 use crate::operations::prelude::*;
@@ -125,11 +125,6 @@ impl Operation for ListServers {
         let (node, domain) = (call.node, self.domain.as_deref());
         if !node.config().federation.enabled {
             return Err(Error::conflict("federation is off: set federation.enabled = true"));
-        }
-        if !is_active(node) {
-            return Err(Error::conflict(
-                "federation is available once all nodes of the cluster run a release that supports it",
-            ));
         }
         let (mut links, mut silent_nodes) = (BTreeMap::new(), Vec::new());
         for head in senders::list_outboxes(node).await? {

@@ -42,7 +42,7 @@ pub struct NodeShare {
     pub work_target: f64,
     /// Its target share of the idle sessions, from 0 to 1.
     pub idle_target: f64,
-    /// Null if the node is down, does not respond, or runs a release before 0.9.0.
+    /// Null if the node is down or does not respond.
     pub load: Option<Load>,
     /// Whether it is giving sessions to other nodes.
     pub balancing: BalancingState,

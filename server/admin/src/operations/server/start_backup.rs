@@ -1,6 +1,5 @@
 //! Requests a backup to the configured destination.
 
-use althing_services::backup::last;
 use althing_services::deployment::BackupJob;
 use althing_storage::ChangeBackupHistory;
 
@@ -36,9 +35,6 @@ impl Operation for StartBackup {
                 Some(job) => format!("a CronJob makes this server's backups: run `{}`", job.start_command()),
                 None => "backup.destination is not set: set it, or run `althing backup FILE`".to_owned(),
             }));
-        }
-        if !last::has_history(call.node) {
-            return Err(Error::unavailable("scheduled backups begin once all nodes run this release"));
         }
         Ok(RequestedBackup { request: call.node.storage.run(ChangeBackupHistory::Request).await? })
     }

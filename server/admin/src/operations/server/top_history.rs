@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use althing_cluster::link::LinkError;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::ReadBusiest;
 use althing_cluster::wire;
@@ -133,7 +132,6 @@ async fn report_of(node: &Arc<NodeContext>, member: &MemberStatus, since_s: u64)
 
     match node.links.request(id, ReadBusiest { since_s }, scaled(REPLY_TIMEOUT)).await {
         Ok(reply) => wire::decode(&reply).map_err(|error| format!("sent an unreadable response ({error})")),
-        Err(LinkError::TooOld { .. }) => Err("runs an earlier release, which keeps no history".to_owned()),
         Err(error) => Err(format!("did not respond ({error})")),
     }
 }

@@ -1,6 +1,5 @@
 //! Blocks remote servers on all nodes. The stored blocks are added to `federation.block`.
 
-use althing_cluster::feature::Feature;
 use althing_services::domains::reload_everywhere;
 use althing_storage::{ListServerBlocks, SetServerBlock};
 
@@ -144,11 +143,6 @@ fn parse_server(call: &Call<'_>, text: &str) -> Result<String, Error> {
     }
     let domain = parse_address(text)?.domain().as_str().to_owned();
     call.name_target(&domain);
-    if !call.node.storage.engine.supports(Feature::SpamControl) {
-        return Err(Error::conflict(
-            "this is available once all nodes of the cluster run this release; until then, use federation.block",
-        ));
-    }
     Ok(domain)
 }
 

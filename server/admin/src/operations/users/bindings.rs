@@ -1,6 +1,5 @@
 //! Describes the person to whom an account is bound.
 
-use althing_cluster::feature::Feature;
 use althing_storage::{Binding, Person, SuspensionReason};
 
 use super::LinkState;
@@ -97,14 +96,5 @@ impl Identity<'_> {
     pub(crate) fn is_identified(&self) -> bool {
         let person = self.sign_on.and_then(|binding| binding.person.as_ref());
         person.is_some_and(|person| self.external_id == Some(person.id.as_str()))
-    }
-}
-
-pub(in crate::operations) fn need_bindings(call: &Call<'_>) -> Result<(), Error> {
-    match call.node.storage.engine.supports(Feature::SignOn) {
-        true => Ok(()),
-        false => {
-            Err(Error::unavailable("bindings are available once all nodes of the cluster run this release"))
-        }
     }
 }

@@ -62,9 +62,6 @@ impl Operation for CreateResetLink {
         if !allows(node, &user, Ability::OwnPassword) {
             return Err(CreateError::HasSource.into());
         }
-        if !node.storage.engine.supports(Feature::ResetLinks) {
-            return Err(Error::unavailable("reset links are available once all nodes run this release"));
-        }
         let status = node.storage.ask(GetAccountStatus { user: user.clone() }).await?;
         if status.ok_or_else(|| no_account(&user))?.disabled.is_some() {
             return Err(Error::conflict(format!("the account {user} is disabled")));

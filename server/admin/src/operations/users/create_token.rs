@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use althing_cluster::feature::Feature;
 use althing_engine::auth::login_tokens;
 use althing_engine::core::rights::{Access, Rights};
 use althing_storage::GetAccess;
@@ -72,9 +71,6 @@ impl Operation for CreateLoginToken {
             None | Some(TokenAccess::Full) => Access::Token,
             Some(TokenAccess::Chat) => Access::Chat,
         };
-        if access == Access::Chat && !call.node.storage.engine.supports(Feature::Rights) {
-            return Err(Error::unavailable("chat tokens are available once all nodes run this release"));
-        }
         let rights = Rights { access, key: call.caller.key() };
         call.need_person(&user)?;
         call.provide(&user).await?;

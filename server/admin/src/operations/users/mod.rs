@@ -31,7 +31,6 @@ use super::{Entry, Error};
 pub use add_push::{AddPush, AddedPush};
 pub(crate) use addresses::ListAddresses;
 pub(crate) use bindings::Identity;
-pub(super) use bindings::need_bindings;
 pub use bindings::{BoundPerson, UserBinding};
 pub use check_password::{CheckPassword, CheckedPassword};
 pub use create_reset_link::{CreateResetLink, ResetLink};

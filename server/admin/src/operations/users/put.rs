@@ -2,7 +2,6 @@
 
 use tracing::info;
 
-use althing_cluster::feature::Feature;
 use althing_engine::auth::policy::{self, Ability};
 use althing_engine::auth::sources::source_of;
 use althing_engine::auth::{self, CreateError, KeptSessions, PasswordChange, holds};
@@ -191,9 +190,7 @@ pub(in crate::operations) async fn permit(
 }
 
 async fn is_being_deleted(call: &Call<'_>, user: &BareJid) -> Result<bool, Error> {
-    let storage = &call.node.storage;
-    let is_known = storage.engine.supports(Feature::StepwiseDeletion);
-    Ok(is_known && storage.ask(ListDeletions).await?.contains(user))
+    Ok(call.node.storage.ask(ListDeletions).await?.contains(user))
 }
 
 /// Returns the sessions that have ended, or `None` if the account has this password already.

@@ -7,7 +7,7 @@ use althing_services::webhooks::reload_everywhere;
 use althing_storage::{EventKinds, MAX_WEBHOOKS, SwitchEvents, Webhook, WebhookProgress, WebhookSecret};
 
 use super::{NewWebhookSecret, all, random};
-use crate::operations::events::{is_too_new, parse_kinds};
+use crate::operations::events::parse_kinds;
 use crate::operations::prelude::*;
 use crate::operations::values::{MAX_NAME_BYTES, check_name};
 
@@ -45,11 +45,6 @@ impl Operation for AddWebhook {
         let kinds = parse_kinds(&self.events)?;
         if kinds.is_empty() {
             return Err(Error::invalid("a webhook needs at least one event type"));
-        }
-        if is_too_new(call, kinds) {
-            return Err(Error::conflict(
-                "a node of the cluster runs an older release: upgrade all nodes first",
-            ));
         }
         // Before the kinds are turned on. The store checks both again.
         let others = all(call).await?;

@@ -65,9 +65,6 @@ fn random<const N: usize>(call: &Call<'_>) -> Result<[u8; N], Error> {
 }
 
 async fn all(call: &Call<'_>) -> Result<Vec<Webhook>, Error> {
-    if !call.node.storage.engine.supports(Feature::Events) {
-        return Err(Error::unavailable("webhooks need all nodes to run this release"));
-    }
     Ok(call.node.storage.ask(ListRows).await?)
 }
 

@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::RecallRecords;
 use althing_engine::core::context::NodeContext;
@@ -135,7 +134,7 @@ pub struct WhyNode {
     pub text: String,
 }
 
-/// Whether a node has `answered`, is `unreachable`, or runs a release that is `too_old` to keep records.
+/// Whether a node has `answered` or is `unreachable`. Only a server of release 0.9.0 reports a node as `too_old` to keep records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum WhyNodeState {
@@ -267,7 +266,8 @@ fn log_use(call: &Call<'_>, subject: &Subject) {
 /// The response of one member.
 struct Answer {
     name: String,
-    recollection: Result<Recollection, WhyNodeState>,
+    /// `None` if the member is unreachable.
+    recollection: Option<Recollection>,
 }
 
 async fn ask_all(call: &Call<'_>, query: &Query, timeout: Duration) -> Result<Vec<Answer>, Error> {
@@ -279,9 +279,10 @@ async fn ask_all(call: &Call<'_>, query: &Query, timeout: Duration) -> Result<Ve
         let task = task.clone();
         asking.push(async move {
             // This node answers even without its lease.
-            let recollection = match member.id == call.node.node_id.to_string() {
-                true => Ok(query.answer(call.node)),
-                false => ask_other(call.node, &member, task, timeout).await,
+            let recollection = if member.id == call.node.node_id.to_string() {
+                Some(query.answer(call.node))
+            } else {
+                ask_other(call.node, &member, task, timeout).await
             };
             Answer { name: member.name, recollection }
         });
@@ -294,15 +295,12 @@ async fn ask_other(
     member: &MemberStatus,
     task: RecallRecords,
     timeout: Duration,
-) -> Result<Recollection, WhyNodeState> {
+) -> Option<Recollection> {
     if !member.connected || member.state == MemberState::Down {
-        return Err(WhyNodeState::Unreachable);
-    }
-    let id = u64::from_str_radix(&member.id, 16).map(NodeId::new).map_err(|_| WhyNodeState::Unreachable)?;
-    if !node.links.peer_supports(id, Feature::Diagnostics) {
-        return Err(WhyNodeState::TooOld);
+        return None;
     }
 
-    let reply = node.links.request(id, task, timeout).await.map_err(|_| WhyNodeState::Unreachable)?;
-    serde_json::from_slice(&reply).map_err(|_| WhyNodeState::Unreachable)
+    let id = NodeId::new(u64::from_str_radix(&member.id, 16).ok()?);
+    let reply = node.links.request(id, task, timeout).await.ok()?;
+    serde_json::from_slice(&reply).ok()
 }

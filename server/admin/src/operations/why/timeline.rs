@@ -22,12 +22,12 @@ pub(super) fn join(answers: Vec<Answer>) -> Explanation {
     let mut truncated = false;
     for Answer { name, recollection } in answers {
         match recollection {
-            Ok(recollection) => {
+            Some(recollection) => {
                 nodes.push(describe_memory(name, &recollection));
                 truncated |= recollection.is_truncated;
                 records.extend(recollection.records);
             }
-            Err(state) => nodes.push(describe_silence(name, state)),
+            None => nodes.push(describe_silence(name)),
         }
     }
     nodes.sort_by(|one, other| one.name.cmp(&other.name));
@@ -147,10 +147,8 @@ fn describe_memory(name: String, recollection: &Recollection) -> WhyNode {
     }
 }
 
-fn describe_silence(name: String, state: WhyNodeState) -> WhyNode {
-    let text = match state {
-        WhyNodeState::TooOld => format!("{name} runs an older release, which keeps no records."),
-        _ => format!("{name} did not answer, so its records are missing."),
-    };
+fn describe_silence(name: String) -> WhyNode {
+    let state = WhyNodeState::Unreachable;
+    let text = format!("{name} did not answer, so its records are missing.");
     WhyNode { name, state, started: None, retention_s: None, since: None, incomplete_until: None, text }
 }

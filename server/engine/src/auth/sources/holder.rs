@@ -3,7 +3,6 @@
 use serde_json::{Map, Value};
 
 use althing_base::config::JwtSource;
-use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_proto::sasl::oauth::unverified_claims;
@@ -29,8 +28,8 @@ pub(super) async fn compare(
     token: &Secret,
 ) -> Result<Holder, StorageError> {
     let config = node.config();
-    let source = config.sources.jwt.iter().find(|source| source.domain == user.domain().as_str());
-    let Some(source) = source.filter(|_| node.storage.engine.supports(Feature::SignOn)) else {
+    let Some(source) = config.sources.jwt.iter().find(|source| source.domain == user.domain().as_str())
+    else {
         return Ok(Holder::Same);
     };
     // If `sub` is the name, the issuer has no other way to tell two people apart.

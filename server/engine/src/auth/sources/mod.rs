@@ -23,7 +23,6 @@ use tracing::{info, warn};
 use althing_base::config::Config;
 use althing_base::metrics::{SourceAnswer, SourceKind};
 use althing_cluster::boxed;
-use althing_cluster::feature::Feature;
 use althing_cluster::incidents::Incident;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::oauth::unverified_claims;
@@ -365,7 +364,7 @@ impl Source {
         {
             check = boxed::future(self.admit(node, user, found.entry)).await?;
         }
-        if check.verdict != PasswordVerdict::Right || !node.storage.engine.supports(Feature::SignOn) {
+        if check.verdict != PasswordVerdict::Right {
             return Ok(check);
         }
         if !self.takes_as_token(secret) {
@@ -394,11 +393,6 @@ impl Source {
         Ok(PasswordCheck::new(PasswordVerdict::Barred(AccountRestriction::Disabled), true))
     }
 
-    /// Whether accounts are linked to entries.
-    fn has_links(&self, node: &NodeContext) -> bool {
-        self.is_directory() && node.storage.engine.supports(Feature::Directories)
-    }
-
     /// The verdict for a user whom the source has accepted, and who has the entry with this id. Creates a missing account.
     async fn admit(
         &self,
@@ -407,7 +401,7 @@ impl Source {
         entry: Vec<u8>,
     ) -> Result<PasswordCheck, StorageError> {
         let mut had_left = false;
-        if self.has_links(node) {
+        if self.is_directory() {
             let link = node.storage.ask(GetEntryLink { user: user.clone() }).await?;
             had_left = link.as_ref().is_some_and(|link| link.left.is_some());
             if !link.is_some_and(|link| link.is_current(&entry)) {
@@ -518,7 +512,7 @@ pub async fn explain_login(
             ));
             return Ok(steps);
         }
-        if source.has_links(node)
+        if source.is_directory()
             && let Some(link) = node.storage.ask(GetEntryLink { user: user.clone() }).await?
             && link.excludes(&entry)
         {
@@ -559,7 +553,7 @@ pub async fn explain_login(
     }
     steps.push(match state {
         Some(state) if state.access.disabled.is_some() => {
-            explain_holds(&state, source.is_some_and(|source| source.has_links(node)))
+            explain_holds(&state, source.is_some_and(|source| source.is_directory()))
         }
         Some(_) if sign_on::suspension(node, user).await?.is_some() => {
             Step::refused("account", "it is suspended", "The user must log in with single sign-on.")

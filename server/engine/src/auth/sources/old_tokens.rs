@@ -51,10 +51,6 @@ pub(super) async fn note_login(
     user: &BareJid,
     token: &Secret,
 ) -> Result<(), StorageError> {
-    if !node.storage.engine.supports(Feature::TokenHistory) {
-        return Ok(());
-    }
-
     let times = Times::of(token);
     let now_ms = node.now().as_millis();
     let mut login = NoteTokenLogin { user: user.clone(), lifetime_ms: 0, future_issue_ms: 0 };
@@ -77,10 +73,6 @@ pub(super) async fn predates_deletion(
     user: &BareJid,
     token: &Secret,
 ) -> Result<bool, StorageError> {
-    if !node.storage.engine.supports(Feature::TokenHistory) {
-        return Ok(false);
-    }
-
     let history = node.storage.ask(GetTokenHistory { user: user.clone() }).await?;
     if history.deletion.is_none() {
         return Ok(false);

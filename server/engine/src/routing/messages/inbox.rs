@@ -14,7 +14,6 @@ use minidom::Element;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use althing_base::rules::own_xml;
-use althing_cluster::feature::Feature;
 use althing_cluster::routes::{BindIndex, RouteError};
 use althing_cluster::task::CountFetching;
 use althing_proto::jid::BareJid;
@@ -318,9 +317,6 @@ impl Reader {
 
     /// Whether the client's query of the archive may have failed, because a restore has lost the last message that it has seen.
     async fn is_recently_restored(&self) -> Result<bool, StorageError> {
-        if !self.node.storage.engine.supports(Feature::PastRestores) {
-            return Ok(false);
-        }
         let restores = self.node.storage.ask(ListPastRestores).await?;
         Ok(restores.first().is_some_and(|restore| self.node.now().since(restore.time) < LOST_ID_LIFETIME))
     }

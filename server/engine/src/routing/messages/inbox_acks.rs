@@ -23,9 +23,7 @@ use althing_cluster::delays::{self, Seam};
 use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
-use althing_storage::{
-    AcknowledgeAndSettle, AcknowledgeEarlyMessages, DeviceId, InboxAck, MAX_PAGE, SessionAck,
-};
+use althing_storage::{AcknowledgeAndSettle, DeviceId, InboxAck, MAX_PAGE, SessionAck};
 
 use crate::core::context::NodeContext;
 use crate::core::faults::{self, Fault};
@@ -267,13 +265,9 @@ async fn hurry_when_urgent(node: &NodeContext) {
 async fn write_batch(node: &NodeContext, batch: &[SessionAck], is_urgent: bool) -> usize {
     for attempt in 1..=ATTEMPTS {
         // Repeating this change does no harm.
-        let (storage, change) = (&node.storage, AcknowledgeAndSettle { acks: batch.to_vec() });
-        let written = match (storage.engine.supports(Feature::PushBuckets), is_urgent) {
-            (true, true) => storage.run(change).await,
-            (true, false) => storage.run_unhurried(change).await,
-            (false, true) => storage.run(AcknowledgeEarlyMessages::from(change)).await,
-            (false, false) => storage.run_unhurried(AcknowledgeEarlyMessages::from(change)).await,
-        };
+        let change = AcknowledgeAndSettle { acks: batch.to_vec() };
+        let written =
+            if is_urgent { node.storage.run(change).await } else { node.storage.run_unhurried(change).await };
         match written {
             Ok(unknown) => return unknown.len(),
             Err(error) if error.is_transient() && attempt < ATTEMPTS => sleep(RETRY_DELAY).await,

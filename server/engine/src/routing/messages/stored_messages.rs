@@ -35,8 +35,8 @@ use althing_proto::time::Timestamp;
 use althing_storage as storage;
 use althing_storage::{
     Deduplication, DeliverySession, DeviceId, GetInboxSummary, Handled, InboxDelivery, InboxShares,
-    MessageName, MessageOwner, OwnerOutcome, SendKey, StorageError, StoreMessage, StoreOptions,
-    StoreOutbound,
+    MAX_LARGE_MESSAGE_BYTES, MessageName, MessageOwner, OwnerOutcome, SendKey, StorageError, StoreMessage,
+    StoreOptions, StoreOutbound,
 };
 
 use super::deferred_receipts;
@@ -91,8 +91,8 @@ pub(crate) fn policy_if_stored(node: &NodeContext, stanza: &Stanza) -> Option<de
     };
     let has_owner = is_sent_here || policy.archive && is_sender_here() && is_for_other_domain();
     let is_small = || {
-        let limit = storage::MAX_LARGE_MESSAGE_BYTES;
-        stanza.to_bytes().len() + STANDALONE_OVERHEAD_BYTES <= limit || stanza.to_standalone().len() <= limit
+        stanza.to_bytes().len() + STANDALONE_OVERHEAD_BYTES <= MAX_LARGE_MESSAGE_BYTES
+            || stanza.to_standalone().len() <= MAX_LARGE_MESSAGE_BYTES
     };
     let is_new = || stanza.to().is_none_or(|to| id_of(stanza, &to.to_bare()).is_none());
     (has_owner && is_small() && is_new()).then_some(policy)

@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 use althing_base::metrics::Direction;
 use althing_base::rules::delivery_rules::{Rule, is_receipt};
-use althing_cluster::feature::Feature;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::privacy::Kinds;
 use althing_proto::stanza::{Stanza, StanzaError};
@@ -182,9 +181,6 @@ async fn submit_after(
     if stanza.to_standalone().len() > max_message_bytes(node) {
         return Err(SendError::TooLarge);
     }
-    if !node.storage.engine.supports(Feature::SendRecords) {
-        return Err(SendError::Unavailable("a node of the cluster runs an older release"));
-    }
     if !node.lease.holds() && !node.lease.serving().await {
         return Err(SendError::Unavailable("this node has lost contact with its cluster"));
     }
@@ -223,10 +219,7 @@ async fn submit_after(
 
 /// Whether the message is just a marker or receipt for a notice from one of this server's domains.
 fn is_marker_for_notice(node: &NodeContext, stanza: &Stanza, to: &Jid) -> bool {
-    to.node().is_none()
-        && node.serves(to.domain().as_str())
-        && is_receipt(stanza.element())
-        && node.storage.engine.supports(Feature::ReadPositions)
+    to.node().is_none() && node.serves(to.domain().as_str()) && is_receipt(stanza.element())
 }
 
 /// Returns the message as the operator's filters let it pass. The application is also told if it is dropped.

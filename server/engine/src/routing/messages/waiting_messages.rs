@@ -76,7 +76,7 @@ const ATTEMPTS: u32 = 8;
 /// account without available sessions apply (RFC 6121 §8.5.2.2, §8.5.3.2).
 pub fn no_recipient(node: &Arc<NodeContext>, stanza: &Stanza, account: &BareJid) -> Next {
     if let Some(id) = message_entry::id_of(stanza, account) {
-        // The message is in the store. A node of 0.2.0 or 0.3.0 sends it as a stanza until it knows this node's version.
+        // The message is in the store, where the next session finds it.
         let (node, account) = (Arc::clone(node), account.clone());
         return Next::Wait(Box::pin(async move {
             release(&node, &account, id).await;

@@ -368,7 +368,7 @@ pub fn take_back(
     }
 }
 
-/// If the stanza is a stored message, which is sent this way during an upgrade, lets the next session read it from the store.
+/// If the stanza is a stored message, lets the next session read it from the store.
 async fn leave_in_store(node: &Arc<NodeContext>, to: &FullJid, stanza: &Stanza) -> bool {
     let account = to.to_bare();
     let Some(id) = message_entry::id_of(stanza, &account).filter(|_| lane_named(to).is_none()) else {

@@ -332,9 +332,7 @@ pub fn send_stanza(
         |session: &SessionState| session.is_directed_to(&BareJid::from_parts(None, room.domain()).into());
     let leaving =
         session.filter(|session| is_unavailable && session.directed_to(&room).is_some() && !follows(session));
-    let left = leaving
-        .filter(|_| node.storage.engine.supports(Feature::PushLedgers))
-        .map(|it| (room.clone(), it.account().clone()));
+    let left = leaving.map(|it| (room.clone(), it.account().clone()));
     let session = session.map(SessionState::index);
     enqueue(node, room, Request::Stanza { stanza: shared, session, fingerprint }, waiters)?;
     if let Some((room, user)) = left {

@@ -47,8 +47,8 @@ fn outline(message: &Stanza) -> Option<Stanza> {
     Some(Stanza::message(kind, message.from()?.clone(), message.to().cloned(), children))
 }
 
-/// The error with which `room` would refuse the message now. A room that is not responding, or whose node runs release 0.6.0,
-/// refuses nothing: the message then passes the hooks and is checked on arrival.
+/// The error with which `room` would refuse the message now. A room that is not responding refuses nothing: the message then
+/// passes the hooks and is checked on arrival.
 pub(crate) async fn refusal(
     node: &Arc<NodeContext>,
     room: &BareJid,

@@ -29,11 +29,9 @@ pub mod sending;
 pub mod strangers;
 mod threads;
 
-use althing_cluster::feature::Feature;
-
 use crate::core::context::NodeContext;
 
-/// Whether federation is on, and all nodes of the cluster run a release that has it.
+/// Whether federation is on.
 pub fn is_active(node: &NodeContext) -> bool {
-    node.config().federation.enabled && node.links.supports(Feature::Federation)
+    node.config().federation.enabled
 }

@@ -15,7 +15,6 @@ use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use althing_base::runtime::wait;
-use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::placement::mix;
 use althing_cluster::supervisor::catch_panic;
@@ -32,7 +31,7 @@ use super::threads::{self, Threads};
 use super::{failures, is_active, sender, sending};
 use crate::core::context::NodeContext;
 use crate::core::jobs::{Job, Next, Scope};
-use crate::core::shares::{self, Listing};
+use crate::core::shares;
 use crate::routing::components::balance::stable_hash;
 
 /// Maximum number of batches that wait for one sender. Each node has one at a time.
@@ -297,12 +296,12 @@ pub async fn supervise(node: Arc<NodeContext>) {
 }
 
 async fn sweep(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
-    if !node.links.supports(Feature::Federation) {
-        return Ok(Next::NotReady);
-    }
     node.state::<Senders>().wake_all();
-    let Some(listing) = Listing::of(node) else { return Ok(Next::Interval) };
-    let divided = listing.divide(node, list_outboxes(node).await?, |head| host_of(node, &head.pair));
+    if !shares::is_lister(node) {
+        return Ok(Next::Interval);
+    }
+
+    let divided = shares::divide(node, list_outboxes(node).await?, |head| host_of(node, &head.pair));
     try_join_all(divided.into_iter().map(|(host, heads)| hand_out(node, host, heads))).await?;
     Ok(Next::Interval)
 }

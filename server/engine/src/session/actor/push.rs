@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use althing_base::rules::alerts::is_alert;
 use althing_base::rules::privacy_rules::Decision;
 use althing_base::rules::push::Unannounced;
-use althing_cluster::feature::Feature;
 use althing_proto::privacy::Kinds;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
 use althing_proto::stanza_id::StanzaId;
@@ -25,21 +24,11 @@ impl Session {
         WaitingMessage { account: self.state.account(), resource, message }.announce(&self.node);
     }
 
-    /// `was_connected`: a room may have taken the client for present.
-    fn announce(&self, message: &Stanza, was_connected: bool) {
+    fn announce(&self, message: &Stanza) {
         let from = message.from().filter(|_| message.kind() == Kind::Message(MessageType::Groupchat));
         let Some(from) = from else { return self.announce_waiting(Some(message)) };
         let (account, resource) = (self.state.account(), self.state.jid().resource().as_str());
         let nick = self.state.nick_in(&from.to_bare());
-        let is_of_other = from.resource().map(|author| author.as_str()) != nick;
-        // The rooms of older releases do not wait for acknowledgements.
-        if was_connected
-            && !self.node.links.supports(Feature::PushPolicy)
-            && is_of_other
-            && is_alert(message.element())
-        {
-            return self.announce_waiting(Some(message));
-        }
         let text = RoomText { account, resource, nick, message };
         self.node.modules.modules().for_each(|module| module.on_room_text(&self.node, &text));
     }
@@ -50,7 +39,7 @@ impl Session {
             && self.is_away()
             && let Some(message) = notified_message(stanza)
         {
-            self.announce(&message, !self.lifecycle.is_detached());
+            self.announce(&message);
         }
     }
 
@@ -68,7 +57,7 @@ impl Session {
     pub(super) fn push_unacknowledged(&self, unannounced: Option<Unannounced>) {
         let Some(unannounced) = unannounced else { return };
         let news = self.outbox.find_news(unannounced, self.state.account());
-        news.iter().rev().for_each(|message| self.announce(message, true));
+        news.iter().rev().for_each(|message| self.announce(message));
         let has_chat = news
             .iter()
             .any(|it| it.kind() != Kind::Message(MessageType::Groupchat) && is_alert(it.element()));

@@ -12,7 +12,6 @@ use althing_base::metrics::Dropped;
 use althing_base::rules::copies::OtherReceivers;
 use althing_base::rules::privacy_rules::needs_roster;
 use althing_base::rules::{own_xml, published_presence};
-use althing_cluster::feature::Feature;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stream::error::{StreamCondition, StreamError};
@@ -89,7 +88,7 @@ impl Session {
     ) -> Arc<SessionHandle> {
         let mut session = Session::new(node, jid, handed.index, outbox);
         let ticket = handed.ticket();
-        // A node of an older release does not send these fields.
+        // A node of 0.9.0 omits these fields while it does not know this node's protocol version.
         let SleepFields { client_max_s, waited, occupants } =
             handed.sleep.take().unwrap_or_else(|| SleepFields {
                 client_max_s: Some(ticket.seconds).filter(|seconds| *seconds < node.config().limits.resume_s),
@@ -160,16 +159,13 @@ impl Session {
             let device =
                 Vec::from_iter(device.map(|device| GetTokenDevice { user: account.clone(), device }));
             let own = LoadOwnRoster { owner: account.clone() };
-            let is_known = node.storage.engine.supports(Feature::DerivedRosters);
-            let (last, own) =
-                (GetLastNumber { user: account.clone() }, Vec::from_iter(is_known.then_some(own)));
+            let last = GetLastNumber { user: account.clone() };
             let access = GetAccess { user: account.clone() };
-            let has_history = node.storage.engine.supports(Feature::TokenHistory);
-            let history = Vec::from_iter(has_history.then(|| GetTokenHistory { user: account.clone() }));
-            let (((login, last), history), ((device, key), (mut own, access))) =
+            let history = GetTokenHistory { user: account.clone() };
+            let (((login, last), history), ((device, key), (own, access))) =
                 node.storage.ask((((login, last), history), ((device, key), (own, access)))).await?;
-            let has_reused_name = history.iter().any(|history| history.deletion.is_some());
-            let shared = with_groups(&node, &account, own.pop().flatten()).await?;
+            let has_reused_name = history.deletion.is_some();
+            let shared = with_groups(&node, &account, own).await?;
             let is_revoked =
                 device.into_iter().any(|status| status.is_none_or(|status| status.device.is_none()))
                     || key.iter().any(Option::is_none);

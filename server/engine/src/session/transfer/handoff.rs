@@ -14,7 +14,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{debug, info, warn};
 
 use althing_cluster::link::LinkError;
-use althing_cluster::link::hello::VERSION_MAX;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::table::is_session;
 use althing_cluster::routes::{BindIndex, NodeState};
@@ -231,8 +230,7 @@ async fn send(
     handed: &TransferredSession,
     time_limit: Duration,
 ) -> bool {
-    let version = if to.0 == node.node_id { VERSION_MAX } else { node.links.spoken_by(to.0) };
-    let bytes = match handed.encode(version) {
+    let bytes = match handed.encode() {
         Ok(bytes) => bytes,
         Err(error) => {
             warn!(%jid, %error, "cannot encode a session for transfer to another node");

@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use althing_base::rules::own_xml;
 use althing_base::rules::published_presence::{Interests, Rebalanced};
 use althing_base::rules::room_events::Occupancy;
-use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::BindIndex;
 use althing_cluster::wire;
@@ -148,8 +147,8 @@ struct Unsent {
     pending_id: Option<StanzaId>,
 }
 
-/// Fields that were added after the first release. They are encoded after the others, and are missing if a node of 0.2.0 or
-/// 0.3.0 does not know the version of its peer yet. This type never changes: later additions need another type after it.
+/// Fields that are encoded after those of [`TransferredSession`]. This type never changes: later additions need another type
+/// after it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaterFields {
     /// The number of the last message of the account that the session has processed. `None` if it is unknown.
@@ -192,7 +191,7 @@ pub struct TransferredSession {
     /// client has said this itself. It is transferred separately.
     #[serde(skip)]
     pub sent: usize,
-    /// Fields that the first release does not know.
+    /// The last processed message, and the client's interests.
     #[serde(skip)]
     pub more: LaterFields,
     /// The chat rooms that the session is in.
@@ -207,10 +206,10 @@ pub struct TransferredSession {
     /// The device with tokens (XEP-0484) that the session belongs to.
     #[serde(skip)]
     pub device: Option<DeviceId>,
-    /// `None` if one of the two nodes runs 0.2.0 or 0.3.0.
+    /// `None` if the sender runs 0.9.0, and did not know this node's protocol version yet.
     #[serde(skip)]
     pub sleep: Option<SleepFields>,
-    /// The rights of the session. An older node drops them, and then those of the resuming login apply.
+    /// The rights of the session.
     #[serde(skip)]
     pub rights: Rights,
     /// The client's last messages with an origin-id.
@@ -278,35 +277,31 @@ impl TransferredSession {
             .collect()
     }
 
-    /// Encodes the session for a node with this protocol version.
+    /// Encodes the session for another node.
     ///
     /// # Errors
     /// As [`wire::encode`].
-    pub fn encode(&self, version: u16) -> Result<Bytes, WireError> {
+    pub fn encode(&self) -> Result<Bytes, WireError> {
         let mut bytes = wire::encode(self)?;
         bytes.extend(wire::encode(&self.more)?);
         bytes.extend(wire::encode(&self.rooms)?);
+
         let has_more = self.remote != Remote::default() || !self.queued.is_empty() || self.device.is_some();
-        let sleep = self.sleep.as_ref().filter(|_| Feature::SleepTransfer.is_in(version));
-        if Feature::Federation.is_in(version) && (has_more || sleep.is_some()) {
+        if has_more || self.sleep.is_some() {
             bytes.extend(wire::encode(&(&self.remote, &self.queued, self.device))?);
         }
-        if let Some(sleep) = sleep {
+
+        if let Some(sleep) = &self.sleep {
             bytes.extend(wire::encode(sleep)?);
-            if Feature::Rights.is_in(version) {
-                bytes.extend(wire::encode(&self.rights)?);
-            }
-            if Feature::Duplicates.is_in(version) {
-                bytes.extend(wire::encode(&self.sent_messages)?);
-            }
-            if Feature::Placement.is_in(version) {
-                bytes.extend(wire::encode(&self.rebalanced)?);
-            }
+            bytes.extend(wire::encode(&self.rights)?);
+            bytes.extend(wire::encode(&self.sent_messages)?);
+            bytes.extend(wire::encode(&self.rebalanced)?);
         }
         Ok(bytes.into())
     }
 
-    /// Decodes the result of [`encode`](Self::encode).
+    /// Decodes the result of [`encode`](Self::encode). A node of 0.9.0 omits the last parts while it does not know this node's
+    /// protocol version.
     ///
     /// # Errors
     /// [`WireError`] if the data is damaged.
@@ -411,33 +406,32 @@ mod tests {
         assert!(TransferredSession::decode(&bytes[..bytes.len() - 1]).is_err());
         let interests = Interests { capabilities: "c".to_owned(), nodes: vec!["n".to_owned()] };
         let handed = TransferredSession { more: LaterFields { last: Some(300), interests }, ..back };
-        let longer = handed.encode(3).unwrap();
+        let longer = handed.encode().unwrap();
         assert_eq!(longer.len(), wire::encode(&handed).unwrap().len() + 10, "the later fields, and no rooms");
         assert_eq!(TransferredSession::decode(&longer).as_ref(), Ok(&handed));
         let mut occupants = KnownOccupants::default();
         occupants.insert(OccupantHash { room: 1, nickname: 2 });
         let sleep = SleepFields { client_max_s: Some(3), waited: Some(Duration::from_secs(4)), occupants };
-        let handed = TransferredSession { sleep: Some(sleep), ..handed };
-        assert_eq!(handed.encode(4).unwrap(), longer);
-        let longest = handed.encode(5).unwrap();
-        assert!(longest.ends_with(&[1, 3, 1, 4, 0, 1, 1, 1, 2, 1, 0]), "{longest:?}");
-        assert_eq!(TransferredSession::decode(&longest).as_ref(), Ok(&handed));
-        let handed = TransferredSession { rights: Rights { access: Access::Token, key: Some(9) }, ..handed };
-        assert_eq!(handed.encode(5).unwrap(), longest);
-        let newest = handed.encode(6).unwrap();
-        assert_eq!(newest[longest.len()..], [1, 1, 9]);
-        assert_eq!(TransferredSession::decode(&newest).as_ref(), Ok(&handed));
-        let mut handed = handed;
+        let mut handed = TransferredSession { sleep: Some(sleep), ..handed };
+
+        // Each part is appended to the previous ones, and a session can end after any of them.
+        let mut expected = longer.to_vec();
+        expected.extend(wire::encode(&(&handed.remote, &handed.queued, handed.device)).unwrap());
+        expected.extend([1, 3, 1, 4, 0, 1, 1, 1, 2, 1, 0]);
+        assert_eq!(TransferredSession::decode(&expected).as_ref(), Ok(&handed));
+
+        handed.rights = Rights { access: Access::Token, key: Some(9) };
+        expected.extend([1, 1, 9]);
+        assert_eq!(TransferredSession::decode(&expected).as_ref(), Ok(&handed));
+
         handed.sent_messages.record(StanzaId::from_bytes([0; 16]), Some(Count(3)), Timestamp::from_millis(4));
-        assert_eq!(handed.encode(8).unwrap(), newest);
-        let with_sent = handed.encode(9).unwrap();
-        assert_eq!(with_sent[newest.len()..], [1, 0, 1, 1, 3, 4, 0]);
-        assert_eq!(TransferredSession::decode(&with_sent).as_ref(), Ok(&handed));
+        expected.extend([1, 0, 1, 1, 3, 4, 0]);
+        assert_eq!(TransferredSession::decode(&expected).as_ref(), Ok(&handed));
+
         handed.rebalanced =
             Some(Rebalanced { at: Timestamp::from_millis(5), last_active: Timestamp::from_millis(6) });
-        assert_eq!(handed.encode(9).unwrap(), with_sent);
-        let rebalanced = handed.encode(10).unwrap();
-        assert_eq!(rebalanced[with_sent.len()..], [1, 5, 6]);
-        assert_eq!(TransferredSession::decode(&rebalanced), Ok(handed));
+        expected.extend([1, 5, 6]);
+        assert_eq!(handed.encode().unwrap(), expected);
+        assert_eq!(TransferredSession::decode(&expected), Ok(handed));
     }
 }

@@ -12,7 +12,6 @@ use tracing::{debug, info, warn};
 
 use althing_base::metrics::Resumed;
 use althing_base::runtime::wait;
-use althing_cluster::feature::Feature;
 use althing_cluster::link::frame::Lane;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::{BindIndex, Route};
@@ -54,11 +53,6 @@ const MAX_SESSION_BYTES: usize = Lane::Tasks.max_body() - 64;
 
 const UNKNOWN: ResumeError = ResumeError::Unknown { handled: None };
 
-/// Whether resumptions leave sessions on their nodes. Older nodes cannot attach, and rely on moves for their balance.
-pub fn attaches(node: &NodeContext) -> bool {
-    node.links.supports(Feature::Relay)
-}
-
 /// Whether tasks can be sent to a node now.
 pub fn is_linked(node: &NodeContext, peer: NodeId) -> bool {
     node.links.is_connected_on(peer, Lane::Tasks)
@@ -83,8 +77,7 @@ pub async fn locate(
     outbox: &Outbox,
     connection: ClientConnection,
 ) -> Option<Claimed> {
-    if node.config().limits.resume_s == 0 || !attaches(node) || !node.lease.holds() || *node.stopping.borrow()
-    {
+    if node.config().limits.resume_s == 0 || !node.lease.holds() || *node.stopping.borrow() {
         return None;
     }
     let jid = session_of(previd, user).filter(|jid| node.routes.locate(jid).is_some())?;
@@ -128,19 +121,12 @@ pub async fn attach_opened(
     handle.attach(Attach { handle: Arc::clone(&handle), request, accepted_by, opened, serve }).await
 }
 
-/// Appends the age of the claiming connection to a claim for the node `to`. Unlike a time of day, an age needs no common clock.
+/// Appends the age of the claiming connection to a claim. Unlike a time of day, an age needs no common clock.
 ///
 /// # Errors
 /// As [`wire::encode`].
-pub fn with_age(
-    node: &NodeContext,
-    to: NodeId,
-    mut claim: Vec<u8>,
-    opened: Instant,
-) -> Result<Bytes, WireError> {
-    if node.links.peer_supports(to, Feature::ConnectionAge) {
-        claim.extend(wire::encode(&opened.elapsed())?);
-    }
+pub fn with_age(mut claim: Vec<u8>, opened: Instant) -> Result<Bytes, WireError> {
+    claim.extend(wire::encode(&opened.elapsed())?);
     Ok(claim.into())
 }
 
@@ -277,8 +263,7 @@ async fn fetch(
         }
         return handed.map_err(not_handed);
     }
-    let token =
-        with_age(node, route.node, claim.hash.into(), opened).map_err(|_| ResumeError::Unavailable)?;
+    let token = with_age(claim.hash.into(), opened).map_err(|_| ResumeError::Unavailable)?;
     let task = TakeStream { jid: jid.clone(), owner: route.index, token, handled: claim.handled.0 };
     let bytes = match node.links.request(route.node, task, HANDOVER_TIMEOUT).await {
         Ok(StreamTaken::Taken(bytes)) => bytes,
@@ -366,7 +351,7 @@ pub async fn hand_over(node: &Arc<NodeContext>, to: (NodeId, Incarnation), task:
         length => Err(WireError::TooLarge(length)),
     };
     match hand_over_local(node, &task.jid, task.owner, claim, opened, to).await {
-        Ok(handed) => match handed.encode(node.links.spoken_by(to.0)).and_then(check_size) {
+        Ok(handed) => match handed.encode().and_then(check_size) {
             Ok(bytes) => StreamTaken::Taken(bytes),
             Err(error) => {
                 warn!(jid = %task.jid, %error, "cannot encode a session for another node: resumption fails");

@@ -26,10 +26,6 @@ pub(in crate::rooms) struct OccupantRules {
 }
 
 impl OccupantRules {
-    /// The names of the options, without the prefix. They are ejabberd's.
-    pub(in crate::rooms) const OPTIONS: [&str; 4] =
-        [QUERIES, VISITOR_STATUS, VISITOR_NICK_CHANGE, VOICE_REQUESTS];
-
     pub(in crate::rooms) fn is_default(&self) -> bool {
         *self == OccupantRules::default()
     }
@@ -69,7 +65,7 @@ impl OccupantRules {
         pairs.filter(|(own, usual)| own.values != usual.values).map(|(own, _)| own)
     }
 
-    /// Sets the option `name`, if it is one of [`Self::OPTIONS`].
+    /// Sets the option `name`, if it is one of these rules. The names are ejabberd's, and have no prefix.
     pub(super) fn set(&mut self, name: &str, is_allowed: bool) {
         match name {
             QUERIES => self.forbids_queries = !is_allowed,

@@ -54,7 +54,7 @@ impl Room {
         self.unlisted.is_some()
     }
 
-    /// Sets the unlisted members as the store has them, once all nodes know these rows.
+    /// Sets the unlisted members as the store has them.
     pub(crate) fn set_unlisted(&mut self, users: Vec<BareJid>) {
         self.unlisted = Some(users.into_iter().collect());
         let last = self.history.back().map(|message| &message.archived);

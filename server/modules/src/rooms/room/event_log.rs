@@ -67,8 +67,7 @@ impl Room {
 
         let log = &mut self.draft.log;
         let start = replace(&mut log.earlier_changes, end);
-        // Facts and followers need the same version of the protocol between nodes.
-        if !self.facts.stores_followers || facts.is_empty() && start == end {
+        if facts.is_empty() && start == end {
             return;
         }
         log.entries.extend(cause.map(|cause| (start, RoomChange::Cause(Some(cause.to_owned())))));

@@ -17,7 +17,7 @@ impl Room {
     }
 
     fn has_followers(&self) -> bool {
-        self.facts.stores_followers && self.settings.options.is_members_only
+        self.settings.options.is_members_only
     }
 
     fn is_local_member(&self, user: &BareJid) -> bool {
@@ -43,8 +43,7 @@ impl Room {
 
     /// A client of `user` has left by a request of its own. The user stays a follower while another client is in the room.
     pub(crate) fn end_follower(&mut self, user: &BareJid) {
-        let is_stored = self.facts.stores_followers && self.is_local_member(user);
-        if is_stored && !self.occupants.values().any(|occupant| occupant.user == *user) {
+        if self.is_local_member(user) && !self.occupants.values().any(|occupant| occupant.user == *user) {
             self.draft.followers.insert(user.clone(), None);
         }
     }

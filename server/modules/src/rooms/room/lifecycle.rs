@@ -217,7 +217,6 @@ impl Room {
         let (phase, options) = (Phase::Locked(self.facts.now), Options::initial(&self.facts.config));
         let created = Some(self.facts.now);
         self.settings = Settings { phase, creator, secret, options, created, ..Settings::default() };
-        self.settings.options.allows_subscriptions &= self.facts.stores_subscriptions;
         self.tombstone = None;
         self.draft.has_new_settings = true;
         Ok(())
@@ -270,18 +269,7 @@ impl Room {
             (FormKind::Cancel, Phase::Locked(_)) => self.destroy(Destruction::default()),
             (FormKind::Cancel, _) => {}
             _ => {
-                let mut options = self.settings.options.changed_by(&form)?;
-                if !self.facts.stores_nick_rules {
-                    // The form does not offer them yet, and an older node would lose them.
-                    options.nick_rules = self.settings.options.nick_rules;
-                }
-                if !self.facts.stores_occupant_rules {
-                    // The form does not offer them either.
-                    options.occupant_rules = self.settings.options.occupant_rules;
-                }
-                // An older node would forget it, and open the archive again.
-                options.is_archive_private &=
-                    self.facts.stores_private_archives || self.settings.options.is_archive_private;
+                let options = self.settings.options.changed_by(&form)?;
                 let changes = self.staff_changes(&form)?;
                 // Before the options, so that new admins stay in a room that becomes members-only.
                 let actor = self.nicks.get(&sender.jid).cloned();
@@ -297,10 +285,7 @@ impl Room {
     ///
     /// The first configuration is a change too. Conversations reads a room's features again only after this notice; without it,
     /// it takes a new private group for a public channel, and does not encrypt.
-    pub(super) fn configure(&mut self, mut options: Options) {
-        // A node of an older release would forget the option, so no room gets it during an upgrade.
-        options.allows_subscriptions &=
-            self.facts.stores_subscriptions || self.settings.options.allows_subscriptions;
+    pub(super) fn configure(&mut self, options: Options) {
         let was_logged = self.is_logged();
         self.settings.phase = Phase::Open;
         let old = std::mem::replace(&mut self.settings.options, options);

@@ -38,7 +38,6 @@ impl Room {
         let options = &self.settings.options;
         let mut form = options.form().with(options.logging_field());
         let subscriptions = Some(format!("{PREFIX}{SUBSCRIPTIONS_OPTION}"));
-        form.fields.retain(|field| self.facts.stores_subscriptions || field.var != subscriptions);
         for field in form.fields.iter_mut().filter(|field| field.var == subscriptions) {
             field.var = Some(SUBSCRIPTIONS_OPTION.to_owned());
         }
@@ -46,7 +45,7 @@ impl Room {
         // An owner must be able to see and undo a rule that is in effect.
         let needs_nick_rules = self.facts.config.extensions().compatibility.openfire_room_fields
             || !options.nick_rules.is_default();
-        if self.facts.stores_nick_rules && needs_nick_rules {
+        if needs_nick_rules {
             form.fields.extend(options.nick_rules.fields());
         }
 

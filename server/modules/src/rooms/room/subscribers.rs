@@ -70,9 +70,9 @@ impl Room {
             && self.subscription_of(user).is_some_and(|it| it.nodes.contains(&Node::Messages))
     }
 
-    /// Whether users can subscribe now.
+    /// Whether users can subscribe.
     pub(crate) fn offers_subscriptions(&self) -> bool {
-        self.settings.options.allows_subscriptions && self.facts.stores_subscriptions
+        self.settings.options.allows_subscriptions
     }
 
     /// The user who is in the room or has subscribed under this nickname.
@@ -183,7 +183,7 @@ impl Room {
             return Err(self.absence());
         }
         let text = "the room does not exist, and you cannot create it";
-        require(sender.may_create && self.facts.stores_subscriptions, StanzaCondition::NotAllowed, text)?;
+        require(sender.may_create, StanzaCondition::NotAllowed, text)?;
         self.create(&sender.user, !sender.is_operator)?;
         self.configure(Options { allows_subscriptions: true, ..self.settings.options.clone() });
         Ok(())
@@ -191,9 +191,7 @@ impl Room {
 
     fn check_subscriptions_offered(&self) -> Handled {
         let text = "this room has no subscriptions: its owner can turn on allow_subscription";
-        require(self.settings.options.allows_subscriptions, StanzaCondition::NotAllowed, text)?;
-        let text = "subscriptions are available once all nodes of the cluster run this release";
-        require(self.facts.stores_subscriptions, StanzaCondition::NotAllowed, text)
+        require(self.offers_subscriptions(), StanzaCondition::NotAllowed, text)
     }
 
     /// The subscriber with its nickname as the room uses it, if such a user can subscribe at all.

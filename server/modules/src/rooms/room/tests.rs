@@ -48,12 +48,6 @@ fn facts(node: &NodeContext, now: Timestamp) -> Facts {
         is_node_half_full: false,
         is_disk_full: false,
         is_creator_at_limit: false,
-        has_older_node: false,
-        stores_subscriptions: true,
-        stores_followers: true,
-        stores_nick_rules: true,
-        stores_private_archives: true,
-        stores_occupant_rules: true,
         stores_removals: true,
     }
 }

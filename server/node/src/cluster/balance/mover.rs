@@ -15,7 +15,6 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::session::handle::SessionHandle;
 use althing_engine::session::reception;
 use althing_engine::session::transfer::handoff::{self, Target};
-use althing_engine::session::transfer::resume;
 use althing_proto::jid::FullJid;
 
 use super::decision::{Class, Moves, Outcome, PerClass};
@@ -88,10 +87,6 @@ impl Mover {
         }
         if moves.targets.is_empty() {
             return Attempt::Undecided;
-        }
-        if class == Class::Sleeping && !resume::attaches(&self.node) {
-            // Every resumption moves its session anyway.
-            return Attempt::Exhausted;
         }
         if self.searches[class].candidates.is_empty() {
             self.begin_search(class).await;

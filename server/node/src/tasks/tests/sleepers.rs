@@ -9,7 +9,6 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
-use althing_cluster::link::hello::VERSION_MAX;
 use althing_cluster::node_id::Incarnation;
 use althing_cluster::task::GiveStream;
 use althing_engine::session::sleepers::keep_budget;
@@ -144,7 +143,7 @@ async fn a_sleeper_moves_on_if_its_target_starts_to_drain_during_the_transfer() 
     }
     let to = (target.node_id, Incarnation(1));
     let handed = sleeper.session.give(to, oneshot::channel().1, Instant::now()).await.unwrap();
-    let session = handed.encode(VERSION_MAX).unwrap();
+    let session = handed.encode().unwrap();
     let is_on_target = || target.routes.locate(jid).is_some_and(|route| route.node == target.node_id);
     until(is_on_target).await;
 

@@ -9,7 +9,6 @@ use tracing::warn;
 
 use althing_base::metrics::Dropped;
 use althing_base::rules::own_xml;
-use althing_cluster::feature::Feature;
 use althing_cluster::routes::BindIndex;
 use althing_proto::ns;
 use althing_proto::stanza::Stanza;
@@ -30,10 +29,7 @@ pub(super) fn repeatable_id(node: &NodeContext, message: &Stanza, xml: &[u8]) ->
     let from = message.from().filter(|_| message.element().has_child("origin-id", ns::STANZA_ID))?;
     let first = if node.is_remote(from) {
         as_first_sent(message).map(|first| first.to_standalone())
-    } else if is_ours(node, from)
-        && message.to().is_none_or(|to| is_ours(node, to))
-        && node.storage.engine.supports(Feature::LocalOriginIds)
-    {
+    } else if is_ours(node, from) && message.to().is_none_or(|to| is_ours(node, to)) {
         // The new session can have another resource.
         Some(as_first_sent(message).as_ref().unwrap_or(message).to_standalone_from(&from.to_bare()))
     } else {

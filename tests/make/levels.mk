@@ -68,7 +68,7 @@ DOCTESTS = $(CARGO) test -q --workspace -- .rs
 
 # On fewer than four cores, running both suites concurrently saves no time.
 BESIDE = $(if $(filter 1 2 3,$(shell nproc)),,--beside)
-WITH_RELEASES := tests/releases/with last older first 0.5.0 0.6.0 0.7.0 --
+WITH_RELEASES := tests/releases/with last older first 0.7.0 --
 
 .PHONY: target/released
 target/released:

@@ -8,7 +8,7 @@ from harness.api import API, Api, create_key
 from harness.client import Client, register
 from harness.node import Cluster, Node
 from harness.postgres import both_stores, store_config
-from harness.released import OlderNode, needs_release
+from harness.released import ReleasedNode, needs_release
 from harness.wait import until
 from harness.xmpp import PING, outcome
 
@@ -562,28 +562,21 @@ def test_a_page_counts_only_the_newest_conversations(api, ann):
 @needs_release
 @pytest.mark.slow
 def test_conversations_stay_listed_and_read_during_a_rolling_upgrade(tmp_path):
-    cluster = Cluster(tmp_path, CONFIG, kind=OlderNode)
+    cluster = Cluster(tmp_path, CONFIG, kind=ReleasedNode)
     first, *others = cluster.nodes
-    if first.execute("api-key", "--help", code=None).returncode:
-        pytest.skip("this release has no API")
     with cluster:
         first.change_release(is_upgraded=True)
         cluster.start()
         api = Api(first)
         ann, ben = User(api), User(api)
         room = ben.create_room()
-        if OlderNode.version() < (0, 5):
-            ben.affiliate(room, ann, "member")
-        else:
-            # Later releases list a room to which another user has added the member only after a visit.
-            api.put(f"/v1/rooms/{room}/members/{ann.jid}", {})
+        # A room to which another user has added the member is listed only after a visit.
+        api.put(f"/v1/rooms/{room}/members/{ann.jid}", {})
         for chat, to in ((ben.jid, ann.jid), (room, room)):
             ids = [post(api, ben.jid, to, text) for text in "12"]
             ann.publish_position(chat, ids[0])
         expected = {(ben.jid, "2", 1), (room, "2", 1)}
         assert set(ann.conversations()) == expected
-        if OlderNode.version() < (0, 5):
-            assert api.request("POST", f"{ann.path}/conversations/{room}/read", {}).error == "unavailable"
         for node in others:
             node.change_release(is_upgraded=True)
             cluster.start()

@@ -16,7 +16,6 @@ from harness.ldap import MockDirectory
 from harness.node import Cluster, Node
 from harness.oidc import Browser, Provider
 from harness.postgres import both_stores, store_config
-from harness.released import Node06, needs_0_6
 from harness.sources import attempt
 from harness.wait import until
 from harness.xmpp import PING, chat, outcome
@@ -529,18 +528,3 @@ def is_answered(user, room):
     word = secrets.token_hex(4)
     user.say(room, f"Helper: {word}")
     return any(it.findtext("{*}body") == f"re {word}" for it in iter(lambda: user.poll(1), None))
-
-
-@needs_0_6
-@pytest.mark.slow
-def test_bots_wait_for_the_end_of_a_rolling_upgrade(tmp_path):
-    with Cluster(tmp_path, API, kind=Node06) as cluster:
-        server = Server(cluster.nodes[0])
-        for node in cluster.nodes:
-            assert node is server.node or "upgrade all nodes first" in str(server.put({"user": server.bot}))
-            node.change_release(is_upgraded=True)
-            cluster.start()
-        for node in cluster.nodes:
-            node.until_switched()
-        server.install()
-        assert [User(node).answer(server.bot, "hello") for node in cluster.nodes] == ["re hello"] * 3

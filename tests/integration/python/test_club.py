@@ -297,8 +297,6 @@ def test_the_links_of_an_earlier_release_can_be_accepted_after_a_rolling_upgrade
         private = create_room(first, "private")
         during = invite(first, "--max-uses", "5", "--room", private)
         assert open_page(first, during["url"], username="newcomer", password=PASSWORD).status == 200
-        if ReleasedNode.version() < (0, 9):
-            assert outcome(run(log_in(first, carol), ACCEPT)) == "forbidden"
 
         for node in others:
             node.change_release(is_upgraded=True)

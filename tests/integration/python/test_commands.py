@@ -9,7 +9,7 @@ import pytest
 from harness.client import Client
 from harness.endpoint import DOMAIN, Account
 from harness.node import Cluster, Node, binary
-from harness.released import Node06, needs_0_6
+from harness.released import ReleasedNode, needs_release
 from harness.terminal import on_terminal
 from harness.wait import TIMEOUT_S, eventually
 
@@ -268,24 +268,15 @@ def test_restore_takes_several_users(node, tmp_path):
     assert [subscriptions(user) for user in users] == [["both"]] * 2
 
 
-@needs_0_6
-def test_status_names_older_nodes_and_dry_runs_through_them_change_nothing(tmp_path):
+@needs_release
+def test_status_names_the_release_of_each_node(tmp_path):
     current = output_of("--version").split()[1]
-    cluster = Cluster(tmp_path, kind=Node06)
+    cluster = Cluster(tmp_path, kind=ReleasedNode)
     first, second, old = cluster.nodes
     first.is_upgraded = second.is_upgraded = True
+    released = subprocess.check_output([old.release, "--version"], text=True).split()[1]
     with cluster:
         read = lambda: {row["name"]: row["release"] for row in first.rows("cluster", "status")[0]["releases"]}
-        expected = {"node-0": current, "node-1": current, "node-2": "0.6.0"}
+        expected = {"node-0": current, "node-1": current, "node-2": released}
         eventually(read, lambda releases: releases == expected, "each release is known")
-        assert re.search(r"^node-2 .* 0\.6\.0$", first.run("cluster", "status"), re.MULTILINE)
-
-        user, room = add_domain(old, "old.test")
-        # From here on, the current command line talks to the older node.
-        old.is_upgraded = True
-        for words in (("spam", "purge", user), ("user", "erase", user), ("domain", "remove", "old.test", "--purge")):
-            assert "older release" in old.run(*words, "--dry-run", fails=True)
-        assert room in old.run("room", "destroy", room, "--dry-run")
-        assert room in old.run("user", "delete", user, "--dry-run")
-        assert not old.rows("user", "show", user)[0]["disabled"] and old.rows("room", "show", room)
-        assert "could not be listed" in old.execute("domain", "remove", "old.test", "--purge").stderr
+        assert re.search(rf"^node-2 .* {re.escape(released)}$", first.run("cluster", "status"), re.MULTILINE)

@@ -8,9 +8,8 @@ from harness.api import API, Api, create_key
 from harness.client import Client, session
 from harness.console import Console, Form, Visitor
 from harness.endpoint import DOMAIN, Account
-from harness.node import ROOT, Cluster, Node
+from harness.node import ROOT, Node
 from harness.oidc import Browser, Provider
-from harness.released import Node06, needs_0_6
 from harness.wait import until
 from harness.xmpp import bind2, outcome
 
@@ -201,20 +200,6 @@ def test_a_reload_checks_roles_and_applies_them_to_open_sessions(node):
 def test_one_account_cannot_fill_the_table_of_sessions(node):
     jid, password = node.add_user(Account(f"script@{DOMAIN}", "a long password"))
     assert [Visitor(node).post(LOGIN, user=jid, password=password).status for _ in range(21)] == [303] * 20 + [429]
-
-
-@pytest.mark.slow
-@needs_0_6
-def test_a_release_without_roles_does_not_accept_the_session_of_one(tmp_path):
-    with Cluster(tmp_path, API, kind=Node06) as cluster:
-        new, old, _ = cluster.nodes
-        old.add_user(ACCOUNTS["auditor"])
-        new.configure(f"console.roles = [{TABLES}]")
-        new.change_release(is_upgraded=True)
-        cluster.start()
-        visitor = log_in(new, "auditor")
-        visitor.node = old
-        assert is_logged_out(visitor.get("/console/users"))
 
 
 @pytest.fixture(scope="module")

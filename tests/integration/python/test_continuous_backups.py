@@ -25,7 +25,7 @@ from harness.endpoint import DOMAIN
 from harness.health import until_condition
 from harness.node import Cluster, Node
 from harness.postgres import both_stores, is_installed, store_config
-from harness.released import Node07, ReleasedNode, needs_0_7, needs_release
+from harness.released import ReleasedNode, needs_release
 from harness.sources import available, get_token
 from harness.wait import until
 
@@ -374,28 +374,6 @@ def test_a_hanging_bucket_warns_and_delays_neither_chat_nor_shutdown(tmp_path, b
         chat(node)
         bucket.is_responding.set()
         until_recovered(node, PREFIX, 4)
-
-
-@pytest.mark.slow
-@needs_0_7
-def test_the_chain_begins_after_a_rolling_upgrade(tmp_path, folder):
-    with Cluster(tmp_path, UPLOADS + f"backup.destination = '{folder}'", kind=Node07) as cluster:
-        first, _, last = cluster.nodes
-        upload(available(first, *first.add_user()), b"a picture")
-        for node in cluster.nodes:
-            if node is last:
-                first.run("backup")
-                assert not chains(folder)
-                singles = list(folder.glob("*.backup"))
-            node.configure(continuous(folder))
-            node.change_release(is_upgraded=True)
-            cluster.start()
-        until(lambda: repository(first).get("restorable_at"), "the first base")
-        first.add_user()
-        write_point(last)
-        (checked,) = last.rows("restore", "--check", folder)
-        assert checked["accounts"] == 2 and checked["files"] == 1
-        assert accounts(last, singles[-1]) == 1
 
 
 @needs_release

@@ -15,12 +15,11 @@ from harness.bosh import BoshClient
 from harness.client import Client, session
 from harness.endpoint import DOMAIN, Account
 from harness.ldap import MockDirectory
-from harness.node import SECRET, Cluster, Node, free_address, inline
+from harness.node import SECRET, Node, free_address, inline
 from harness.oidc import Browser, Key, Provider
 from harness.postgres import store_config
-from harness.released import Node06, needs_0_6
 from harness.sources import attempt, attempt_token, domains, failing_step, get_token
-from harness.wait import eventually, until
+from harness.wait import eventually
 from harness.xmpp import b64, bind2, outcome
 
 pytestmark = pytest.mark.gate
@@ -335,33 +334,3 @@ def test_a_subject_that_is_no_person_binds_nothing(node):
     assert attempt(node, *jwt("random", sub="1")) == OK
     with configured(node, f"sources.unbound_issuers = ['{ISSUER}']"):
         assert attempt(node, *jwt("random", sub="2")) == OK
-
-
-@needs_0_6
-@pytest.mark.slow
-def test_tokens_and_bindings_begin_after_a_rolling_upgrade(tmp_path, directory, providers):
-    staff, provider = employee(directory, pwdLastSet=["1"]), providers[DOMAIN]
-    with store_config() as store, Cluster(tmp_path, store + sources(tmp_path, directory), kind=Node06) as cluster:
-        first, second, last = cluster.nodes
-        local = first.add_user()
-        token = get_token(first, local)
-
-        def upgrade(node):
-            node.configure(provider.config())
-            node.change_release(is_upgraded=True)
-            cluster.start()
-
-        upgrade(first)
-        upgrade(second)
-        for node in (first, last):
-            assert (scram(node, local), attempt_token(node, local.jid, token)) == (OK, OK)
-            assert get_token(node, staff) is None
-            assert [attempt(node, *jwt("ann", sub=sub)) for sub in "12"] == [OK, OK]
-        assert Browser(first, provider).get(f"/sso/login?domain={DOMAIN}&to=account").status == 503
-
-        upgrade(last)
-        for node in cluster.nodes:
-            of_staff = until(lambda node=node: get_token(node, staff), "a token")
-        assert (attempt_token(first, staff.jid, of_staff), attempt_token(last, local.jid, token)) == (OK, OK)
-        assert (attempt(first, *jwt("ann", sub="2")), attempt(last, *jwt("ann", sub="1"))) == (OK, BARRED)
-        assert scram(last, new_app(sign_on(second, provider, local))) == OK

@@ -12,7 +12,7 @@ from harness.endpoint import DOMAIN, Account
 from harness.ldap import MockDirectory
 from harness.node import Cluster, Node, inline
 from harness.oidc import Browser, Key, Provider
-from harness.released import Node07, needs_0_7
+from harness.released import ReleasedNode, needs_release
 from harness.sources import get_token, stream_to
 from harness.xmpp import bind2, outcome
 
@@ -80,7 +80,7 @@ def test_only_sessions_with_a_password_end(tmp_path):
             assert outcome(client.ask("get", xmpp.PING, DOMAIN)) == "result", name
 
 
-@needs_0_7
+@needs_release
 def test_a_login_during_a_rolling_upgrade_ends_too(tmp_path):
     key, key_file = Key(), tmp_path / "key.json"
     key_file.write_text(json.dumps(key.jwk()))
@@ -88,7 +88,7 @@ def test_a_login_during_a_rolling_upgrade_ends_too(tmp_path):
     with (
         Provider() as provider,
         MockDirectory() as directory,
-        Cluster(tmp_path, "web.chat = true", kind=Node07) as cluster,
+        Cluster(tmp_path, "web.chat = true", kind=ReleasedNode) as cluster,
     ):
         new, *older = cluster.nodes
         ldap = inline(directory.source | {"domain": DOMAIN})

@@ -15,7 +15,7 @@ from harness.api import API, Api
 from harness.client import Client
 from harness.endpoint import DOMAIN
 from harness.node import Cluster, Node
-from harness.released import Node07, needs_0_7
+from harness.released import ReleasedNode, needs_release
 from harness.sources import attempt, domains, failing_step
 from harness.wait import TIMEOUT_S, eventually
 from harness.xmpp import PING, outcome
@@ -310,11 +310,11 @@ def test_an_upload_needs_no_header(node):
     assert outcome(ann.ask("get", legacy_request("a.txt", "many"), service)) == "bad-request"
 
 
-@needs_0_7
+@needs_release
 @pytest.mark.slow
 def test_slots_work_during_a_rolling_upgrade(tmp_path):
     service = f"upload.{DOMAIN}"
-    with Cluster(tmp_path, kind=Node07) as cluster:
+    with Cluster(tmp_path, kind=ReleasedNode) as cluster:
         new, old, _ = cluster.nodes
         new.change_release(is_upgraded=True)
         cluster.start()
@@ -323,16 +323,8 @@ def test_slots_work_during_a_rolling_upgrade(tmp_path):
             until_offered(ann, service, UPLOAD)
             put = ann.ask("get", f"<request xmlns='{UPLOAD}' filename='a' size='5'/>", service).find(".//{*}put")
             assert fetch(receiving, "PUT", put.get("url"), b"hello", {"Authorization": put[0].text})[0] == 201
-        assert outcome(user(new).ask("get", legacy_request("a", 5), service)) == "service-unavailable"
-
-        for node in cluster.nodes[1:]:
-            node.change_release(is_upgraded=True)
-            cluster.start()
-        ann = user(new)
-        slot = eventually(
-            lambda: ann.ask("get", legacy_request("a", 5), service), lambda it: outcome(it) == "result", "a slot"
-        )
-        assert fetch(old, "PUT", slot.findtext(".//{*}put"), b"hello")[0] == 201
+            slot = ann.ask("get", legacy_request("a", 5), service)
+            assert fetch(receiving, "PUT", slot.findtext(".//{*}put"), b"hello")[0] == 201
 
 
 @pytest.mark.slow

@@ -10,7 +10,6 @@ from harness.api import API, Api
 from harness.client import Client, session
 from harness.endpoint import DOMAIN, Account
 from harness.node import Cluster, Node, free_address
-from harness.released import Node06, needs_0_6
 from harness.wait import until
 from harness.xmpp import PING, bind2, outcome
 
@@ -145,22 +144,6 @@ def test_backups_and_exports_keep_large_messages(tmp_path):
             reader.send("<presence/>")
             assert chat.is_in(reader.message()), command
             assert chat.is_in(*archive(reader)) and post.is_in(*archive(reader, room)), command
-
-
-@needs_0_6
-def test_large_messages_are_stored_once_all_nodes_are_upgraded(tmp_path):
-    with Cluster(tmp_path, kind=Node06) as cluster:
-        first, _, last = cluster.nodes
-        ann, ben = first.add_user(), first.add_user()
-        message = Large(ben.jid, shape=PLAIN)
-        for node in cluster.nodes:
-            if node is last:
-                assert send(online(first, ann), message, ben.jid) == ["policy-violation"]
-            node.change_release(is_upgraded=True)
-            cluster.start()
-        first.until_switched()
-        assert send(online(first, ann), message, ben.jid) == []
-        assert message.is_in(online(last, ben).message())
 
 
 def test_remote_users_get_large_messages_and_retractions_or_the_sender_an_error(tmp_path):

@@ -8,7 +8,7 @@ from harness.endpoint import DOMAIN
 from harness.large_room import PushService, add_members, create_crowd, register_phone
 from harness.node import Cluster, Node
 from harness.postgres import both_stores, store_config
-from harness.released import OlderNode, needs_release
+from harness.released import ReleasedNode, needs_release
 from harness.wait import until
 from harness.xmpp import PING
 
@@ -94,7 +94,7 @@ def test_new_phones_are_alerted_on_any_node_and_after_a_crash_or_a_restore(tmp_p
 @pytest.mark.slow
 @pytest.mark.parametrize("store", both_stores())
 def test_phones_are_alerted_during_and_after_a_rolling_upgrade(tmp_path, store):
-    with store_config(store) as config, Cluster(tmp_path, config + API, kind=OlderNode) as cluster:
+    with store_config(store) as config, Cluster(tmp_path, config + API, kind=ReleasedNode) as cluster:
         site = Site(cluster.nodes)
         for node in cluster.nodes:
             site.check_new_phone(node)

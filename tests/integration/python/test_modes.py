@@ -205,17 +205,16 @@ def test_init_starts_in_team_mode_and_a_restore_keeps_it(tmp_path):
 
 @pytest.mark.slow
 @needs_0_7
-def test_an_upgrade_keeps_private_mode_and_earlier_nodes_enforce_a_switch(tmp_path):
-    with Cluster(tmp_path, kind=Node07) as cluster:
-        first, earlier, _ = cluster.nodes
-        account = first.add_user("ann")
-        assert publish_keys(online(earlier, account)) == {"result"}
-        first.change_release(is_upgraded=True)
-        cluster.start()
-        assert first.run("mode").startswith("private mode")
-        assert {outcome(read(online(first, account), name)) for name in BUNDLES} == {"result"}
-        assert first.rows("mode", "team", "--yes")[0]["cleared_users"] == 1
-        assert publish_keys(online(earlier, account)) == {"not-allowed"}
+def test_an_upgrade_keeps_private_mode(tmp_path):
+    with Node07(tmp_path) as node:
+        account = node.add_user("ann")
+        assert publish_keys(online(node, account)) == {"result"}
+        node.change_release(is_upgraded=True)
+        node.until_ready()
+        assert node.run("mode").startswith("private mode")
+        assert {outcome(read(online(node, account), name)) for name in BUNDLES} == {"result"}
+        assert node.rows("mode", "team", "--yes")[0]["cleared_users"] == 1
+        assert publish_keys(online(node, account)) == {"not-allowed"}
 
 
 @pytest.mark.slow

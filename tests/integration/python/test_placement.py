@@ -11,7 +11,6 @@ import pytest
 from harness.client import Client, session
 from harness.endpoint import DOMAIN
 from harness.node import Cluster
-from harness.released import ReleasedNode, needs_release
 from harness.wait import eventually
 from harness.xmpp import ENABLE, bind2, outcome, resume
 
@@ -130,37 +129,3 @@ def test_a_drained_node_hands_its_sessions_over_by_share_and_at_last_to_replicas
             client = Client(replicas[0]).open().authenticate(account)
             client.send(resume(stream_id, handled=1))
             client.next("resumed")
-
-
-@needs_release
-def test_a_rolling_upgrade_with_spares_hosts_no_room_twice(tmp_path):
-    if ReleasedNode.version() > (0, 8):
-        pytest.skip("needs a release whose replicas do not give way")
-
-    with new_cluster(tmp_path, kind=ReleasedNode) as cluster:
-        nodes = cluster.nodes
-        occupants = [join_rooms(nodes[0], creates=True), join_rooms(nodes[1])]
-        released_counts = until_hosted_once(nodes)
-
-        def upgrade(node):
-            with talking(occupants):
-                node.change_release(is_upgraded=True)
-                cluster.start()
-
-        # Rooms stay where the earlier release puts them while any node runs it.
-        for node in nodes[2:]:
-            upgrade(node)
-            until_hosted_once(nodes, released_counts.__eq__)
-
-        # Occupants on nodes of both releases must reach the same rooms.
-        occupants.pop().close()
-        occupants.append(join_rooms(nodes[2]))
-        upgrade(nodes[1])
-        until_hosted_once(nodes, released_counts.__eq__)
-
-        occupants.pop(0).close()
-        occupants.append(join_rooms(nodes[3]))
-        with talking(occupants):
-            nodes[0].change_release(is_upgraded=True)
-            cluster.start()
-            until_hosted_once(nodes, lambda counts: not any(counts[:3]))

@@ -10,7 +10,6 @@ from harness.client import Client
 from harness.endpoint import Account
 from harness.node import Cluster, Node
 from harness.postgres import both_stores, store_config
-from harness.released import Node06, needs_0_6
 from harness.wait import until
 from harness.xmpp import PING, iq, outcome
 from test_plugins import CONFIG, GATEWAY, JOIN, SECRET, Server, refusal, source
@@ -348,27 +347,3 @@ def test_a_command_runs_once_on_three_nodes_and_after_one_is_killed(tmp_path):
                 assert bodies(ann, 1) == bodies(ben, 2)[1:] == [f"said {text}"]
             cluster.nodes[2].end()
         assert all(archive(servers[0], room) == ["said before", "said after"] for room in rooms)
-
-
-@needs_0_6
-@pytest.mark.slow
-def test_hooks_keep_working_during_a_rolling_upgrade_and_commands_wait_for_its_end(tmp_path):
-    with Cluster(tmp_path, CONFIG, kind=Node06) as cluster:
-        cluster.nodes[0].change_release(is_upgraded=True)
-        cluster.start()
-        server = Server(cluster.nodes[0])
-        server.install(POLL, manifest=SENDS)
-        install = lambda: server.api.request("PUT", "/v1/plugins/other", {"source": source(COMMANDS)})
-        assert "upgrade" in str(install())
-        ann = server.user()
-        rooms = [create_room(server, ann) for _ in range(9)]
-        for room in rooms:
-            ann.send(entry(room, "ann"), say(room, "/poll mixed"))
-            assert bodies(ann, 1) == ["Poll mixed"]
-        for node in cluster.nodes[1:]:
-            node.change_release(is_upgraded=True)
-            cluster.start()
-        until(lambda: install().status == 200, "commands can be installed")
-        for room in rooms:
-            ann.send(say(room, "/say upgraded"))
-            assert bodies(ann, 2) == ["/say upgraded", "said upgraded"]

@@ -18,8 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness.endpoint import Account
-from harness.node import ROOT, Cluster, Node
-from harness.released import Node06, needs_0_6
+from harness.node import ROOT, Node
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import chat
 from test_plugins import CONFIG, Server, refusal, source
@@ -514,20 +513,6 @@ def test_a_source_of_one_mebibyte_passes_the_api_and_the_socket(server, tmp_path
     (tmp_path / "test.js").write_text(padded(2**20 - 1))
     server.node.run("plugin", "add", tmp_path / "test.js")
     assert server.json("/") == 1
-
-
-@needs_0_6
-@pytest.mark.slow
-def test_a_large_plugin_waits_for_the_end_of_a_rolling_upgrade(tmp_path):
-    with Cluster(tmp_path, CONFIG, kind=Node06) as cluster:
-        server = Server(cluster.nodes[0])
-        put = lambda: server.api.request("PUT", "/v1/plugins/test", {"source": padded(2**20)})
-        for node in cluster.nodes:
-            node.change_release(is_upgraded=True)
-            cluster.start()
-            assert node is cluster.nodes[-1] or "until all nodes are upgraded" in put().json["detail"]
-        until(lambda: put().status == 200, "the installation")
-        assert [Server(node).json("/") for node in cluster.nodes] == [1] * 3
 
 
 needs_npm = pytest.mark.skipif(not shutil.which("npm"), reason="needs npm")

@@ -15,7 +15,7 @@ from harness.endpoint import Account
 from harness.health import until_condition
 from harness.node import WEB_PORT, Cluster, Node, free_address
 from harness.postgres import both_stores, store_config
-from harness.released import Node05, needs_0_5, needs_release, with_each_release
+from harness.released import ReleasedNode, needs_release
 from harness.wait import TIMEOUT_S, eventually, until
 from harness.webhooks import Receiver
 from harness.xmpp import PING, chat, iq, outcome
@@ -528,11 +528,8 @@ def test_a_cluster_updates_under_load_and_survives_a_killed_node(tmp_path):
 
 
 @needs_release
-@with_each_release
-def test_plugins_and_their_values_survive_a_rolling_upgrade(tmp_path, kind):
-    if kind.version() < (0, 6):
-        pytest.skip("this release has no plug-ins")
-    with Cluster(tmp_path, CONFIG, kind=kind) as cluster:
+def test_plugins_and_their_values_survive_a_rolling_upgrade(tmp_path):
+    with Cluster(tmp_path, CONFIG, kind=ReleasedNode) as cluster:
         server = Server(cluster.nodes[-1])
         server.install(NOTES)
         ann, text = server.user(), "before the upgrade"
@@ -545,26 +542,3 @@ def test_plugins_and_their_values_survive_a_rolling_upgrade(tmp_path, kind):
                 assert note(client).findtext("{*}note") == text
                 text += "!"
                 assert outcome(note(client, text)) == "result"
-
-
-@needs_0_5
-@pytest.mark.slow
-def test_plugins_wait_for_the_end_of_a_rolling_upgrade(tmp_path):
-    with Cluster(tmp_path, CONFIG, kind=Node05) as cluster:
-        first, *others = cluster.nodes
-        first.change_release(is_upgraded=True)
-        cluster.start()
-        assert "upgrade all nodes first" in first.run("plugin", "add", "welcome", "--set", "text=Hello", fails=True)
-        server = Server(first)
-        ann = server.user()
-        ann.chat(ann.bare, "meanwhile")
-        assert ann.body() == "meanwhile"
-        for node in others:
-            node.change_release(is_upgraded=True)
-            cluster.start()
-        for node in cluster.nodes:
-            node.until_switched()
-        server.install('plugin.before("message", () => plugin.refuse());')
-        ben = Server(others[0]).user()
-        ben.chat(ben.bare, "refused")
-        assert outcome(ben.message()) == "policy-violation"

@@ -8,7 +8,7 @@ import pytest
 from harness.api import Api, create_key
 from harness.endpoint import DOMAIN
 from harness.health import until_condition
-from harness.node import WEB_PORT, Cluster, Node
+from harness.node import WEB_PORT, Node
 from harness.oidc import Provider
 from harness.released import Node07, needs_0_7
 from harness.scim import CONFIG, Scim
@@ -132,21 +132,3 @@ def test_older_keys_and_plugins_keep_their_reach_and_are_listed_until_they_are_r
         node.run("plugin", "set", "own", "--secret", "token=third")
         assert call_plugin(node, "own", person) == "done"
         assert set_groups(node, key, person).status == 200
-
-
-@pytest.mark.slow
-@needs_0_7
-def test_older_nodes_get_no_plugin_that_names_the_scope_and_accept_all_keys(tmp_path):
-    with Cluster(tmp_path, SETTINGS, kind=Node07) as cluster:
-        new, old, _ = cluster.nodes
-        new.change_release(is_upgraded=True)
-        cluster.start()
-        api = Api(new)
-        for text in (source(PROVISION), source(WRITE, '{ scope: "users:provision" }')):
-            assert "upgrade all nodes" in api.request("PUT", "/v1/plugins/own", {"source": text}).json["detail"]
-        status = api.put("/v1/plugins/own", {"source": source(WRITE)})
-        assert [(state["current"], state["problem"]) for state in status["nodes"]] == [(True, None)] * 3
-        for scopes in (WRITE, PROVISION):
-            key = create_key(new, "--scope", ",".join(scopes))
-            Api(old, key).put(f"/v1/users/ann@{DOMAIN}", {"password": "a long password"})
-        assert "users:write" in old.run("api-key", "list")

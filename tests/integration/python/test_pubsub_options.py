@@ -8,7 +8,6 @@ from harness import postgres
 from harness.client import Client
 from harness.endpoint import DOMAIN
 from harness.node import ROOT, Cluster, Node
-from harness.released import Node07, needs_0_7
 from harness.xmpp import outcome
 
 PUBSUB = "http://jabber.org/protocol/pubsub"
@@ -213,24 +212,3 @@ def test_notifications_wait_in_a_cluster(store, tmp_path):
         client.close()
         assert publish(owner, "jobs", "kept") == "result"
         assert jobs_before_a_chat(first, owner, subscriber) == ["kept"]
-
-
-@pytest.mark.slow
-@needs_0_7
-def test_new_options_are_refused_until_all_nodes_are_upgraded(tmp_path):
-    with Cluster(tmp_path, kind=Node07) as cluster:
-        first, *others = cluster.nodes
-        account = first.add_user()
-        assert create(online(first, account), "jobs") == "result"
-        first.change_release(True)
-        cluster.start()
-        owner = online(first, account)
-        assert configure(owner, "jobs", notification_type="normal") == "resource-constraint"
-        assert configure(owner, "jobs", notification_type="headline", title="Jobs") == "result"
-        assert publish(owner, "jobs", "job") == "result"
-        for other in others:
-            other.change_release(True)
-            cluster.start()
-        first.until_switched()
-        assert configure(owner, "jobs", notification_type="normal") == "result"
-        assert configuration(owner, "jobs").items() >= {("notification_type", "normal"), ("title", "Jobs")}

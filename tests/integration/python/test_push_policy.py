@@ -12,7 +12,6 @@ from harness.node import SECRET, Cluster, Node
 from harness.postgres import both_stores, store_config
 from harness.push_server import Server, config, enable, trusting
 from harness.push_services import PushServices, Response
-from harness.released import Node06, needs_0_6
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import ENABLE, SM, bind2, chat, outcome
 
@@ -284,28 +283,3 @@ def test_held_alerts_survive_a_killed_node(tmp_path, services, store):
         assert held.next(3 * TIMEOUT_S)["body"] == locked.next(3 * TIMEOUT_S)["body"] == "hello"
         until(lambda: not is_owed(second, cleo), "the read position settles the alert", 3 * TIMEOUT_S)
         assert not read.attempts
-
-
-@pytest.mark.slow
-@needs_0_6
-def test_devices_are_alerted_during_a_rolling_upgrade(tmp_path, services, monkeypatch):
-    monkeypatch.setattr(services, "accepts_topics", True)
-    cluster = Cluster(tmp_path, config(services) + PATIENT, kind=Node06)
-    for node in cluster.nodes:
-        trusting(node, services)
-    with cluster:
-        cluster.nodes[0].change_release(is_upgraded=True)
-        cluster.start()
-        new, old = (Server(node, services) for node in cluster.nodes[:2])
-        ann, ben, cleo = (old.user() for _ in range(3))
-        room = room_of(old, ann, ben)
-        join = f"<presence to='{room}/ben'><x xmlns='http://jabber.org/protocol/muc'/></presence>"
-        _page, locked = locked_page(new, ben, join)
-        old.send(ann, ben.jid, "a chat")
-        old.send(ann, room, "dinner")
-        assert {locked.next()["conversation"] for _ in range(2)} == {ann.jid, room}
-        # The new node asks an old one about the desk, and the old node reads a registration that the new one has made.
-        closed, desk = new.closed_browser(cleo), Client(old.node).open().log_in(cleo)
-        for server in (new, old):
-            server.send(ann, desk.jid, "hello")
-            assert closed.next()["conversation"] == ann.jid

@@ -14,7 +14,7 @@ from harness.node import Cluster, Node
 from harness.postgres import both_stores, store_config
 from harness.push_server import KEY, Server, config, enable, trusting
 from harness.push_services import PushServices, Response, fcm_error, to_pem
-from harness.released import Node05, needs_0_5, needs_release, with_each_release
+from harness.released import needs_release, with_each_release
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import ENABLE, FAST, agent, authenticate, bind2, chat, outcome, request_token, token_message
 
@@ -371,24 +371,3 @@ def test_the_web_push_key_survives_an_upgrade(tmp_path, kind):
         node.until_ready()
         node.until_switched()
         assert key and Client(node).open().log_in(account).ask("get", KEY).findtext("{*}key") == key
-
-
-@needs_0_5
-@pytest.mark.slow
-def test_subscriptions_wait_for_the_end_of_a_rolling_upgrade(tmp_path):
-    with Cluster(tmp_path, kind=Node05) as cluster:
-        first, *others = cluster.nodes
-        first.change_release(is_upgraded=True)
-        cluster.start()
-        client = Client(first).open().log_in(first.add_user())
-        for kind, request in [("get", KEY), ("set", enable(service="webpush", endpoint="https://push.example"))]:
-            assert outcome(client.ask(kind, request)) == "resource-constraint"
-        for node in others:
-            node.change_release(is_upgraded=True)
-            cluster.start()
-        for node in cluster.nodes:
-            node.until_switched()
-        keys = {
-            Client(node).open().log_in(node.add_user()).ask("get", KEY).findtext("{*}key") for node in cluster.nodes
-        }
-        assert len(keys) == 1 and None not in keys

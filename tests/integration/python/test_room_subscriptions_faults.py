@@ -3,11 +3,10 @@
 import pytest
 
 from harness.api import API, Api
-from harness.mucsub import BODY, INNER, MESSAGES, MUC, NODES, App, bodies, command, create_room, parts, subscribers
+from harness.mucsub import BODY, INNER, MESSAGES, NODES, App, bodies, command, create_room, parts, subscribers
 from harness.node import Cluster
 from harness.postgres import both_stores, store_config
-from harness.released import Node07, ReleasedNode, needs_0_7, needs_release
-from harness.wait import until
+from harness.released import ReleasedNode, needs_release
 
 pytestmark = pytest.mark.slow
 
@@ -93,52 +92,8 @@ def test_subscriptions_and_private_messages_work_after_all_nodes_were_killed(clu
     assert reader.until(f".[{BODY}='private']").get("from") == f"{room}/Ann"
 
 
-@needs_0_7
-def test_subscriptions_begin_when_the_last_node_is_upgraded(tmp_path):
-    with Cluster(tmp_path, API, kind=Node07) as cluster:
-        first, *others = cluster.nodes
-        ann, ben = first.add_user("ann"), first.add_user("ben")
-        api = Api(first)
-        # Some of them run on each node.
-        rooms = [create_room(api, allow_subscription="false", affiliations=f"owner={ann.jid}") for _ in range(6)]
-        allow = lambda room: {**parts(room), "option": "allow_subscription", "value": "true"}
-
-        for node in (first, others[0]):
-            node.change_release(is_upgraded=True)
-            cluster.start()
-        app = App(first, ann)
-        rooms += [create_room(api, allow_subscription="false") for _ in range(6)]
-        for room in rooms[1:]:
-            assert api.request("POST", "/api/change_room_option", allow(room)).status in (400, 503)
-            arguments = {"user": ben.jid, "nick": "Ben", "room": room, "nodes": MESSAGES}
-            assert api.request("POST", "/api/subscribe_room", arguments).status in (400, 503)
-            assert app.try_subscribe(room, "Ann") != "result"
-            assert app.join(room, "Ann") == ""
-            app.leave(room, "Ann")
-        # An owner's form cannot set the option either, whichever node runs the room.
-        form = "<x xmlns='jabber:x:data' type='submit'><field var='allow_subscription'><value>1</value></field></x>"
-        for room in rooms[:6]:
-            app.ask("set", f"<query xmlns='{MUC}#owner'>{form}</query>", room)
-            assert command(api, "get_room_options", **parts(room))["allow_subscription"] == "false"
-
-        others[1].change_release(is_upgraded=True)
-        cluster.start()
-        for node in cluster.nodes:
-            node.until_switched()
-        app, reader = App(first, ann), App(others[1], ben)
-        assert reader.try_subscribe(rooms[0], "Ben") == "not-allowed"
-        for room in rooms:
-            until(lambda room=room: api.request("POST", "/api/change_room_option", allow(room)).status == 200)
-            app.subscribe(room, "Ann")
-            reader.subscribe(room, "Ben")
-            app.post(room, room)
-            reader.event(room)
-
-
 @needs_release
 def test_events_arrive_during_a_rolling_upgrade(tmp_path):
-    if ReleasedNode.version() < (0, 8):
-        pytest.skip("this release has no subscriptions")
     with Cluster(tmp_path, API, kind=ReleasedNode) as cluster:
         *upgraded, old = cluster.nodes
         ann, ben = old.add_user("ann"), old.add_user("ben")

@@ -245,8 +245,6 @@ def test_messages_become_events_when_the_node_of_the_session_is_killed(tmp_path)
 @pytest.mark.slow
 @needs_release
 def test_an_upgraded_room_serves_the_sessions_of_the_last_release(tmp_path):
-    if ReleasedNode.version() < (0, 8):
-        pytest.skip("the release has no subscriptions")
     with Cluster(tmp_path, CONFIG, kind=ReleasedNode) as cluster:
         cluster.nodes[0].change_release(is_upgraded=True)
         cluster.start()

@@ -196,7 +196,7 @@ def check_reach(company, key):
     assert not api.put(f"{people}/{person['id']}", {"groups": [], "active": False})["active"]
 
 
-def test_nobody_gains_or_loses_access_or_a_room_in_a_rolling_upgrade(tmp_path, provider):
+def test_nobody_gains_or_loses_access_or_a_room_in_an_upgrade(tmp_path, provider):
     with Cluster(tmp_path, CONFIG + provider.config(), kind=Node07) as cluster:
         first = cluster.nodes[0]
         company = Company(cluster, provider)
@@ -205,12 +205,14 @@ def test_nobody_gains_or_loses_access_or_a_room_in_a_rolling_upgrade(tmp_path, p
         check_reach(company, old_key)
         company.check()
 
-        for upgraded in cluster.nodes:
-            upgraded.change_release(is_upgraded=True)
-            cluster.start()
-            for node in cluster.nodes:
-                company.provision_changes(node)
-            company.check()
+        # This release does not run beside 0.7.0.
+        cluster.end()
+        for node in cluster.nodes:
+            node.change_release(is_upgraded=True)
+        cluster.start()
+        for node in cluster.nodes:
+            company.provision_changes(node)
+        company.check()
         for node in cluster.nodes:
             node.until_switched()
         check_reach(company, old_key)

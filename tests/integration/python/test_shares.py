@@ -9,7 +9,6 @@ from harness.api import API, Api
 from harness.client import Client
 from harness.console import Console
 from harness.node import Cluster, Node
-from harness.released import ReleasedNode, needs_release
 from harness.wait import eventually
 
 pytestmark = pytest.mark.gate
@@ -115,25 +114,6 @@ def test_a_node_that_hangs_is_unknown(cluster):
         until_load(asked, "node-1")
     finally:
         hanging.process.send_signal(signal.SIGCONT)
-
-
-@needs_release
-def test_a_node_of_an_older_release_is_unknown(tmp_path):
-    if ReleasedNode.version() >= (0, 9):
-        pytest.skip("the last release reports its load")
-    cluster = Cluster(tmp_path, API, kind=ReleasedNode)
-    first, second, old = cluster.nodes
-    first.is_upgraded = second.is_upgraded = True
-
-    with cluster:
-        client = Client(second).open().log_in(second.add_user())
-        client.send("<inactive xmlns='urn:xmpp:csi:0'/>")
-        until_load(first, "node-1", idle=1)
-        assert_unknown(first, "node-2")
-
-        # The current command also works with the older node.
-        old.is_upgraded = True
-        assert old.rows("cluster", "status")[0]["shares"] == []
 
 
 def test_a_single_server_shows_no_shares(tmp_path):

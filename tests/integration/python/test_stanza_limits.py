@@ -124,8 +124,6 @@ def test_expensive_stanzas_keep_their_order_and_spare_the_thread_of_raft_and_lea
 @needs_release
 def test_a_quotation_that_is_resent_after_an_upgrade_is_stored_once(tmp_path):
     """Releases differ in how they write `>`, but not in the id that they derive from a message."""
-    if ReleasedNode.version() < (0, 7):
-        pytest.skip("needs a release that recognizes resent messages")
     with ReleasedNode(tmp_path) as node:
         ann = node.add_user()
         ben = node.add_user()

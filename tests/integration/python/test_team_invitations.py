@@ -14,7 +14,6 @@ from harness.endpoint import DOMAIN, Account
 from harness.node import Cluster, Node
 from harness.oidc import Browser
 from harness.postgres import both_stores, store_config
-from harness.released import Node07, needs_0_7
 from harness.xmpp import outcome
 
 OTHER = "tenant.test"
@@ -257,27 +256,3 @@ def test_concurrent_registrations_on_all_nodes_never_exceed_the_limit(tmp_path, 
             winners = {account.jid for account, result in zip(accounts, results) if result == "result"}
             assert members(api, room) == dict.fromkeys(winners, "member")
             assert node.run("user", "list").count(f"racer-{turn}-") == 5
-
-
-@pytest.mark.slow
-@needs_0_7
-def test_links_work_throughout_a_rolling_upgrade(tmp_path):
-    with Cluster(tmp_path, "invitations.enabled = true", kind=Node07) as cluster:
-        first, *others = cluster.nodes
-        during, after = invite(first), invite(first)
-        first.change_release(is_upgraded=True)
-        cluster.start()
-        assert register(first, during, "during") == "result"
-        assert register(others[0], during, "again") == "item-not-found"
-        assert register(others[0], invite(first), "mixed") == "result"
-        assert listed(first, during)["uses"] == 1
-        assert "once all nodes run this release" in first.run("invite", "--max-uses", "2", fails=True)
-        for node in others:
-            node.change_release(is_upgraded=True)
-            cluster.start()
-        for node in cluster.nodes:
-            node.until_switched()
-        shared = invite(first, "--max-uses", "2")
-        for invitation, expected in [(after, 1), (shared, 2)]:
-            results = [register(node, invitation, Account.unique("new").user) for node in cluster.nodes]
-            assert results == ["result"] * expected + ["item-not-found"] * (3 - expected)

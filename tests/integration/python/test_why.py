@@ -11,7 +11,6 @@ from harness.client import Client
 from harness.console import Console, Visitor
 from harness.endpoint import DOMAIN, Account
 from harness.node import Cluster, Node
-from harness.released import Node07, needs_0_7
 from harness.wait import eventually, until
 from harness.xmpp import outcome
 
@@ -212,21 +211,6 @@ def test_any_node_shows_the_records_of_all_and_names_the_one_that_is_down(tmp_pa
         # The records of both nodes name the account.
         until(lambda: first.execute("user", "delete", ann.jid, "--yes", code=None).returncode == 0, "a quorum")
         assert reasons(why(second, ben.jid)) == ["no_account"]
-
-
-@pytest.mark.slow
-@needs_0_7
-def test_nodes_of_an_older_release_are_named(tmp_path):
-    with Cluster(tmp_path, kind=Node07) as cluster:
-        new = cluster.nodes[0]
-        new.change_release(is_upgraded=True)
-        cluster.start()
-        ann = add_user(new, "ann")
-        chat(connect(new, ann), f"nobody@{DOMAIN}")
-
-        until_reason(new, ann.jid, "no_account")
-        assert [member["state"] for member in why(new, ann.jid)["nodes"]] == ["answered", "too_old", "too_old"]
-        new.run("user", "delete", ann.jid, "--yes")
 
 
 def test_without_a_subject_it_lists_failed_logins(node):

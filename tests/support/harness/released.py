@@ -60,26 +60,12 @@ class OlderNode(ReleasedNode):
     release = OLDER_RELEASE
 
 
-class Node05(ReleasedNode):
-    """Runs 0.5.0, the last release without plug-ins and Web Push, until it is upgraded."""
-
-    release = os.environ.get("ALTHING_RELEASE_0_5_0", "")
-
-
-class Node06(ReleasedNode):
-    """Runs 0.6.0, the last release without bots, single sign-on and console roles, until it is upgraded."""
-
-    release = os.environ.get("ALTHING_RELEASE_0_6_0", "")
-
-
 class Node07(ReleasedNode):
     """Runs 0.7.0, the last release without room subscriptions and continuous backups, until it is upgraded."""
 
     release = os.environ.get("ALTHING_RELEASE_0_7_0", "")
 
 
-needs_0_5 = pytest.mark.skipif(not Node05.release, reason="needs ALTHING_RELEASE_0_5_0, the binary of that release")
-needs_0_6 = pytest.mark.skipif(not Node06.release, reason="needs ALTHING_RELEASE_0_6_0, the binary of that release")
 needs_0_7 = pytest.mark.skipif(not Node07.release, reason="needs ALTHING_RELEASE_0_7_0, the binary of that release")
 
 # Runs a test with ReleasedNode and OlderNode, as its parameter `kind`.

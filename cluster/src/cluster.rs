@@ -11,6 +11,7 @@ mod quarantine;
 mod recovery;
 mod removed;
 mod store;
+pub(crate) mod upgrade;
 mod view;
 
 use std::path::PathBuf;
@@ -46,6 +47,7 @@ use crate::upkeep::first_links::FirstLinks;
 
 pub use external::ExternalStore;
 pub use recovery::{RecoveryError, RecoverySurvey, Remains, SurveyedMember, is_recovering};
+pub use upgrade::{UpgradeCheck, UpgradeError};
 pub use view::{ClusterView, MemberView};
 
 /// From this number of cores on, each runtime has a second thread. Most of its work is short, and disk access has other threads, so

@@ -329,6 +329,7 @@ fn background(
         first_links: parts.first_links.clone(),
         granting: grants.clone(),
         identity,
+        dir: config.dir.clone(),
         disk,
         external,
     };

@@ -40,6 +40,15 @@ pub(crate) async fn ask(
     timeout(deadline, Box::pin(asked)).await.unwrap_or(Err(LinkError::Deadline.into()))
 }
 
+/// The hello of the node `name` at `address`. A node sends it even while it is still starting.
+///
+/// # Errors
+/// [`ConnectError`].
+pub(crate) async fn greet(context: &Context, (name, address): (&str, &str)) -> Result<Hello, ConnectError> {
+    let target = Target { name, address, called_from: None, reached: None };
+    Ok(Box::pin(dial(context, &context.hello(), Lane::Discovery, target)).await?.theirs)
+}
+
 async fn exchange(
     context: &Context,
     (name, address): (&str, &str),

@@ -5,7 +5,9 @@ use serde::{Deserialize, Serialize};
 use crate::node_id::{Incarnation, NodeId};
 
 /// The oldest protocol version of a node that this release works with. Logs and snapshots of all versions are read.
-pub const VERSION_MIN: u16 = 3;
+pub const VERSION_MIN: u16 = 10;
+/// The first release with [`VERSION_MIN`].
+pub(crate) const OLDEST_RELEASE: &str = "0.9.0";
 /// The newest protocol version that this release knows.
 pub const VERSION_MAX: u16 = 11;
 

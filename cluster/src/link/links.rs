@@ -51,8 +51,8 @@ pub struct Links {
     peers: RwLock<BTreeMap<NodeId, PeerLines>>,
     /// The protocol versions of peers on earlier connections. They apply until there is a new one.
     earlier_versions: Mutex<BTreeMap<NodeId, u16>>,
-    /// The protocol version that all members know, by the cluster metadata. It also applies to peers that were never reached, and to
-    /// those whose earlier version is below [`VERSION_MIN`]: they return only after an upgrade.
+    /// The protocol version that all members know, by the cluster metadata. It is at least [`VERSION_MIN`], because a
+    /// member with an older version returns only after an upgrade. No peer counts as older than this.
     agreed: AtomicU16,
     /// The IDs of removed peers. An outdated list of members must not bring them back.
     forgotten: Mutex<BTreeSet<NodeId>>,

@@ -30,8 +30,8 @@ impl VersionMismatches {
             tracing::error!(
                 member,
                 reason,
-                "another node runs a release that is too old for a rolling upgrade: stop all nodes, then \
-                 start them all with this release"
+                "another node runs a release that is too old for a rolling upgrade: stop all nodes that run it, \
+                 then start them with this release"
             );
         } else {
             tracing::error!(

@@ -42,6 +42,7 @@ use crate::blocking;
 use crate::disk::Gate;
 pub(crate) use acknowledged::Loss;
 pub use conversion::LogConverter;
+pub(crate) use database::read_copy;
 pub(crate) use deferral::Deferral;
 use deferral::DeferredAppends;
 #[cfg(not(feature = "simulated"))]

@@ -13,16 +13,17 @@ use std::time::{Duration, Instant};
 use althing_proto::jid::{BareJid, FullJid};
 use async_trait::async_trait;
 use futures_util::{Stream, TryStreamExt};
-use openraft::alias::{LogIdOf, SnapshotOf, StoredMembershipOf};
+use openraft::alias::{EntryOf, LogIdOf, SnapshotOf, StoredMembershipOf};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, watch};
 
 use super::answers::{OwnAnswers, TellsAnswers};
+use super::log_store::read_copy;
 use super::snapshot::{self, RouteSnapshotMeta};
 use super::spool::{Progress, Spool, SpoolFile};
-use super::types::RouteGroup;
+use super::types::{Member, RouteGroup};
 use crate::blocking;
 use crate::disk::Gate;
 use crate::node_id::NodeId;
@@ -443,6 +444,26 @@ impl RaftSnapshotBuilder<RouteGroup> for RouteSnapshotBuilder {
         self.snapshots.store(meta.clone(), table.clone()).await?;
         Ok(SnapshotOf::<RouteGroup, RouteSnapshot> { meta, snapshot: RouteSnapshot::Table(Box::new(table)) })
     }
+}
+
+/// The members and the table according to the files in `dir`, which stay unchanged. They include entries that may not be committed. The log is
+/// skipped if the snapshot already [has the minimum version](ClusterMetadata::has_min_version). Blocks.
+pub(crate) fn read_stored(dir: &Path) -> io::Result<(BTreeMap<NodeId, Member>, RouteTable)> {
+    let (snapshots, table) = Snapshots::open(dir)?;
+    let meta = snapshots.current.into_inner().unwrap_or_default();
+    let mut table = table.unwrap_or_default();
+    let mut membership = meta.last_membership.membership().clone();
+
+    if !table.metadata().has_min_version() {
+        let first = meta.last_log_id.map_or(0, |id| id.index + 1);
+        read_copy(dir, first, |entry: EntryOf<RouteGroup>| match entry.payload {
+            EntryPayload::Normal(batch) => drop(table.apply_batch(entry.log_id.index, batch)),
+            EntryPayload::Membership(changed) => membership = changed,
+            EntryPayload::Blank => {}
+        })?;
+    }
+
+    Ok((membership.nodes().map(|(node, member)| (*node, member.clone())).collect(), table))
 }
 
 /// The file of the last snapshot.

@@ -11,6 +11,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{join_all, maybe_done};
+use openraft::alias::{EntryOf, LogIdOf};
+use openraft::impls::leader_id_adv::LeaderId;
+use openraft::storage::RaftLogStorageExt as _;
+use openraft::{EntryPayload, Membership};
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
@@ -32,7 +36,7 @@ use crate::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
 use crate::link::{LinkLimits, LinkTimes, LinkTls, Links};
 use crate::node_id::{Incarnation, NodeId};
 use crate::routes::command::NodeUp;
-use crate::routes::{RouteBatch, RouteReply, Routes};
+use crate::routes::{Amend, RouteBatch, RouteReply, Routes};
 use crate::store_log::{Replica, RowProgress, RowReader, RowWriter, Seal};
 use crate::task::ClusterTask;
 
@@ -197,6 +201,22 @@ impl Ca {
         LinkTls::from_pem(self.pem.as_bytes(), certificate.as_bytes(), key.serialize_pem().as_bytes())
             .unwrap()
     }
+}
+
+/// Writes a log of `routes` with these voters and this protocol version.
+pub(crate) async fn write_route_log(dir: &Path, members: BTreeMap<NodeId, Member>, version: u16) {
+    let voters = members.keys().copied().collect();
+    let payloads = [
+        EntryPayload::Membership(Membership::new(vec![voters], members).unwrap()),
+        EntryPayload::Normal(RouteBatch::new(vec![Amend::Version { version, replicas: 3 }.into()]).unwrap()),
+    ];
+    let leader = LeaderId { term: 1, node_id: NodeId::new(1) };
+    let entries = (0..).zip(payloads).map(|(index, payload)| EntryOf::<RouteGroup> {
+        log_id: LogIdOf::<RouteGroup>::new(leader, index),
+        payload,
+    });
+    let mut log = LogStore::<RouteGroup>::open(dir, LogOptions::default()).unwrap();
+    log.blocking_append(entries).await.unwrap();
 }
 
 async fn start(number: u64, start: u64, ca: &Ca, dir: &Path, rows: Rows) -> Node {

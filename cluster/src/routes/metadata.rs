@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::feature::Feature;
+use crate::link::hello::VERSION_MIN;
 use crate::node_id::{Incarnation, NodeId};
 
-/// The facts about the members. The cluster metadata is empty until all members support [`Feature::Metadata`].
+/// The facts about the members. The cluster metadata is empty until the first leader commits a protocol version.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ClusterMetadata {
     /// The newest protocol version that all members know; 0 before the cluster metadata has begun.
@@ -63,14 +64,19 @@ pub enum Amend {
 }
 
 impl ClusterMetadata {
-    /// Whether all members know the cluster metadata.
+    /// Whether a leader has committed a protocol version, and with it the number of seats.
     pub const fn has_begun(&self) -> bool {
-        self.supports(Feature::Metadata)
+        self.version > 0
+    }
+
+    /// Whether the cluster has committed at least [`VERSION_MIN`]. A node of this release does not serve before.
+    pub(crate) const fn has_min_version(&self) -> bool {
+        self.version >= VERSION_MIN
     }
 
     /// Whether the cluster has committed a protocol version with this feature. From then on, no node without it can join.
     pub const fn supports(&self, feature: Feature) -> bool {
-        feature.is_in(self.version)
+        feature.is_in(self.version) || feature.is_in(VERSION_MIN)
     }
 
     /// Applies a change.

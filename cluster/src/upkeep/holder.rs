@@ -1,6 +1,7 @@
 //! The side of leases that runs on each node: brings the node up under an incarnation, requests leases, and begins
 //! again under a new incarnation after it has lost one.
 
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use super::granting::Granting;
 use super::low_space::DiskReports;
 use crate::blocking;
 use crate::bugs::Bug;
-use crate::cluster::ExternalStore;
+use crate::cluster::{ExternalStore, upgrade};
 use crate::executor::TaskRefusal;
 use crate::lease::{Lease, LeaseReply, LeaseRequest, LeaseState, boot_time};
 use crate::link::Links;
@@ -49,6 +50,8 @@ pub(crate) struct Holder {
     pub(crate) first_links: Arc<FirstLinks>,
     pub(crate) granting: Arc<Granting>,
     pub(crate) identity: Arc<IdentityFile>,
+    /// The directory of the logs.
+    pub(crate) dir: PathBuf,
     pub(crate) disk: DiskReports,
     pub(crate) external: Option<Arc<dyn ExternalStore>>,
 }
@@ -61,7 +64,9 @@ impl Holder {
             self.refuse_old_copy(used).await;
             return std::future::pending().await;
         }
+        upgrade::await_min_version(&self.dir, &self.table).await;
         self.first_links.wait().await;
+
         let mut incarnation = first;
         loop {
             if let (Some(store), Some(cluster)) = (&self.external, self.identity.cluster()) {

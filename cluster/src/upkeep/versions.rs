@@ -4,7 +4,7 @@
 //! would have to assume the oldest version for it, and would refuse all newer changes until it is back.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,12 +19,16 @@ const FILE: &str = "versions";
 /// Interval between two checks for changed versions.
 const INTERVAL: Duration = Duration::from_millis(500);
 
+/// The versions that are stored in `dir`. A missing or damaged file only means that they are unknown. Blocks.
+pub(crate) fn read(dir: &Path) -> BTreeMap<NodeId, u16> {
+    let bytes = std::fs::read(dir.join(FILE)).unwrap_or_default();
+    wire::decode(&bytes).unwrap_or_default()
+}
+
 /// Gives `links` the versions that are stored in `dir`, and stores each change. Never returns.
 pub(crate) async fn remember(dir: PathBuf, links: Arc<Links>) {
     let path = dir.join(FILE);
-    // A missing or damaged file only means that the versions are unknown.
-    let bytes = tokio::fs::read(&path).await.unwrap_or_default();
-    let mut stored: BTreeMap<NodeId, u16> = wire::decode(&bytes).unwrap_or_default();
+    let mut stored = blocking::run(move || read(&dir)).await.unwrap_or_default();
     links.assume_versions(&stored);
     loop {
         crate::tick::wait(INTERVAL).await;

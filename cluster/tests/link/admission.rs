@@ -90,21 +90,25 @@ async fn another_cluster_node_or_version_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_of_version_1_is_refused_in_both_directions_and_one_of_version_3_is_not() {
+async fn a_node_below_the_minimum_version_is_refused_in_both_directions() {
     let ca = Ca::new();
     let of_versions = |number, max| {
         let mut setup = Setup::new(number, &ca);
-        (setup.hello.min, setup.hello.max) = (1, max);
+        (setup.hello.min, setup.hello.max) = (3, max);
         setup.start()
     };
-    let (own, first, third) = (Node::start(1, &ca).await, of_versions(2, 1).await, of_versions(3, 3).await);
+    let own = Node::start(1, &ca).await;
+    let older = of_versions(2, VERSION_MIN - 1).await;
+    let oldest = of_versions(3, VERSION_MIN).await;
+
     let refused = |min, max| ConnectError::Refused(Refusal::Version { min, max });
-    assert_eq!(refusal(&first, &own, &own.at(own.address)).await, refused(VERSION_MIN, VERSION_MAX));
-    assert_eq!(refusal(&own, &first, &first.at(first.address)).await, refused(1, 1));
+    assert_eq!(refusal(&older, &own, &own.at(own.address)).await, refused(VERSION_MIN, VERSION_MAX));
+    assert_eq!(refusal(&own, &older, &older.at(older.address)).await, refused(3, VERSION_MIN - 1));
     assert_eq!(own.links.spoken(), VERSION_MIN, "the refused node holds no feature back");
-    for (from, to) in [(&own, &third), (&third, &own)] {
+
+    for (from, to) in [(&own, &oldest), (&oldest, &own)] {
         from.dial(to);
-        from.until(to, |lane| lane.version == Some(3)).await;
+        from.until(to, |lane| lane.version == Some(VERSION_MIN)).await;
     }
 }
 

@@ -147,6 +147,7 @@ impl Node {
         althing_services::sites::check(&config, source.as_ref().map(|source| source.file.as_path()))?;
         let copies = acme::Copies::load(&config);
         let tls = load_tls(&config, &copies, &metrics, &health)?;
+        cluster::check_upgrade(&config).await?;
         if config.storage.backend != Backend::Memory {
             let dir = &config.node.data_dir;
             create_private(dir)

@@ -4,6 +4,7 @@ use std::num::NonZeroU8;
 use std::process::ExitCode;
 
 use althing_base::config::ConfigError;
+use althing_cluster::cluster::UpgradeError;
 
 use super::backup::note;
 
@@ -21,7 +22,7 @@ pub(super) fn permanent(error: anyhow::Error) -> anyhow::Error {
 
 /// The exit code of a command that has failed with `error`.
 pub fn failure_code(error: &anyhow::Error) -> ExitCode {
-    if !error.is::<Permanent>() && !error.is::<ConfigError>() {
+    if !error.is::<Permanent>() && !error.is::<ConfigError>() && !error.is::<UpgradeError>() {
         return ExitCode::FAILURE;
     }
 

@@ -17,7 +17,7 @@ use crate::task::{BroadcastLocal, ClusterTask, Reply, ReportTrialLogin};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A task that needs protocol version 8, and runs in order.
+/// A task that runs in order.
 fn report(text: &str) -> ReportTrialLogin {
     ReportTrialLogin { id: String::new(), report: text.to_owned() }
 }
@@ -85,12 +85,24 @@ async fn tasks_of_different_kinds_share_one_order_and_are_counted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_of_an_earlier_release_does_not_get_the_task() {
     let recorder = Arc::new(Recorder::default());
-    let (sender, receiver) = connect(7, recorder.clone()).await;
-    sender.send(receiver.node(), report("sent")).unwrap();
-    let refused = sender.request(receiver.node(), report("requested"), TIMEOUT).await;
-    assert_eq!(refused, Err(LinkError::TooOld { needed: 8, spoken: 7 }));
+    let (sender, receiver) = connect(VERSION_MIN, recorder.clone()).await;
+    let line = sender.line(receiver.node(), Lane::Tasks).unwrap();
+    let body = |text| sender.body(&report(text).into()).unwrap();
+    line.post(VERSION_MAX, body("sent")).unwrap();
+    let refused = line.request(VERSION_MAX, body("requested"), TIMEOUT).await;
+    assert_eq!(refused, Err(LinkError::TooOld { needed: VERSION_MAX, spoken: VERSION_MIN }));
     assert_eq!(sender.request(receiver.node(), BroadcastLocal { xml: "known".into() }, TIMEOUT).await, Ok(1));
     assert_eq!(*recorder.0.lock(), ["known"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_remembered_version_counts_as_at_least_the_minimum() {
+    let (sender, _receiver) = connect(VERSION_MAX, Arc::new(Recorder::default())).await;
+    let stopped = NodeId::new(3);
+    sender.add_peer(&Peer { node: stopped, name: "node-3".to_owned(), address: String::new() });
+    sender.assume_versions(&[(stopped, 4)].into());
+    sender.set_agreed(4);
+    assert_eq!((sender.spoken_by(stopped), sender.spoken()), (VERSION_MIN, VERSION_MIN));
 }
 
 /// On this runtime, the connection cannot run between a `send` and the next `await`.

@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
+use serde::de::DeserializeOwned;
 use sled::Tree;
 
 use super::disk::{Value, await_release, damaged, decode, encode, invalid};
@@ -26,6 +27,8 @@ const DATABASE_FILE: &str = "db";
 const USED_FILE: &str = "log.used";
 /// The name of sled's directory between a conversion and its deletion.
 const CONVERTED_DIRECTORY: &str = "log.converted";
+/// The folder that exists during [`read_copy`].
+const COPY_DIRECTORY: &str = "log.copy";
 
 /// Keys of single values sort before all entries.
 fn key(value: Value) -> &'static [u8] {
@@ -123,6 +126,47 @@ impl LogDatabase {
         self.db.apply(&self.db, batch, || ())?;
         Ok(true)
     }
+}
+
+/// Passes the entries from `first` on to `see`, if there is a log in a database below `dir`. sled writes to the files that it opens,
+/// so this reads a temporary copy. Blocks.
+pub(crate) fn read_copy<E: DeserializeOwned>(
+    dir: &Path,
+    first: u64,
+    mut see: impl FnMut(E),
+) -> io::Result<()> {
+    if !dir.join(DIRECTORY).is_dir() {
+        return Ok(());
+    }
+    let copy = dir.join(COPY_DIRECTORY);
+    durable::remove_folder(&copy)?;
+
+    let read = copy_folder(&dir.join(DIRECTORY), &copy.join(DIRECTORY)).and_then(|()| {
+        let Some(database) = LogDatabase::open(&copy, LogOptions::default())? else { return Ok(()) };
+        for row in entries::read(&database.db, first..u64::MAX) {
+            let (_, entry) = row?;
+            see(decode(&entry)?);
+        }
+        Ok(())
+    });
+
+    let released = await_release(&copy.join(DIRECTORY).join(DATABASE_FILE));
+    durable::remove_folder(&copy)?;
+    read.and(released)
+}
+
+fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
+    durable::create_private(to)?;
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
+        let target = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            copy_folder(&entry.path(), &target)?;
+        } else {
+            std::fs::copy(entry.path(), target)?;
+        }
+    }
+    Ok(())
 }
 
 /// Replaces the database of a converted log, unless it has only its format number. sled does not give space back.

@@ -18,7 +18,7 @@ use tracing::warn;
 
 use althing_base::config::Config;
 use althing_base::metrics::{BalanceCollector, BalanceReading, ClusterCollector, ClusterMetrics};
-use althing_cluster::cluster::{Cluster, ClusterConfig, ExternalStore, Hooks};
+use althing_cluster::cluster::{Cluster, ClusterConfig, ExternalStore, Hooks, UpgradeCheck};
 use althing_cluster::controller::{MemberLimits, ReplicaData};
 use althing_cluster::lease::LeaseTimes;
 use althing_cluster::link::LinkTls;
@@ -113,6 +113,29 @@ impl ClusterPart {
     }
 }
 
+/// Refuses to start in a running cluster that is too old for a rolling upgrade. It must be called before anything is written, so that
+/// the older release can start again.
+///
+/// # Errors
+/// [`UpgradeError`](althing_cluster::cluster::UpgradeError), or the node's certificate cannot be loaded.
+pub(crate) async fn check_upgrade(config: &Config) -> anyhow::Result<()> {
+    let dir = config.node.data_dir.join(CLUSTER_DIRECTORY);
+    if !config.cluster.enabled || !UpgradeCheck::is_needed(&dir) {
+        return Ok(());
+    }
+
+    let mut seeds = initial_seeds(config);
+    // The start reports an unreadable directory.
+    seeds.extend(super::rejoin::seeds(&config.node.data_dir).unwrap_or_default());
+    let tls = NodeCertificate::load(config, althing_base::runtime::clock::now())?.tls;
+    Ok(Box::pin(UpgradeCheck { name: config.node.name.clone(), dir, seeds, tls }.run()).await?)
+}
+
+fn initial_seeds(config: &Config) -> Vec<Seed> {
+    let initial = config.cluster.initial_set().into_iter();
+    initial.map(|node| Seed { name: node.name, address: node.address }).collect()
+}
+
 /// Starts the engine for PostgreSQL, if that is the store. The replica then stays empty.
 async fn open_database(
     config: &Config,
@@ -173,12 +196,11 @@ fn cluster_config(
     let address = cluster
         .advertised(&name)
         .context("cluster.advertise: not set, and cluster.initial does not list this node")?;
-    let initial = cluster.initial_set().into_iter();
     Ok(ClusterConfig {
         node,
         name,
         address,
-        initial: initial.map(|node| Seed { name: node.name, address: node.address }).collect(),
+        initial: initial_seeds(config),
         known: super::rejoin::seeds(&config.node.data_dir).context("node.data_dir cannot be read")?,
         dir: config.node.data_dir.join(CLUSTER_DIRECTORY),
         tls,

@@ -3,7 +3,7 @@
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::raft::{LogOptions, LogStore, RouteGroup, RouteStateMachine};
@@ -23,6 +23,8 @@ type Log = LogStore<RouteGroup>;
 
 /// The environment variable with the log directory, for the process that is to be killed.
 const VICTIM: &str = "ALTHING_TEST_LOG_OF_VICTIM";
+/// The environment variable that makes this process convert the log to segments.
+const VICTIM_CONVERTS: &str = "ALTHING_TEST_VICTIM_CONVERTS";
 
 /// The files of a log.
 #[derive(Clone, Copy)]
@@ -32,26 +34,24 @@ enum Stores {
 }
 
 impl Stores {
-    async fn create(self, dir: &Path) -> Log {
-        let log = open(dir);
-        if matches!(self, Stores::Segments) {
-            log.converter().convert().await.unwrap();
-        }
-        log
+    fn open(self, dir: &Path) -> Log {
+        // So few entries stay in memory that nearly all are read from disk.
+        let uses_segments = matches!(self, Stores::Segments);
+        LogStore::open(dir, LogOptions { cache_bytes: 1 << 20, tail_bytes: 100, uses_segments }).unwrap()
     }
 }
 
 impl StoreBuilder<RouteGroup, Log, RouteStateMachine, TempDir> for Stores {
     async fn build(&self) -> Result<(TempDir, Log, RouteStateMachine), StorageError<RouteGroup>> {
         let dir = tempfile::tempdir().unwrap();
-        let (log, machine) = (self.create(dir.path()).await, RouteStateMachine::open(dir.path()).unwrap());
+        let (log, machine) = (self.open(dir.path()), RouteStateMachine::open(dir.path()).unwrap());
         Ok((dir, log, machine))
     }
 }
 
+/// Opens a log without converting it.
 fn open(dir: &Path) -> Log {
-    // So few entries stay in memory that nearly all are read from disk.
-    LogStore::open(dir, LogOptions { cache_bytes: 1 << 20, tail_bytes: 100 }).unwrap()
+    Stores::Database.open(dir)
 }
 
 fn id(index: u64) -> LogIdOf<RouteGroup> {
@@ -101,7 +101,7 @@ async fn what_was_answered_is_there_when_opened_again() {
 
 async fn write_and_open_again(stores: Stores) {
     let dir = tempfile::tempdir().unwrap();
-    let mut log = stores.create(dir.path()).await;
+    let mut log = stores.open(dir.path());
     log.save_vote(&vote(3)).await.unwrap();
     log.blocking_append((0..3_000).map(entry)).await.unwrap();
     log.save_committed(Some(id(2_000))).await.unwrap();
@@ -161,15 +161,12 @@ fn a_log_that_lost_its_files_is_refused() {
 #[tokio::test]
 async fn victim() {
     let Some(dir) = std::env::var_os(VICTIM) else { return };
-    let mut log = open(Path::new(&dir));
+    let stores =
+        if std::env::var_os(VICTIM_CONVERTS).is_some() { Stores::Segments } else { Stores::Database };
+    let mut log = stores.open(Path::new(&dir));
     let mut out = io::stdout();
     let first = log.get_log_state().await.unwrap().last_log_id.map_or(0, |last| last.index + 1);
     for index in first..=u64::MAX {
-        // The third process is killed at about the time of its conversion.
-        if index == first.max(110) {
-            let converter = log.converter();
-            tokio::spawn(async move { converter.convert().await });
-        }
         log.save_vote(&vote(index)).await.unwrap();
         log.blocking_append([entry(index)]).await.unwrap();
         if index % 10 == 9 {
@@ -180,16 +177,54 @@ async fn victim() {
     }
 }
 
+fn start_victim(dir: &Path, stores: Stores) -> Child {
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(["--exact", "store_conformance::victim", "--nocapture"]).env(VICTIM, dir);
+    if matches!(stores, Stores::Segments) {
+        command.env(VICTIM_CONVERTS, "1");
+    }
+    command.stdout(Stdio::piped()).spawn().unwrap()
+}
+
+#[tokio::test]
+async fn a_process_that_is_killed_during_the_conversion_has_lost_nothing() {
+    const ENTRIES: u64 = 2_000;
+    // Each of these appears when a step begins.
+    for sign in ["segments", "segments/000000000000.segment", "log.converted"] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = open(dir.path());
+        log.save_vote(&vote(3)).await.unwrap();
+        log.blocking_append((0..ENTRIES).map(entry)).await.unwrap();
+        drop(log);
+
+        let mut child = start_victim(dir.path(), Stores::Segments);
+        // A short step can go unseen, but not the first write after the conversion.
+        let count = || std::fs::read(dir.path().join("log.flushes")).unwrap();
+        let before = count();
+        while !dir.path().join(sign).exists() && count() == before {
+            assert!(child.try_wait().unwrap().is_none(), "the victim died early");
+        }
+        child.kill().unwrap();
+        child.wait().unwrap();
+
+        let mut log = Stores::Segments.open(dir.path());
+        let state = log.get_log_state().await.unwrap();
+        let last = state.last_log_id.unwrap().index;
+        // The victim only purges entries after it has appended some.
+        let first = state.last_purged_log_id.map_or(0, |id| id.index + 1);
+        assert!(last + 1 >= ENTRIES && (first == 0 || last >= ENTRIES), "{sign}: {first} to {last}");
+        assert_eq!(indices(&mut log).await, (first..=last).collect::<Vec<_>>(), "{sign}");
+        assert!(log.get_log_reader().await.read_vote().await.unwrap() >= Some(vote(3)), "{sign}");
+        assert!(dir.path().join("segments").exists() && !dir.path().join("log.converted").exists(), "{sign}");
+    }
+}
+
 #[tokio::test]
 async fn a_killed_process_has_lost_nothing_answered() {
     let dir = tempfile::tempdir().unwrap();
     for round in 1..=6_u64 {
-        let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "store_conformance::victim", "--nocapture"])
-            .env(VICTIM, dir.path())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let stores = if round < 4 { Stores::Database } else { Stores::Segments };
+        let mut child = start_victim(dir.path(), stores);
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let mut answered = lines
             .map_while(Result::ok)

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use openraft::RaftTypeConfig;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::acknowledged::Acknowledged;
@@ -143,11 +143,7 @@ impl Disk {
         Ok(false)
     }
 
-    pub(super) fn copy_part(&mut self, _: Option<u64>, _: u64) -> io::Result<bool> {
-        Ok(true)
-    }
-
-    pub(super) fn switch_to_copy(&mut self, _: &RwLock<DiskReader>) -> io::Result<()> {
+    pub(super) fn convert(&mut self, _: Option<u64>, _: u64) -> io::Result<()> {
         Ok(())
     }
 }

@@ -17,6 +17,7 @@ use crate::controller::{Controller, MembershipState, NodeParts};
 use crate::disk::{Gate, SpaceLevel};
 use crate::durable::create_private;
 use crate::executor::{LaneService, TaskExecutor};
+use crate::incidents::Incident;
 use crate::lease::Lease;
 use crate::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
 use crate::link::{LaneRuntimes, LinkLimits, LinkTimes, Links};
@@ -86,7 +87,8 @@ async fn open_storage(
     route_machine.set_gate(votes.clone());
     let dir = config.dir.join("store");
     let mut store_machine = StoreMachine::open(replica, &dir).await.map_err(ClusterError::of)?;
-    let store_log = LogStore::open_repairing(dir, log_options(), votes, &mut store_machine);
+    let options = LogOptions { uses_segments: true, ..log_options() };
+    let store_log = LogStore::open_repairing(dir, options, votes, &mut store_machine);
     let mut store_log = store_log.await.map_err(ClusterError::of)?;
     let dir = config.dir.clone();
     if let Some(recovery) = open(move || Recovery::read(&dir)).await? {
@@ -164,9 +166,9 @@ pub(crate) async fn assemble(
     let Storage { route_log, mut route_machine, store_log, store_machine } =
         open_storage(&config, &identity, replica.clone(), routes_gate.clone()).await?;
     let (table, events) = (route_machine.routes(), route_machine.events());
-    let conversion =
-        store_log.converter().convert_after_upgrade(table.clone(), links.supervisor().incidents().clone());
-    boxed::spawn(links.supervisor().finite("raft_log_format", conversion));
+    if !store_log.has_segments() {
+        links.supervisor().incidents().report(Incident::LogFormat, "", "");
+    }
     let (route_group, route_service) = GroupHandle::start(GroupParts {
         links: links.clone(),
         start: incarnation,

@@ -39,9 +39,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::flush_times::FlushTimes;
 use crate::blocking;
-use crate::disk::Gate;
+use crate::disk::{Gate, SpaceLevel};
 pub(crate) use acknowledged::Loss;
-pub use conversion::LogConverter;
 pub(crate) use database::read_copy;
 pub(crate) use deferral::Deferral;
 use deferral::DeferredAppends;
@@ -67,11 +66,13 @@ pub struct LogOptions {
     pub cache_bytes: u64,
     /// Number of bytes of the latest entries that stay in memory after they are on disk.
     pub tail_bytes: usize,
+    /// Whether the log is kept in segment files, which need less processor time. One in a database is converted when it is opened.
+    pub uses_segments: bool,
 }
 
 impl Default for LogOptions {
     fn default() -> Self {
-        LogOptions { cache_bytes: 32 << 20, tail_bytes: 16 << 20 }
+        LogOptions { cache_bytes: 32 << 20, tail_bytes: 16 << 20, uses_segments: false }
     }
 }
 
@@ -98,7 +99,7 @@ pub struct LogReader<C: RaftTypeConfig> {
 
 struct Shared<C: RaftTypeConfig> {
     dir: PathBuf,
-    disk: RwLock<DiskReader>,
+    disk: DiskReader,
     state: RwLock<State<C>>,
 }
 
@@ -156,17 +157,18 @@ impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
     }
 
     fn try_open(dir: &Path, options: LogOptions, gate: Gate) -> io::Result<(Self, Option<u64>)> {
-        let disk = Disk::open(dir, options)?;
+        let mut disk = Disk::open(dir, options)?;
         let state = State::load(&disk)?;
         let purged = state.purged.as_ref().map(|id| id.index);
         let missing = disk.first_gap(purged)?;
-        let (deferral, flushes) = (Deferral::default(), Arc::new(AtomicU64::new(0)));
+        if options.uses_segments && missing.is_none() {
+            disk.convert(purged, gate.for_more(SpaceLevel::Enough).spare())?;
+        }
+
+        let deferral = Deferral::default();
+        let flushes = Arc::new(AtomicU64::new(0));
         deferral.suspend_through(state.last.as_ref().map_or(0, |id| id.index));
-        let shared = Arc::new(Shared {
-            dir: dir.to_owned(),
-            disk: RwLock::new(disk.reader()),
-            state: RwLock::new(state),
-        });
+        let shared = Arc::new(Shared { dir: dir.to_owned(), disk: disk.reader(), state: RwLock::new(state) });
         let (jobs, queue) = mpsc::channel(QUEUE);
         let flush_times = Arc::<FlushTimes>::default();
         let writer = Writer {
@@ -176,7 +178,6 @@ impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
             purged,
             // The files of a log that may be refused stay as they are.
             is_purging: purged.is_some() && missing.is_none(),
-            converting: Vec::new(),
             deferred: DeferredAppends::default(),
             flushes: Arc::clone(&flushes),
             flush_times: Arc::clone(&flush_times),
@@ -200,9 +201,9 @@ impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
         Ok((log, missing))
     }
 
-    /// A handle that converts this log to segment files, also after a group has taken the log.
-    pub fn converter(&self) -> LogConverter<C> {
-        LogConverter(self.jobs.downgrade())
+    /// Whether the log is in segment files.
+    pub(crate) fn has_segments(&self) -> bool {
+        self.shared.has_segments()
     }
 
     /// Records that this log has lost entries, if other nodes notice that.
@@ -308,7 +309,7 @@ impl<C: RaftTypeConfig> State<C> {
 
 impl<C: RaftTypeConfig> Shared<C> {
     fn has_segments(&self) -> bool {
-        !self.disk.read().sizes().is_empty()
+        !self.disk.sizes().is_empty()
     }
 }
 
@@ -366,8 +367,7 @@ impl<C: RaftTypeConfig<Entry: Clone>> Shared<C> {
         limit: usize,
     ) -> io::Result<(Vec<(u64, (C::Entry, usize))>, bool)> {
         let (mut rows, mut bytes) = (Vec::new(), 0);
-        let disk = self.disk.read();
-        for entry in disk.read(range) {
+        for entry in self.disk.read(range) {
             // A limited read ends before a damaged entry, so that an error is always about the first one.
             if bytes > limit || (entry.is_err() && limit < usize::MAX && !rows.is_empty()) {
                 return Ok((rows, false));

@@ -46,7 +46,7 @@ pub use barrier::Barrier;
 pub use compaction::LogTail;
 pub use flush_times::{FlushNumbers, FlushTimes};
 pub use group::{GroupError, GroupHandle, GroupNumbers, GroupTimes};
-pub use log_store::{LogConverter, LogOptions, LogReader, LogStore};
+pub use log_store::{LogOptions, LogReader, LogStore};
 pub use membership::RaftGroup;
 pub(crate) use network::ask_member;
 pub use proposer::{ProposeError, Proposer, Urgency};

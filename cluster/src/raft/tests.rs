@@ -263,11 +263,10 @@ async fn start(number: u64, start: u64, ca: &Ca, dir: &Path, rows: Rows) -> Node
     rows.2.set(gate(SpaceLevel::Low)).unwrap();
     let mut machine = StoreMachine::open(Arc::new(rows.clone()), &dirs[1]).await.unwrap();
     // All but the newest entries are read from disk.
-    let options = LogOptions { tail_bytes: 4_096, ..LogOptions::default() };
+    let options = LogOptions { tail_bytes: 4_096, uses_segments: true, ..LogOptions::default() };
     let log = LogStore::open_repairing(dirs[1].clone(), options, gate(SpaceLevel::Routes), &mut machine)
         .await
         .unwrap();
-    log.converter().convert().await.unwrap();
     let staged = machine.staged_slot();
     let (store_group, store_service) = GroupHandle::start(GroupParts {
         links: links.clone(),

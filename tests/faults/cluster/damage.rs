@@ -82,7 +82,6 @@ async fn serve_again(cluster: &mut TestCluster, what: &str) -> Result<()> {
 async fn a_node_that_lost_its_data_or_a_part_of_it_serves_again_and_nothing_is_lost() {
     let mut cluster = TestCluster::start(3, SHORT_TIMES).await.unwrap();
     let data = cluster.node(DAMAGED).setup().data();
-    cluster.node(DAMAGED).until_log_in_segments().await.unwrap();
     let files = databases(&data).unwrap();
     assert!(files.len() >= 4, "the store, two logs and a format number: {files:?}");
     let mut damages: Vec<(String, Option<PathBuf>, u64)> = vec![("all of it is gone".to_owned(), None, 0)];

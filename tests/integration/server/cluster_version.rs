@@ -52,7 +52,6 @@ async fn a_node_with_data_of_another_release_refuses_and_the_others_go_on() {
     let account = Account::fresh("owner");
     register_at(&cluster.endpoint(0), &account).await.unwrap();
     let data = cluster.node(REFUSES).setup().data();
-    cluster.node(REFUSES).until_log_in_segments().await.unwrap();
     let mut written = 0;
     for (place, key, other) in FORMATS {
         eprintln!("{place} of another format");

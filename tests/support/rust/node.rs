@@ -440,14 +440,6 @@ impl TestNode {
         Ok(self.log())
     }
 
-    /// Waits until the node has converted the Raft log of `store` for the first time.
-    ///
-    /// # Errors
-    /// It has not done so in time.
-    pub async fn until_log_in_segments(&self) -> Result<()> {
-        self.until_logged(&["the raft log is converted to segments"]).await
-    }
-
     /// The last lines of the log.
     pub fn log_end(&self) -> String {
         let text = self.log();

@@ -1,18 +1,16 @@
-//! The files of a log: a database until the log is converted, and segments after that.
+//! The files of a log: a database, or segments.
 
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::RwLock;
 use sled::Db;
 
 use super::acknowledged::Acknowledged;
-use super::conversion::Conversion;
 use super::database::LogDatabase;
 use super::segments::{self, SegmentReader, Segments};
-use super::{LogOptions, SegmentSize, entries};
+use super::{LogOptions, SegmentSize, conversion, entries};
 use crate::{durable, wire};
 
 /// A single value of a log. The order is that in a record of a segment.
@@ -61,7 +59,6 @@ enum Files {
 pub(super) struct Disk {
     dir: PathBuf,
     files: Files,
-    conversion: Option<Conversion>,
     /// It has the lock of the log, so it is dropped last.
     acknowledged: Acknowledged,
 }
@@ -80,7 +77,7 @@ impl Disk {
             }
             None => Files::Segments(Segments::open(dir, |flushes| acknowledged.resume(dir, flushes))?),
         };
-        Ok(Disk { dir: dir.to_owned(), files, conversion: None, acknowledged })
+        Ok(Disk { dir: dir.to_owned(), files, acknowledged })
     }
 
     pub(super) fn reader(&self) -> DiskReader {
@@ -142,9 +139,6 @@ impl Disk {
 
     /// Removes the entry `from` and all later ones.
     pub(super) fn truncate(&mut self, from: u64) -> io::Result<()> {
-        if let Some(conversion) = &mut self.conversion {
-            conversion.copy.truncate(from);
-        }
         match &mut self.files {
             Files::Database(database) => while database.remove_latest(from)? {},
             Files::Segments(segments) => segments.truncate(from),
@@ -186,45 +180,25 @@ impl Disk {
         }
     }
 
-    /// Copies a part of the database to segments, if all the rest fits into `spare_bytes`. Returns whether nothing is left
-    /// to copy. After an error the copy is deleted, and the log can still be written.
-    pub(super) fn copy_part(&mut self, purged: Option<u64>, spare_bytes: u64) -> io::Result<bool> {
-        let copied = self.try_copy_part(purged, spare_bytes);
-        if copied.is_err() {
-            durable::remove_folder(&self.dir.join(segments::DIRECTORY))?;
-        }
-        copied
-    }
-
-    fn try_copy_part(&mut self, purged: Option<u64>, spare_bytes: u64) -> io::Result<bool> {
-        let Files::Database(database) = &self.files else { return Ok(true) };
-        let mut conversion = match self.conversion.take() {
-            Some(conversion) => conversion,
-            None => Conversion {
-                copy: Segments::create(&self.dir)?,
-                remaining_bytes: database.db.size_on_disk()?,
-            },
-        };
-        let needed = conversion.remaining_bytes;
-        if spare_bytes <= needed {
-            let text = format!(
-                "a copy needs up to {needed} bytes, and the disk has {spare_bytes} above its reserve"
-            );
-            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
-        }
-        let is_complete = conversion.step(database, purged, self.acknowledged.count())?;
-        self.conversion = Some(conversion);
-        Ok(is_complete)
-    }
-
-    /// Makes the copy the log, also for `reader`. Nothing may be written between the last [`Disk::copy_part`] and this.
-    pub(super) fn switch_to_copy(&mut self, reader: &RwLock<DiskReader>) -> io::Result<()> {
-        if let Some(Conversion { copy, .. }) = self.conversion.take()
-            && let Files::Database(database) = std::mem::replace(&mut self.files, Files::Segments(copy))
+    /// Moves a log in a database to segments. If the copy fails, as when it does not fit into `spare_bytes`, the log stays in its
+    /// database. No [reader](Disk::reader) may exist yet.
+    pub(super) fn convert(&mut self, purged: Option<u64>, spare_bytes: u64) -> io::Result<()> {
+        let Files::Database(database) = &self.files else { return Ok(()) };
+        let copy = match conversion::copy(database, &self.dir, purged, self.acknowledged.count(), spare_bytes)
         {
-            database.mark_converted()?;
-            *reader.write() = self.reader();
+            Ok(copy) => copy,
+            Err(error) => {
+                tracing::warn!(%error, "cannot convert the raft log to segments; the next start will retry it");
+                return durable::remove_folder(&self.dir.join(segments::DIRECTORY));
+            }
+        };
+
+        database.mark_converted()?;
+        let has_entries = !copy.entries.is_empty();
+        if let Files::Database(database) = std::mem::replace(&mut self.files, Files::Segments(copy)) {
             database.discard(&self.dir)?;
+        }
+        if has_entries {
             tracing::info!("the raft log is converted to segments");
         }
         Ok(())

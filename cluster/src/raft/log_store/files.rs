@@ -46,8 +46,7 @@ impl<C: RaftTypeConfig> LogStore<C> {
 impl<C: RaftTypeConfig> LogFiles<C> {
     /// The segments, oldest first; none while the log is in a database. Needs no disk access.
     pub(crate) fn segments(&self) -> Vec<SegmentSize> {
-        // Only the switch from the database to segments takes the write lock.
-        self.shared.upgrade().and_then(|shared| Some(shared.disk.try_read()?.sizes())).unwrap_or_default()
+        self.shared.upgrade().map(|shared| shared.disk.sizes()).unwrap_or_default()
     }
 
     /// The last committed entry that could not be read for a follower, until it is purged.

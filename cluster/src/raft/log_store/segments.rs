@@ -4,7 +4,7 @@
 //! the entries. So a truncation changes no earlier bytes, and old files are deleted without copying anything.
 //!
 //! A full segment gets an index file, so that a start reads only the last segment. Index files are a cache: they are not
-//! synced, earlier releases ignore them, and a missing or damaged one is rebuilt.
+//! synced, and a missing or damaged one is rebuilt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

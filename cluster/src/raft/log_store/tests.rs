@@ -14,6 +14,7 @@ use proptest::test_runner::RngSeed;
 use super::database::LogDatabase;
 use super::deferral::MAX_DEFERRED_ENTRIES;
 use super::record::{Record, checksum};
+use super::segments::Segments;
 use super::*;
 use crate::disk::SpaceLevel;
 use crate::disk::tests::TestDisk;
@@ -21,7 +22,7 @@ use crate::node_id::NodeId;
 use crate::raft::types::{RouteGroup, StoreBatch, StoreGroup};
 
 fn database<C: RaftTypeConfig>(log: &LogStore<C>) -> sled::Db {
-    let DiskReader::Database(db) = &*log.shared.disk.read() else { panic!("it is converted") };
+    let DiskReader::Database(db) = &log.shared.disk else { panic!("it is converted") };
     db.clone()
 }
 
@@ -135,7 +136,7 @@ async fn a_learner_that_may_have_been_promoted_flushes_everything() {
     assert_eq!(append_singly(&mut log, 0..5).await, 0);
     let payload = EntryPayload::Membership(openraft::Membership::default());
     log.blocking_append([EntryOf::<RouteGroup> { log_id: route_id(5), payload }]).await.unwrap();
-    assert_eq!(log.shared.disk.read().read(0..9).count(), 6);
+    assert_eq!(log.shared.disk.read(0..9).count(), 6);
     log.deferral().set_learner_at(Some(4));
     assert_eq!(append_singly(&mut log, 6..8).await, 2, "the report is outdated");
     log.deferral().set_learner_at(Some(5));
@@ -159,8 +160,7 @@ async fn retries_for_a_follower_that_is_down_read_little() {
 #[tokio::test]
 async fn a_shortage_of_descriptors_purges_no_entries() {
     let dir = tempfile::tempdir().unwrap();
-    let mut log = LogStore::<RouteGroup>::open(dir.path(), LogOptions::default()).unwrap();
-    log.converter().convert().await.unwrap();
+    let mut log = LogStore::<RouteGroup>::open(dir.path(), with_segments()).unwrap();
     append_singly(&mut log, 0..3).await;
     log.save_committed(Some(route_id(2))).await.unwrap();
     let files = log.files();
@@ -174,9 +174,13 @@ fn open(dir: &Path) -> Disk {
     Disk::open(dir, LogOptions::default()).unwrap()
 }
 
+fn with_segments() -> LogOptions {
+    LogOptions { uses_segments: true, ..LogOptions::default() }
+}
+
 fn convert(disk: &mut Disk, purged: Option<u64>) {
-    while !disk.copy_part(purged, u64::MAX).unwrap() {}
-    disk.switch_to_copy(&RwLock::new(disk.reader())).unwrap();
+    disk.convert(purged, u64::MAX).unwrap();
+    assert!(matches!(disk.reader(), DiskReader::Segments(_)));
 }
 
 /// The content that a log must have.
@@ -316,14 +320,12 @@ fn an_entry_that_is_damaged_later_is_not_read() {
 }
 
 #[test]
-fn a_conversion_follows_the_changes_between_its_steps() {
-    for purged in [1, 10] {
+fn a_conversion_keeps_the_entries_that_are_not_purged_and_frees_the_database() {
+    for purged in [1, 10, 99] {
         let dir = tempfile::tempdir().unwrap();
         let (mut disk, mut model) = (open(dir.path()), Model::default());
         model.append_flushed(&mut disk, 9, 300_000);
-        assert!(!disk.copy_part(None, u64::MAX).unwrap());
-        model.truncate(&mut disk, 4);
-        model.append_flushed(&mut disk, 9, 100);
+        model.append_flushed(&mut disk, 4, 100);
         model.purge(&mut disk, purged);
         disk.flush().unwrap();
         convert(&mut disk, model.purged);
@@ -335,10 +337,15 @@ fn a_conversion_follows_the_changes_between_its_steps() {
 
 #[test]
 fn a_conversion_survives_a_crash_after_each_step() {
-    let steps: [fn(&Path); 4] = [
+    let steps: [fn(&Path); 7] = [
+        |dir| drop(Segments::create(dir).unwrap()),
+        |dir| fs::write(dir.join("segments/000000000000.segment"), "torn").unwrap(),
+        |dir| {
+            let database = LogDatabase::open(dir, LogOptions::default()).unwrap().unwrap();
+            conversion::copy(&database, dir, None, database.flushes().unwrap(), u64::MAX).unwrap();
+        },
         |dir| LogDatabase::open(dir, LogOptions::default()).unwrap().unwrap().mark_converted().unwrap(),
         |dir| fs::rename(dir.join("log"), dir.join("log.converted")).unwrap(),
-        // An older release also leaves an empty database when it refuses the log.
         |dir| drop(sled::Config::new().path(dir.join("log")).flush_every_ms(None).open().unwrap()),
         |dir| fs::remove_file(dir.join("log.converted/db")).unwrap(),
     ];
@@ -346,33 +353,39 @@ fn a_conversion_survives_a_crash_after_each_step() {
         let dir = tempfile::tempdir().unwrap();
         let (mut disk, mut model) = (open(dir.path()), Model::default());
         model.append_flushed(&mut disk, 3, 10);
-        assert!(disk.copy_part(None, u64::MAX).unwrap());
         drop(disk);
         steps[..done].iter().for_each(|step| step(dir.path()));
-        for _ in 0..2 {
+        for is_converted in [done > 3, true] {
             let mut disk = open(dir.path());
             assert_eq!(Model::of(&disk), model, "after {done} steps");
-            assert_eq!(dir.path().join("segments").exists(), done > 0);
+            assert_eq!(dir.path().join("segments").exists(), is_converted);
             assert!(!dir.path().join("log.converted").exists());
+            convert(&mut disk, None);
             model.append_flushed(&mut disk, 1, 10);
         }
     }
 }
 
 #[tokio::test]
-async fn without_space_for_a_copy_the_log_goes_on_and_is_converted_later() {
-    let (dir, space) = (tempfile::tempdir().unwrap(), TestDisk::new(SpaceLevel::Low));
-    let gate = Gate::new(Some(space.clone()), SpaceLevel::Routes);
-    let mut log = LogStore::<StoreGroup>::open_behind(dir.path(), LogOptions::default(), gate).unwrap();
-    assert_eq!(log.converter().convert().await.unwrap_err().kind(), io::ErrorKind::StorageFull);
-    assert!(!dir.path().join("segments").exists());
-    let vote = VoteOf::<StoreGroup>::new(3, NodeId::new(7));
-    let committed = Some(LogIdOf::<StoreGroup>::new(vote.leader_id, 0));
+async fn without_space_for_a_copy_the_log_stays_in_its_database_until_a_later_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let space = TestDisk::new(SpaceLevel::Low);
+    let start = |options| {
+        let gate = Gate::new(Some(space.clone()), SpaceLevel::Routes);
+        LogStore::<RouteGroup>::open_behind(dir.path(), options, gate).unwrap()
+    };
+    append_singly(&mut start(LogOptions::default()), 0..1).await;
+
+    let mut log = start(with_segments());
+    assert!(!log.has_segments() && !dir.path().join("segments").exists());
+    let vote = VoteOf::<RouteGroup>::new(3, NodeId::new(7));
+    let committed = Some(route_id(0));
     log.save_committed(committed).await.unwrap();
     log.save_vote(&vote).await.unwrap();
-    space.set(SpaceLevel::Enough);
-    log.converter().convert().await.unwrap();
     drop(log);
+
+    space.set(SpaceLevel::Enough);
+    drop(start(with_segments()));
     let disk = open(dir.path());
     assert!(matches!(disk.reader(), DiskReader::Segments(_)));
     assert_eq!(

@@ -54,16 +54,6 @@ pub(super) enum Job<C: RaftTypeConfig> {
     Rotate {
         done: Done,
     },
-    /// Later jobs do not wait for this one.
-    Convert {
-        done: Done,
-    },
-}
-
-impl<C: RaftTypeConfig> Job<C> {
-    fn is_write(&self) -> bool {
-        !matches!(self, Job::Convert { .. })
-    }
 }
 
 /// The encoded ID of the last committed entry, if there is one.
@@ -81,8 +71,6 @@ pub(super) struct Writer<C: RaftTypeConfig> {
     pub(super) purged: Option<u64>,
     /// Whether purged entries may still be on disk.
     pub(super) is_purging: bool,
-    /// The callers that wait for the conversion to segments.
-    pub(super) converting: Vec<Done>,
     pub(super) deferred: DeferredAppends,
     pub(super) flushes: Arc<AtomicU64>,
     pub(super) flush_times: Arc<FlushTimes>,
@@ -97,7 +85,7 @@ impl<C: RaftTypeConfig> Writer<C> {
     pub(super) fn run(mut self, mut queue: mpsc::Receiver<Job<C>>) {
         let mut group = Vec::with_capacity(MAX_JOBS_PER_FLUSH);
         loop {
-            if (!self.is_purging && self.converting.is_empty()) || self.failure.is_some() {
+            if !self.is_purging || self.failure.is_some() {
                 if queue.blocking_recv_many(&mut group, MAX_JOBS_PER_FLUSH) == 0 {
                     return;
                 }
@@ -122,9 +110,8 @@ impl<C: RaftTypeConfig> Writer<C> {
     /// Writes the jobs, reports their results, and leaves `group` empty.
     pub(super) fn perform(&mut self, group: &mut Vec<Job<C>>) {
         self.defer_appends(group);
-        let result = self.attempt(|writer| writer.write(group));
+        let result = self.try_write(group);
         self.report(group, &result);
-        self.convert_part();
     }
 
     /// Acknowledges and removes the leading jobs of `group` that need no flush. Readers find their entries in memory.
@@ -148,7 +135,7 @@ impl<C: RaftTypeConfig> Writer<C> {
     /// and with it the core of the group, which would not learn of a new leader. Therefore the group stops accepting
     /// entries first, and the entries that it has accepted are written as long as there is space for votes.
     fn wait_for_space(&self, queue: &mpsc::Receiver<Job<C>>, group: &[Job<C>]) -> bool {
-        if !group.iter().any(Job::is_write) || self.failure.is_some() || self.has_space_for(group) {
+        if group.is_empty() || self.failure.is_some() || self.has_space_for(group) {
             return true;
         }
         tracing::warn!("the disk is full: raft log writes on this node are paused until space is freed");
@@ -170,12 +157,12 @@ impl<C: RaftTypeConfig> Writer<C> {
                 && self.gate.for_more(SpaceLevel::Nothing).spare() >= PURGE_SPACE_BYTES)
     }
 
-    /// Runs `write`, unless an earlier one has failed.
-    fn attempt<T>(&mut self, write: impl FnOnce(&mut Self) -> io::Result<T>) -> io::Result<T> {
+    /// Writes the jobs, unless an earlier write has failed.
+    fn try_write(&mut self, group: &[Job<C>]) -> io::Result<()> {
         if let Some(failure) = &self.failure {
             return Err(io::Error::other(failure.clone()));
         }
-        let written = catch_unwind(AssertUnwindSafe(|| write(self)));
+        let written = catch_unwind(AssertUnwindSafe(|| self.write(group)));
         let result = written.unwrap_or_else(|_| Err(invalid("the database panicked")));
         if let Err(error) = &result {
             tracing::error!(
@@ -189,7 +176,8 @@ impl<C: RaftTypeConfig> Writer<C> {
 
     /// Writes the jobs, and flushes once.
     fn write(&mut self, group: &[Job<C>]) -> io::Result<()> {
-        let (disk, has_writes) = (&mut self.disk, group.iter().any(Job::is_write));
+        let disk = &mut self.disk;
+        let has_writes = !group.is_empty();
         if has_writes {
             let DeferredAppends { rows, committed } = std::mem::take(&mut self.deferred);
             // The entries come first, so that a crash leaves no commit index beyond the log.
@@ -213,7 +201,7 @@ impl<C: RaftTypeConfig> Writer<C> {
                     disk.purge(*through, marker)?;
                     (self.purged, self.is_purging) = (self.purged.max(Some(*through)), true);
                 }
-                Job::Rotate { .. } | Job::Convert { .. } => {}
+                Job::Rotate { .. } => {}
             }
         }
         if has_writes {
@@ -229,24 +217,6 @@ impl<C: RaftTypeConfig> Writer<C> {
             self.is_purging = disk.remove_earliest(through)?;
         }
         Ok(())
-    }
-
-    /// Takes the next step of a conversion. The steps are short, because all replicas convert at the same time.
-    fn convert_part(&mut self) {
-        if self.converting.is_empty() {
-            return;
-        }
-        let spare_bytes = self.gate.for_more(SpaceLevel::Enough).spare();
-        // A copy that fails is no failure of the log.
-        let copied = self.attempt(|writer| Ok(writer.disk.copy_part(writer.purged, spare_bytes)));
-        let result = match copied.flatten() {
-            Ok(false) => return,
-            Ok(true) => self.attempt(|writer| writer.disk.switch_to_copy(&writer.shared.disk)),
-            Err(error) => Err(error),
-        };
-        for done in self.converting.drain(..) {
-            let _gone = done.send(copy(&result));
-        }
     }
 
     fn report(&mut self, group: &mut Vec<Job<C>>, result: &io::Result<()>) {
@@ -265,7 +235,6 @@ impl<C: RaftTypeConfig> Writer<C> {
                     let _gone = done.send(copy(result));
                 }
                 Job::Committed(_) => {}
-                Job::Convert { done } => self.converting.push(done),
             }
         }
     }

@@ -85,7 +85,7 @@ pub(super) fn condition(report: &Report, node: &str) -> Condition {
         Incident::LogFormat => (
             "log_format",
             "cannot convert its Raft log to the current format, so writes are slower".to_owned(),
-            "Check the free disk space. The conversion is retried every ten minutes.",
+            "Free some disk space, and restart the node.",
         ),
         Incident::NodeCertificate => (
             "node_certificate",

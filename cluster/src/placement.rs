@@ -1,7 +1,7 @@
 //! PURE: which node does which part of the shared work: rooms, shared jobs, push retries, federation senders and handovers.
 //!
 //! A [`Placement`] depends only on the log of `routes` and on the type of the store, which the cluster ID fixes. Nodes that have
-//! applied the same entries therefore agree. Any change of a result needs a new [`Feature`].
+//! applied the same entries therefore agree. Any change of a result needs a new [`Feature`](crate::feature::Feature).
 //!
 //! With the embedded store, replicas give way to spares. The shares with three replicas:
 //!
@@ -15,7 +15,6 @@
 
 use std::ops::Range;
 
-use crate::feature::Feature;
 use crate::node_id::NodeId;
 use crate::routes::{NodeState, RouteTable};
 
@@ -48,7 +47,6 @@ pub struct Placement {
 struct Host {
     node: NodeId,
     weight: u64,
-    is_stopping: bool,
 }
 
 impl Placement {
@@ -59,16 +57,9 @@ impl Placement {
         let up = table.nodes().iter().filter(|(_, state)| matches!(state, NodeState::Up(_)));
         let nodes: Vec<NodeId> = up.map(|(node, _)| *node).collect();
 
-        let host =
-            |node: &NodeId| Host { node: *node, weight: FULL_WEIGHT, is_stopping: stopping.contains(node) };
-        let mut hosts: Vec<Host> = nodes.iter().map(host).collect();
-
-        // An older release divides the work evenly among all nodes that are up.
-        if !metadata.supports(Feature::Placement) {
-            return Placement { nodes, hosts };
-        }
-
-        prefer(&mut hosts, |host| !host.is_stopping);
+        let mut hosts: Vec<Host> =
+            nodes.iter().map(|node| Host { node: *node, weight: FULL_WEIGHT }).collect();
+        prefer(&mut hosts, |host| !stopping.contains(&host.node));
         prefer(&mut hosts, |host| !metadata.retiring.contains(&host.node));
 
         if store == StoreType::Embedded {
@@ -113,14 +104,6 @@ impl Placement {
 
         let competing = self.hosts.iter().filter(|host| is_open || host.weight > lowest_weight);
         competing.map(|host| host.node).max_by_key(|node| mix(key ^ mix(node.get())))
-    }
-
-    /// This placement without the nodes that are stopping, unless all are. It differs only before [`Feature::Placement`], when
-    /// such nodes keep their rooms, but no federation senders or sessions.
-    pub fn without_stopping_nodes(&self) -> Self {
-        let mut placement = self.clone();
-        prefer(&mut placement.hosts, |host| !host.is_stopping);
-        placement
     }
 
     /// The part of `0..count` that belongs to `node`, for work that is stored in numbered buckets. Each bucket has one node.

@@ -122,8 +122,7 @@ pub(crate) struct Backlogs {
 pub(crate) struct Report {
     /// The members that respond and have caught up.
     pub(crate) fit: BTreeSet<NodeId>,
-    /// `None` if the leader runs an earlier release.
-    pub(crate) backlogs: Option<Backlogs>,
+    pub(crate) backlogs: Backlogs,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -178,8 +177,6 @@ pub(crate) struct Redundancy {
     now: Duration,
     /// Since when the attempts have been failing.
     silent_since: Option<Duration>,
-    /// Whether the last report had [`Backlogs`]. Without them, a slow transfer cannot be told from a stuck one.
-    has_backlogs: bool,
     lagging: BTreeMap<NodeId, Lagging>,
 }
 
@@ -195,13 +192,11 @@ impl Redundancy {
     /// Records a report, or that no leader has responded. `now` is the time of a monotonic clock.
     pub(crate) fn record(&mut self, state: &ClusterState, report: Option<Report>, now: Duration) {
         self.now = now;
-        let Some(Report { fit, backlogs }) = report else {
+        let Some(Report { fit, mut backlogs }) = report else {
             self.silent_since.get_or_insert(now);
             return;
         };
         self.silent_since = None;
-        self.has_backlogs = backlogs.is_some();
-        let mut backlogs = backlogs.unwrap_or_default();
         let mut before = std::mem::take(&mut self.lagging);
         for &node in holders(state).difference(&fit).filter(|node| state.is_up(**node)) {
             let mut lagging = before.remove(&node).unwrap_or(Lagging { since: now, ..Lagging::default() });
@@ -248,7 +243,7 @@ impl Redundancy {
             None if observed.is_low_on_space && stalled_for >= LAG_GRACE => {
                 CopyState::Stuck(Obstacle::DiskFull)
             }
-            None if self.has_backlogs && stalled_for >= STALL_TIMEOUT => CopyState::Stuck(Obstacle::TooSlow),
+            None if stalled_for >= STALL_TIMEOUT => CopyState::Stuck(Obstacle::TooSlow),
             None if has_seat => CopyState::Behind,
             None => CopyState::Filling,
         };

@@ -198,24 +198,22 @@ async fn nodes_come_vote_move_and_are_replaced() {
 
     // A new learner with the same name replaces it.
     cluster.start(14).await;
-    let replace = |old: u64, node: u64, name: u64| Change::Replace {
-        old: ids([old]),
-        node: id(node),
-        member: member(name),
-    };
-    cluster.change(&replace(4, 14, 4)).await;
-    let (_, view) = cluster.until(|view| !view.is_joint() && view.members.contains_key(&id(14))).await;
+    cluster.change(&Change::Put(id(14), member(4))).await;
+    cluster.change(&Change::Remove(id(4))).await;
+    let (_, view) = cluster.until(|view| !view.members.contains_key(&id(4))).await;
     assert_eq!(view.members.keys().copied().collect::<BTreeSet<_>>(), ids([1, 2, 3, 14]));
     assert_eq!(view.voters, ids(1..=3));
 
-    // A voter has lost its disk. In one change, its vote goes to the new ID.
+    // A voter has lost its disk, and its vote goes to the new ID.
     let victim = (1..=3).find(|number| id(*number) != view.leader.unwrap()).unwrap();
     cluster.kill(id(victim)).await;
     cluster.start(victim + 10).await;
-    cluster.change(&replace(victim, victim + 10, victim)).await;
-    let (_, view) = cluster.until(|view| !view.is_joint() && view.voters.contains(&id(victim + 10))).await;
-    assert!(!view.members.contains_key(&id(victim)));
-    assert_eq!(view.voters.len(), 3);
+    let voters = ids((1..=3).map(|number| if number == victim { victim + 10 } else { number }));
+    cluster.change(&Change::Put(id(victim + 10), member(victim))).await;
+    cluster.change(&Change::Voters(voters.clone())).await;
+    cluster.change(&Change::Remove(id(victim))).await;
+    let (_, view) = cluster.until(|view| !view.members.contains_key(&id(victim))).await;
+    assert_eq!(view.voters, voters);
 
     // The number of voters is reduced, and the others stay as learners.
     let one = BTreeSet::from([view.leader.unwrap()]);

@@ -1,6 +1,5 @@
 //! The last command of a node that stops.
 
-use crate::feature::Feature;
 use crate::link::Links;
 use crate::link::frame::Lane;
 use crate::node_id::NodeId;
@@ -8,8 +7,8 @@ use crate::raft::AppliedRoutes;
 use crate::routes::command::{NodeDown, NodeLeft};
 use crate::routes::{NodeState, RouteCommand};
 
-/// `NodeLeft` if the other nodes have executed everything that this one had for them, and all of them know the command.
-/// Otherwise `NodeDown`, so that they treat the stop as a crash.
+/// `NodeLeft` if the other nodes have executed everything that this one had for them. Otherwise `NodeDown`, so that they
+/// treat the stop as a crash.
 pub(super) fn last_command(links: &Links, table: &AppliedRoutes) -> RouteCommand {
     let (node, incarnation) = (links.node(), links.incarnation());
     let lacks_tasks = |peer: NodeId| {
@@ -21,8 +20,7 @@ pub(super) fn last_command(links: &Links, table: &AppliedRoutes) -> RouteCommand
         tracing::info!(
             "some notifications were not delivered: the other nodes will check the store for messages"
         );
-    } else if links.supports(Feature::NodeLeft) {
-        return NodeLeft { node, incarnation }.into();
+        return NodeDown { node, incarnation }.into();
     }
-    NodeDown { node, incarnation }.into()
+    NodeLeft { node, incarnation }.into()
 }

@@ -21,9 +21,11 @@ impl Controller {
         let mut asked = self.asked.lock().await;
         let reply = async {
             let state = self.current_state().await?;
+            if !state.metadata.has_begun() {
+                return Ok(MemberReply::Wait("the leader to take over membership management".to_owned()));
+            }
             match request {
                 MemberRequest::Remove(node) => self.remove(&state, node).await,
-                _ if !state.metadata.has_begun() => Ok(self.too_old(&state)),
                 MemberRequest::Replicas(replicas) => self.set_replicas(&state, replicas).await,
                 MemberRequest::Leave(incarnation) => {
                     asked.insert(from, boot_time());
@@ -32,14 +34,6 @@ impl Controller {
             }
         };
         reply.await.unwrap_or_else(|error| MemberReply::NoLeader(error.to_string()))
-    }
-
-    fn too_old(&self, state: &ClusterState) -> MemberReply {
-        let older = self.older(state);
-        if older.is_empty() {
-            return MemberReply::Wait("the leader to take over membership management".to_owned());
-        }
-        MemberReply::TooOld(state.names(&older))
     }
 
     async fn remove(&self, state: &ClusterState, node: NodeId) -> Result<MemberReply, ControllerError> {
@@ -53,15 +47,12 @@ impl Controller {
                 return Ok(MemberReply::Refused(why));
             }
             if !state.is_up(node) && node != self.own() {
-                // Older releases know this entry too. So a dead node of such a release does not hold the upgrade back.
                 self.mark_removed(node).await?;
             } else if node != self.own() && !(self.answers(node) && self.parts.links.is_connected(node)) {
                 // It has probably just failed, and can hand nothing over.
                 return Ok(MemberReply::Wait(format!("{name} to respond, or to be declared down")));
-            } else if state.metadata.has_begun() {
-                self.write(Amend::Retire(node).into()).await?;
             } else {
-                return Ok(self.too_old(state));
+                self.write(Amend::Retire(node).into()).await?;
             }
             tracing::info!(
                 member = name,
@@ -69,10 +60,7 @@ impl Controller {
                 "member removed from the cluster"
             );
         }
-        let older = self.older(&self.state());
-        if !older.is_empty() {
-            return Ok(MemberReply::Wait(format!("the upgrade or the removal of {}", state.names(&older))));
-        }
+
         Ok(MemberReply::Wait(match self.seats_wait(&self.state()).await {
             Some(what) => what,
             None if state.is_up(node) => {

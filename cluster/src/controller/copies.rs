@@ -28,7 +28,7 @@ impl Controller {
         let holders = holders(&state);
         self.has_caught_up.fetch_or(!holders.contains(&self.own()), Ordering::Relaxed);
         if holders.is_empty() {
-            // The cluster is new, or its leader may be too old to report.
+            // The cluster is new.
             return;
         }
         let mut report = None;
@@ -37,7 +37,11 @@ impl Controller {
             // After a quick restart, the leader still counts the responses of this node's previous process.
             let is_current = fit.contains(&self.own()) && !self.parts.store.is_paused();
             self.has_caught_up.fetch_or(is_current, Ordering::Relaxed);
-            let backlogs = if holders.is_subset(&fit) { Ok(None) } else { self.backlogs_of(leader).await };
+            let backlogs = if holders.is_subset(&fit) {
+                Ok(Backlogs::default())
+            } else {
+                self.backlogs_of(leader).await
+            };
             report = backlogs.ok().map(|backlogs| Report { fit, backlogs });
         }
         self.redundancy.lock().record(&state, report, boot_time());

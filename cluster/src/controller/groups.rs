@@ -93,10 +93,7 @@ impl Controller {
             if !self.parts.routes.barrier.pass(STEP_TIMEOUT).await {
                 return Some("a leader of the routes group".to_owned());
             }
-            let state = self.state();
-            // The version decides how a new learner gets its snapshot, so it must not wait for the next check.
-            self.parts.links.set_agreed(state.metadata.version);
-            next = step(&state);
+            next = step(&self.state());
         }
         if let Step::Change(Change::Voters(voters)) = &next
             && !view.is_joint()

@@ -1,10 +1,9 @@
 //! The leader of `routes` keeps the cluster metadata: the protocol version, the end of permissions, and the steps of removals.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{CHECK_INTERVAL, Controller, ControllerError};
-use crate::feature::Feature;
 use crate::lease::boot_time;
 use crate::link::hello::VERSION_MAX;
 use crate::members::absence::Absences;
@@ -51,8 +50,8 @@ impl Controller {
     ) -> Result<(), ControllerError> {
         let (state, now) = (self.current_state().await?, boot_time());
         let (metadata, routes) = (&state.metadata, self.route_members.view());
-        let version = self.versions(&state).map(|(_, version)| version).min().unwrap_or(VERSION_MAX);
-        if Feature::Metadata.is_in(version) && version > metadata.version {
+        let version = self.common_version(&state);
+        if version > metadata.version {
             let replicas = seats::first_replicas(routes.voters.len());
             return self.write(Amend::Version { version, replicas }.into()).await;
         }
@@ -89,18 +88,10 @@ impl Controller {
         Ok(())
     }
 
-    /// The members that do not know the cluster metadata, or whose version is unknown.
-    pub(super) fn older(&self, state: &ClusterState) -> BTreeSet<NodeId> {
-        self.versions(state)
-            .filter(|(_, version)| !Feature::Metadata.is_in(*version))
-            .map(|(node, _)| node)
-            .collect()
-    }
-
-    /// The protocol versions of the other members that can still come up.
-    fn versions(&self, state: &ClusterState) -> impl Iterator<Item = (NodeId, u16)> {
+    /// The newest protocol version that is known to all members that can still come up.
+    fn common_version(&self, state: &ClusterState) -> u16 {
         let others = state.members.keys().filter(|node| **node != self.own() && !state.is_removed(**node));
-        others.map(|node| (*node, self.parts.links.spoken_by(*node)))
+        others.map(|node| self.parts.links.spoken_by(*node)).min().unwrap_or(VERSION_MAX)
     }
 
     /// Whether the process of a member answers this leader.

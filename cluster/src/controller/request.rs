@@ -45,7 +45,7 @@ pub enum MemberReply {
     Wait(String),
     /// No leader has answered, for this reason.
     NoLeader(String),
-    /// The cluster has nodes of an older release, which this text names. Nothing was done.
+    /// Nothing was done. Only a leader of 0.9.0 sends this, until it has reached the members that the text names.
     TooOld(String),
     /// It will not be done, for this reason.
     Refused(String),
@@ -60,7 +60,7 @@ enum Question {
     Store,
     /// Answer: as [`ReplicaData::lacks`](super::ReplicaData::lacks).
     Lacks,
-    /// Answer: [`Backlogs`]. Needs [`Feature::StreamedSnapshots`].
+    /// Answer: [`Backlogs`].
     Backlogs,
     /// Answer: the running hash at this index, if the node knows it. Needs [`Feature::RunningHash`].
     Hash(u64),
@@ -79,17 +79,14 @@ pub(super) struct StoreReport {
 impl Controller {
     /// Sends a request to the leader of `routes`, which may be this node.
     pub(crate) async fn request(&self, request: MemberRequest) -> MemberReply {
-        let links = &self.parts.links;
         let Some(leader) = self.parts.routes.leader() else {
             return MemberReply::NoLeader("the cluster has no leader".to_owned());
         };
-        let name = links.name(leader);
+        let name = self.parts.links.name(leader);
 
         let reply = if leader == self.own() {
             let reply = tokio::time::timeout(REQUEST_TIMEOUT, self.decide(leader, request)).await;
             reply.map_err(|_| ControllerError::NotDecided)
-        } else if links.is_connected(leader) && !links.peer_supports(leader, Feature::Metadata) {
-            Ok(MemberReply::TooOld(name.clone()))
         } else {
             self.ask(leader, Question::Member(request), REQUEST_TIMEOUT).await
         };
@@ -116,15 +113,12 @@ impl Controller {
         None
     }
 
-    /// What the members of `store` lack; `None` if its `leader` runs an earlier release.
-    pub(super) async fn backlogs_of(&self, leader: NodeId) -> Result<Option<Backlogs>, ControllerError> {
+    /// What the members of `store` lack, according to its `leader`.
+    pub(super) async fn backlogs_of(&self, leader: NodeId) -> Result<Backlogs, ControllerError> {
         if leader == self.own() {
-            Ok(Some(self.own_backlogs()))
-        } else if self.parts.links.peer_supports(leader, Feature::StreamedSnapshots) {
-            self.ask(leader, Question::Backlogs, QUESTION_TIMEOUT).await.map(Some)
-        } else {
-            Ok(None)
+            return Ok(self.own_backlogs());
         }
+        self.ask(leader, Question::Backlogs, QUESTION_TIMEOUT).await
     }
 
     /// The data that `node` lacks to be a replica.

@@ -257,11 +257,6 @@ impl Links {
         self.agreed.fetch_max(version.min(VERSION_MAX), Ordering::SeqCst);
     }
 
-    /// The protocol version that all members know, by the cluster metadata.
-    pub fn agreed(&self) -> u16 {
-        self.agreed.load(Ordering::SeqCst)
-    }
-
     /// Whether a lane to the peer has a connection.
     pub fn is_connected(&self, node: NodeId) -> bool {
         Lane::KEPT.into_iter().any(|lane| self.is_connected_on(node, lane))
@@ -389,15 +384,6 @@ impl Links {
     /// Whether a peer is known to support a feature.
     pub fn peer_supports(&self, node: NodeId, feature: Feature) -> bool {
         feature.is_in(self.spoken_by(node))
-    }
-
-    /// The last known release of a peer, if it is too old to be asked with [`ReadRelease`](crate::task::ReadRelease).
-    pub fn older_release(&self, node: NodeId) -> Option<&'static str> {
-        // Each of these has a protocol version of its own.
-        const RELEASES: [(u16, &str); 5] =
-            [(3, "0.2.0"), (4, "0.3.0"), (5, "0.4.0"), (6, "0.5.0"), (7, "0.6.0")];
-        let known = (*self.versions().get(&node)?).max(self.agreed.load(Ordering::SeqCst));
-        RELEASES.iter().find(|(first, _)| *first == known).map(|(_, release)| *release)
     }
 
     fn version_of(&self, node: NodeId, lines: &PeerLines) -> u16 {

@@ -12,7 +12,6 @@ use tokio::io::AsyncRead;
 use tokio::time::{Instant, timeout_at};
 
 use crate::delays::{self, Seam};
-use crate::feature::Feature;
 use crate::link::error::ConnectError;
 use crate::link::frame::{Frame, Lane};
 use crate::link::hello::Hello;
@@ -57,7 +56,6 @@ impl Contacts {
 pub(crate) struct Liveness {
     lane: Lane,
     times: LinkTimes,
-    is_shared: bool,
     contact: Arc<Mutex<Contact>>,
     own: Mutex<Activity>,
 }
@@ -73,11 +71,11 @@ struct Activity {
 
 impl Liveness {
     /// Registers a connection on which the peer's hello has just arrived.
-    pub(crate) fn new(context: &Context, theirs: &Hello, lane: Lane, version: u16) -> Self {
-        Liveness::register(&context.contacts, context.times, (theirs.node, theirs.incarnation), lane, version)
+    pub(crate) fn new(context: &Context, theirs: &Hello, lane: Lane) -> Self {
+        Liveness::register(&context.contacts, context.times, (theirs.node, theirs.incarnation), lane)
     }
 
-    fn register(contacts: &Contacts, times: LinkTimes, process: Process, lane: Lane, version: u16) -> Self {
+    fn register(contacts: &Contacts, times: LinkTimes, process: Process, lane: Lane) -> Self {
         let now = Instant::now();
         let contact = contacts.find_or_add(process, now);
         {
@@ -92,13 +90,7 @@ impl Liveness {
             expecting_since: None,
             has_partial_frame: false,
         };
-        Liveness {
-            lane,
-            times,
-            is_shared: Feature::SharedHeartbeat.is_in(version),
-            contact,
-            own: Mutex::new(own),
-        }
+        Liveness { lane, times, contact, own: Mutex::new(own) }
     }
 
     /// As [`FrameSource::next`], with this connection's timeout.
@@ -106,9 +98,6 @@ impl Liveness {
     where
         R: AsyncRead + Unpin,
     {
-        if !self.is_shared {
-            return source.next(self.times.silence).await;
-        }
         loop {
             if let Some(frame) = source.take_buffered()? {
                 return Ok(frame);
@@ -165,8 +154,7 @@ impl Liveness {
             Lane::Routes => now >= contact.routes_sent + self.times.heartbeat / 2,
             _ => contact.routes_connections == 0,
         };
-        let beats_for_itself =
-            !self.is_shared || is_busy || own.has_partial_frame || now >= own.sent + KEEPALIVE_INTERVAL;
+        let beats_for_itself = is_busy || own.has_partial_frame || now >= own.sent + KEEPALIVE_INTERVAL;
         let writes = has_frames || (is_check_due && (beats_for_all || beats_for_itself));
         if writes {
             own.sent = now;
@@ -192,14 +180,8 @@ mod tests {
 
     use super::*;
 
-    fn connect(contacts: &Contacts, incarnation: u64, lane: Lane, version: u16) -> Liveness {
-        Liveness::register(
-            contacts,
-            LinkTimes::default(),
-            (NodeId::new(1), Incarnation(incarnation)),
-            lane,
-            version,
-        )
+    fn connect(contacts: &Contacts, incarnation: u64, lane: Lane) -> Liveness {
+        Liveness::register(contacts, LinkTimes::default(), (NodeId::new(1), Incarnation(incarnation)), lane)
     }
 
     async fn count_heartbeats(connections: &[Liveness], intervals: usize, is_busy: bool) -> usize {
@@ -214,15 +196,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn idle_connections_share_one_heartbeat() {
         let contacts = Contacts::default();
-        let all = |version| {
-            [Lane::Routes, Lane::Routes, Lane::Store, Lane::Tasks]
-                .map(|lane| connect(&contacts, 1, lane, version))
-        };
-        assert_eq!(count_heartbeats(&all(6), 10, false).await, 10);
-        assert_eq!(count_heartbeats(&all(6), 130, false).await, 133, "the others send one keepalive each");
-        assert_eq!(count_heartbeats(&all(6), 10, true).await, 40, "all have unanswered frames");
-        assert_eq!(count_heartbeats(&all(5), 10, false).await, 40, "an older peer expects them everywhere");
-        let alone = [connect(&contacts, 1, Lane::Tasks, 6)];
+        let all =
+            || [Lane::Routes, Lane::Routes, Lane::Store, Lane::Tasks].map(|lane| connect(&contacts, 1, lane));
+        assert_eq!(count_heartbeats(&all(), 10, false).await, 10);
+        assert_eq!(count_heartbeats(&all(), 130, false).await, 133, "the others send one keepalive each");
+        assert_eq!(count_heartbeats(&all(), 10, true).await, 40, "all have unanswered frames");
+        let alone = [connect(&contacts, 1, Lane::Tasks)];
         assert_eq!(count_heartbeats(&alone, 10, false).await, 10, "the lane `routes` is down");
     }
 
@@ -230,7 +209,7 @@ mod tests {
     async fn the_sender_of_a_slow_frame_gets_heartbeats() {
         let contacts = Contacts::default();
         let (_routes, snapshot) =
-            (connect(&contacts, 1, Lane::Routes, 6), connect(&contacts, 1, Lane::Snapshot, 6));
+            (connect(&contacts, 1, Lane::Routes), connect(&contacts, 1, Lane::Snapshot));
         let (mut peer, socket) = duplex(64);
         peer.write_all(&[0; 3]).await.unwrap();
         assert!(snapshot.read_frame(&mut FrameSource::new(socket)).now_or_never().is_none());
@@ -244,7 +223,7 @@ mod tests {
         {
             let (contacts, began) = (Contacts::default(), Instant::now());
             let (routes, tasks) =
-                (connect(&contacts, incarnation, Lane::Routes, 6), connect(&contacts, 1, Lane::Tasks, 6));
+                (connect(&contacts, incarnation, Lane::Routes), connect(&contacts, 1, Lane::Tasks));
             if is_expecting {
                 tasks.expect_response();
             }

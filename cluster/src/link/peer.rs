@@ -343,7 +343,7 @@ impl Line {
             source,
             version,
             reached: Reached { incarnation: theirs.incarnation, address },
-            liveness: Liveness::new(context, &theirs, self.lane, version),
+            liveness: Liveness::new(context, &theirs, self.lane),
         })
     }
 

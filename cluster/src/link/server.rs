@@ -240,7 +240,7 @@ impl Server {
         let (connection, mut connections) = sender.connect();
         send_first(&mut writer, lane, FrameKind::Hello, &ours, times.silence).await?;
         source.allow(lane);
-        let liveness = Liveness::new(&self.context, &theirs, lane, version);
+        let liveness = Liveness::new(&self.context, &theirs, lane);
         let link = Accepted { server: self, sender: &sender, lane, version, connection, liveness };
         tokio::select! {
             ended = link.read(&mut source) => ended,

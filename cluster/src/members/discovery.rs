@@ -12,7 +12,6 @@ use super::group::{Change, Group, GroupError, GroupName, GroupView};
 use super::identity::ClusterIdentity;
 use super::message::{Answer, Iam, Join, Question};
 use crate::executor::TaskRefusal;
-use crate::feature::Feature;
 use crate::link::hello::Hello;
 use crate::node_id::{Incarnation, NodeId};
 use crate::raft::Member;
@@ -110,84 +109,81 @@ impl Discovery {
         if let Some(answer) = self.answer_at_once(from, join.group) {
             return answer;
         }
-        let Some(group) = self.groups.iter().find(|group| group.name() == join.group) else {
-            return Answer::Later(format!("{} has no group of {}", self.name, join.group.label()));
-        };
-        let mut view = group.view();
+        match self.groups.first() {
+            Some(routes) => self.admit(&**routes, from, &join.address).await.err().unwrap_or(Answer::Joined),
+            None => Answer::Later(format!("{} has no group of routes", self.name)),
+        }
+    }
+
+    /// Makes a node a member of `routes`, with this address. The error is the answer to that node.
+    async fn admit(&self, routes: &dyn Group, from: &Hello, address: &str) -> Result<(), Answer> {
+        let mut view = routes.view();
         if !view.leads {
-            return match view.leader_address() {
+            return Err(match view.leader_address() {
                 Some(address) => Answer::Elsewhere(address),
-                None => Answer::Later(format!("the group of {} has no leader", join.group.label())),
-            };
+                None => Answer::Later("the group of routes has no leader".to_owned()),
+            });
         }
-        let member = Member { name: from.name.clone(), address: join.address.clone() };
-        let has_metadata = Feature::Metadata.is_in(self.removed.version());
-        if has_metadata {
-            // The controller takes them out of the groups.
-            view.members.retain(|node, _| !self.removed.is_removed(*node));
+
+        // The controller takes them out of the groups.
+        view.members.retain(|node, _| !self.removed.is_removed(*node));
+        let is_known =
+            view.members.iter().any(|(node, member)| *node == from.node || member.name == from.name);
+        if let Some(most) = self.most
+            && !is_known
+            && view.members.len() >= most
+        {
+            return Err(Answer::Later(format!(
+                "the cluster has {} members and cluster.max_members is {most}: remove one, or raise the limit",
+                view.members.len()
+            )));
         }
-        if !view.members.iter().any(|(node, member)| *node == from.node || member.name == from.name) {
-            match (join.group, self.most) {
-                // The controller gives copies of the store. Until then, the node uses those of others.
-                (GroupName::Store, _) => return Answer::Joined,
-                (GroupName::Routes, Some(most)) if view.members.len() >= most => {
-                    return Answer::Later(format!(
-                        "the cluster has {} members and cluster.max_members is {most}: remove one, or raise the limit",
-                        view.members.len()
-                    ));
-                }
-                (GroupName::Routes, _) => {}
-            }
-        }
-        let change = match place_for(&view, from.node, &member, self.silence) {
-            Placement::There => return Answer::Joined,
-            Placement::Change(change) => change,
+
+        let member = Member { name: from.name.clone(), address: address.to_owned() };
+        let replaced = match place_for(&view, from.node, &member, self.silence) {
+            Placement::There => return Ok(()),
+            Placement::Put { replaced } => replaced,
             Placement::NameInUse(node) => {
-                return Answer::Later(format!("{node}, another node named {}, is alive", from.name));
+                return Err(Answer::Later(format!("{node}, another node named {}, is alive", from.name)));
             }
             Placement::IdInUse(name) => {
-                return Answer::Never(format!(
+                return Err(Answer::Never(format!(
                     "node id {} belongs to {name}: the data directory was copied, give {} an empty one",
                     from.node, from.name
-                ));
+                )));
             }
-            Placement::HalfDone => return Answer::Later("a membership change is in progress".to_owned()),
+            Placement::HalfDone => {
+                return Err(Answer::Later("a membership change is in progress".to_owned()));
+            }
         };
-        let shown = change.in_words(&view);
-        tracing::info!(member = from.name, group = join.group.label(), change = shown, "a node is joining");
-        let changed = match change {
-            // The new node comes first: with one member less, the controller could reduce the seats. It gets its seat like any other.
-            Change::Replace { old, node, member } if has_metadata => {
-                async {
-                    commit(&**group, Change::Put(node, member)).await?;
-                    self.mark_removed(&old).await
-                }
-                .await
-            }
-            // The removal comes first, because nothing refers to the old node any more once the new one is a member.
-            Change::Replace { ref old, .. } => {
-                async {
-                    self.mark_removed(old).await?;
-                    commit(&**group, change.clone()).await
-                }
-                .await
-            }
-            change => commit(&**group, change).await,
+
+        let change = Change::Put(from.node, member);
+        let shown = if replaced.is_empty() {
+            change.in_words(&view)
+        } else {
+            let old: Vec<String> = replaced.iter().map(|node| format!("{} ({node})", from.name)).collect();
+            format!("{} takes the place of {}", from.name, old.join(", "))
         };
-        changed.err().unwrap_or(Answer::Joined)
+        tracing::info!(
+            member = from.name,
+            group = routes.name().label(),
+            change = shown,
+            "a node is joining"
+        );
+
+        // The new node comes first: with one member less, the controller could reduce the seats. It gets its seat like any other.
+        commit(routes, change).await?;
+        for node in replaced {
+            self.removed.remove(node).await.map_err(Answer::Later)?;
+        }
+        Ok(())
     }
 
     /// The answer to a request to join, if it needs no leader.
     fn answer_at_once(&self, from: &Hello, group: GroupName) -> Option<Answer> {
         let version = self.removed.version();
         if self.removed.is_removed(from.node) {
-            return Some(if !Feature::Metadata.is_in(from.max) {
-                let advice = "give the node an empty data directory";
-                Answer::Never(format!(
-                    "node id {} was removed from the cluster permanently: {advice}",
-                    from.node
-                ))
-            } else if self.removed.is_member(from.node) {
+            return Some(if self.removed.is_member(from.node) {
                 Answer::Later("this node is being removed, and joins as a new member after that".to_owned())
             } else {
                 Answer::Removed
@@ -200,14 +196,8 @@ impl Discovery {
                 from.max
             )));
         }
-        (group == GroupName::Store && Feature::Metadata.is_in(version)).then_some(Answer::Joined)
-    }
-
-    async fn mark_removed(&self, nodes: &BTreeSet<NodeId>) -> Result<(), Answer> {
-        for node in nodes {
-            self.removed.remove(*node).await.map_err(Answer::Later)?;
-        }
-        Ok(())
+        // The controller gives copies of the store. Until then, the node uses those of others.
+        (group == GroupName::Store).then_some(Answer::Joined)
     }
 }
 
@@ -225,7 +215,10 @@ async fn commit(group: &dyn Group, change: Change) -> Result<(), Answer> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Placement {
     There,
-    Change(Change),
+    /// It is added or gets a new address, and the silent members with its name are removed.
+    Put {
+        replaced: BTreeSet<NodeId>,
+    },
     NameInUse(NodeId),
     /// The ID belongs to the node with this name. The certificate proves a name, but nothing proves an ID.
     IdInUse(String),
@@ -251,12 +244,7 @@ fn place_for(view: &GroupView, node: NodeId, member: &Member, silence: Duration)
     if view.is_joint() {
         return Placement::HalfDone;
     }
-    let member = member.clone();
-    Placement::Change(if old.is_empty() {
-        Change::Put(node, member)
-    } else {
-        Change::Replace { old, node, member }
-    })
+    Placement::Put { replaced: old }
 }
 
 #[cfg(test)]
@@ -280,29 +268,23 @@ mod tests {
         let (one, two) = (NodeId::new(1), NodeId::new(2));
         let mut view = view(&[(1, "a-1"), (3, "a-3")]);
         let at = |address| member("a-1", address);
+        let put = Placement::Put { replaced: BTreeSet::new() };
         assert_eq!(place_for(&view, one, &at("old:1"), SILENCE), Placement::There);
-        assert_eq!(
-            place_for(&view, one, &at("new:1"), SILENCE),
-            Placement::Change(Change::Put(one, at("new:1")))
-        );
+        assert_eq!(place_for(&view, one, &at("new:1"), SILENCE), put);
         assert_eq!(
             place_for(&view, one, &member("a-3", "new:1"), SILENCE),
             Placement::IdInUse("a-1".to_owned())
         );
         let other = member("a-2", "new:1");
-        assert_eq!(
-            place_for(&view, two, &other, SILENCE),
-            Placement::Change(Change::Put(two, other.clone()))
-        );
-        let old = BTreeSet::from([one]);
-        let replace = Change::Replace { old, node: two, member: at("new:1") };
-        assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), Placement::Change(replace.clone()));
+        assert_eq!(place_for(&view, two, &other, SILENCE), put);
+        let replace = Placement::Put { replaced: BTreeSet::from([one]) };
+        assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), replace);
 
         let heard = |heard| Progress { heard: Some(heard), lag: None };
         view.progress.insert(one, heard(Duration::from_secs(1)));
         assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), Placement::NameInUse(one));
         view.progress.insert(one, heard(SILENCE));
-        assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), Placement::Change(replace));
+        assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), replace);
         view.former.insert(one);
         assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), Placement::HalfDone);
         assert_eq!(place_for(&view, one, &at("old:1"), SILENCE), Placement::There);

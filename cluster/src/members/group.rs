@@ -85,15 +85,6 @@ pub enum Change {
     Voters(BTreeSet<NodeId>),
     /// Removes a learner.
     Remove(NodeId),
-    /// Replaces these members by a new one, which gets their vote if they had one. They are removed for good.
-    Replace {
-        /// The members that are removed.
-        old: BTreeSet<NodeId>,
-        /// The new member.
-        node: NodeId,
-        /// Its name and its address.
-        member: Member,
-    },
 }
 
 impl Change {
@@ -108,10 +99,6 @@ impl Change {
                 format!("{} vote", voters.iter().map(name).collect::<Vec<_>>().join(", "))
             }
             Change::Remove(node) => format!("{} is not a member", name(node)),
-            Change::Replace { old, member, .. } => {
-                let old: Vec<String> = old.iter().map(|node| format!("{} ({node})", name(node))).collect();
-                format!("{} takes the place of {}", member.name, old.join(", "))
-            }
         }
     }
 }

@@ -60,9 +60,9 @@ pub enum Answer {
     Later(String),
     /// This will never be possible, for this reason. An operator has to act.
     Never(String),
-    /// The ID of the node was removed, and no group counts on it any more. So it may discard its data. Since protocol version 4.
+    /// The ID of the node was removed, and no group counts on it any more. So it may discard its data.
     Removed,
-    /// A recovery has separated the cluster of the answering node from the one in the question. Since protocol version 5.
+    /// A recovery has separated the cluster of the answering node from the one in the question.
     Separated {
         /// The cluster of the answering node.
         cluster: ClusterId,

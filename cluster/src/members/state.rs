@@ -104,7 +104,9 @@ impl ClusterState {
     /// removed, `r` is retiring, `w` wants to stop, `p` may stop.
     pub(crate) fn of(replicas: u8, letters: &str) -> Self {
         let mut state = ClusterState::default();
-        state.metadata.amend(crate::routes::Amend::Version { version: 4, replicas });
+        state
+            .metadata
+            .amend(crate::routes::Amend::Version { version: crate::link::hello::VERSION_MAX, replicas });
         for (letter, number) in letters.chars().zip(0..) {
             let (node, incarnation) = (NodeId::new(number), Incarnation(1));
             state.members.insert(node, Member { name: format!("a-{number}"), address: String::new() });

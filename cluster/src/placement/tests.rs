@@ -8,7 +8,6 @@ use crate::routes::{Amend, BindIndex};
 
 const KEYS: u64 = 3_000;
 const INCARNATION: Incarnation = Incarnation(1);
-const VERSION: u16 = Feature::Placement.since();
 
 /// A cluster whose first nodes are the replicas.
 struct Model {
@@ -17,9 +16,8 @@ struct Model {
 }
 
 impl Model {
-    fn new(seed: u64, version: u16, replicas: u64, spares: u64) -> Self {
+    fn new(seed: u64, replicas: u64, spares: u64) -> Self {
         let mut model = Model { seed, table: RouteTable::default() };
-        model.apply(Amend::Version { version, replicas: 3 });
         model.apply(Amend::Seats { at: 1, seats: (0..replicas).map(|number| model.node(number)).collect() });
         for number in 0..replicas + spares {
             model.start(number);
@@ -58,24 +56,24 @@ fn hosts(placement: &Placement) -> Vec<NodeId> {
     (0..KEYS).map(|key| placement.host_of(mix(key)).unwrap()).collect()
 }
 
-/// The hosts according to release 0.8.0.
-fn released_hosts(nodes: &[NodeId]) -> Vec<NodeId> {
+/// The hosts if all nodes compete for all keys.
+fn equal_hosts(nodes: &[NodeId]) -> Vec<NodeId> {
     let host = |key: u64| nodes.iter().copied().max_by_key(|node| mix(key ^ mix(node.get()))).unwrap();
     (0..KEYS).map(mix).map(host).collect()
 }
 
 #[test]
 fn replicas_give_way_to_three_spares() {
-    assert_eq!(Model::new(1, VERSION, 3, 0).shares(3), [6.0; 3]);
-    assert_eq!(Model::new(1, VERSION, 3, 1).shares(4), [4.0, 4.0, 4.0, 6.0]);
-    assert_eq!(Model::new(1, VERSION, 3, 2).shares(5), [2.0, 2.0, 2.0, 6.0, 6.0]);
-    assert_eq!(Model::new(1, VERSION, 3, 3).shares(6), [0.0, 0.0, 0.0, 6.0, 6.0, 6.0]);
-    assert_eq!(Model::new(1, VERSION, 3, 6).shares(4), [0.0, 0.0, 0.0, 3.0]);
+    assert_eq!(Model::new(1, 3, 0).shares(3), [6.0; 3]);
+    assert_eq!(Model::new(1, 3, 1).shares(4), [4.0, 4.0, 4.0, 6.0]);
+    assert_eq!(Model::new(1, 3, 2).shares(5), [2.0, 2.0, 2.0, 6.0, 6.0]);
+    assert_eq!(Model::new(1, 3, 3).shares(6), [0.0, 0.0, 0.0, 6.0, 6.0, 6.0]);
+    assert_eq!(Model::new(1, 3, 6).shares(4), [0.0, 0.0, 0.0, 3.0]);
 }
 
 #[test]
 fn replicas_take_the_work_back_from_spares_that_drain_retire_or_fail() {
-    let mut model = Model::new(1, VERSION, 3, 3);
+    let mut model = Model::new(1, 3, 3);
     model.drain(3);
     assert_eq!(model.shares(6), [2.0, 2.0, 2.0, 0.0, 6.0, 6.0]);
     model.apply(Amend::Retire(model.node(4)));
@@ -86,7 +84,7 @@ fn replicas_take_the_work_back_from_spares_that_drain_retire_or_fail() {
 
 #[test]
 fn the_work_has_a_host_while_any_node_is_up() {
-    let mut model = Model::new(1, VERSION, 1, 1);
+    let mut model = Model::new(1, 1, 1);
     model.drain(0);
     model.apply(Amend::Retire(model.node(1)));
     assert_eq!(model.shares(2), [0.0, 18.0]);
@@ -101,7 +99,7 @@ fn the_work_has_a_host_while_any_node_is_up() {
 /// Nodes of different releases must agree, so these results never change.
 #[test]
 fn golden_hosts() {
-    let model = Model::new(1, VERSION, 3, 2);
+    let model = Model::new(1, 3, 2);
     let number_of = |host: NodeId| (0..5).find(|number| model.node(*number) == host).unwrap();
     let numbers: Vec<u64> = hosts(&model.placement()).into_iter().take(24).map(number_of).collect();
     assert_eq!(numbers, [3, 3, 1, 0, 3, 0, 3, 3, 3, 3, 2, 2, 3, 4, 2, 4, 3, 3, 4, 3, 4, 1, 1, 3]);
@@ -119,7 +117,7 @@ mod properties {
 
         #[test]
         fn keys_buckets_and_handovers_follow_the_shares(seed: u64, replicas in 1..=5_u64, spares in 0..7_u64) {
-            let placement = Model::new(seed, VERSION, replicas, spares).placement();
+            let placement = Model::new(seed, replicas, spares).placement();
             let rotation = placement.rotation();
             let mut counts = BTreeMap::<NodeId, f64>::new();
             for host in hosts(&placement) {
@@ -148,7 +146,7 @@ mod properties {
         fn an_added_spare_moves_keys_only_to_itself_or_from_replicas_to_spares(
             seed: u64, replicas in 1..=5_u64, spares in 0..7_u64,
         ) {
-            let mut model = Model::new(seed, VERSION, replicas, spares);
+            let mut model = Model::new(seed, replicas, spares);
             let before = hosts(&model.placement());
             model.start(replicas + spares);
 
@@ -160,43 +158,9 @@ mod properties {
         }
 
         #[test]
-        fn the_upgrade_moves_keys_only_from_replicas_to_spares(seed: u64, replicas in 1..=5_u64, spares in 0..7_u64) {
-            let mut model = Model::new(seed, VERSION - 1, replicas, spares);
-            let before = hosts(&model.placement());
-            model.apply(Amend::Version { version: VERSION, replicas: 3 });
-
-            let seats = &model.table.metadata().seats;
-            for (from, to) in before.into_iter().zip(hosts(&model.placement())) {
-                prop_assert!(to == from || (seats.contains(&from) && !seats.contains(&to)));
-            }
-        }
-
-        #[test]
-        fn before_the_upgrade_is_committed_all_results_are_those_of_the_last_release(
-            seed: u64, spares in 0..7_u64, drained in 0..3_u64,
-        ) {
-            let mut model = Model::new(seed, VERSION - 1, 3, spares);
-            model.drain(drained);
-            model.apply(Amend::Retire(model.node(2 + spares)));
-            let placement = model.placement();
-
-            let mut nodes: Vec<NodeId> = (0..3 + spares).map(|number| model.node(number)).collect();
-            nodes.sort_unstable();
-            prop_assert_eq!(hosts(&placement), released_hosts(&nodes));
-
-            let bound = |rank: usize| (rank * 256 / nodes.len()) as u16;
-            for (rank, node) in nodes.iter().enumerate() {
-                prop_assert_eq!(placement.buckets_of(*node, 256), bound(rank)..bound(rank + 1));
-            }
-
-            nodes.retain(|node| *node != model.node(drained));
-            prop_assert_eq!(hosts(&placement.without_stopping_nodes()), released_hosts(&nodes));
-        }
-
-        #[test]
         fn with_postgresql_all_nodes_are_equal(seed: u64, spares in 0..7_u64) {
-            let placement = Placement::of(&Model::new(seed, VERSION, 3, spares).table, StoreType::External);
-            prop_assert_eq!(hosts(&placement), released_hosts(placement.nodes()));
+            let placement = Placement::of(&Model::new(seed, 3, spares).table, StoreType::External);
+            prop_assert_eq!(hosts(&placement), equal_hosts(placement.nodes()));
         }
     }
 }

@@ -22,7 +22,6 @@ use super::log_store::{LogFiles, SegmentSize};
 use super::types::Group;
 use crate::blocking;
 use crate::disk::{Gate, SpaceLevel};
-use crate::feature::Feature;
 use crate::incidents::Incident;
 use crate::lease::boot_time;
 use crate::link::Links;
@@ -42,8 +41,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 /// The tail takes at most one of this many parts of the space that would be free above the reserve without it.
 const TAIL_SHARE: u64 = 4;
-/// Maximum size of the tail while a node can still roll back to a release that reads its whole log at startup, in bytes.
-const ROLLBACK_TAIL_BYTES: u64 = 256 << 20;
 /// Caps `snapshot_entries` and `kept_entries` in bytes, for the large entries of a restore.
 const STEP_BYTES: u64 = 16 << 20;
 /// With fewer bytes above the reserve, the log is not kept even for a member that is catching up.
@@ -139,8 +136,6 @@ struct Facts {
     unreadable: Option<u64>,
     /// The time since the group started.
     uptime: Duration,
-    /// Whether some member may run a release without a tail.
-    may_roll_back: bool,
     /// Whether the disk is too full for the store to write its rows.
     is_paused: bool,
 }
@@ -311,11 +306,7 @@ impl Compaction {
             return short;
         }
         let share = facts.spare_bytes.saturating_add(facts.bytes_through(u64::MAX)) / TAIL_SHARE;
-        let mut budget = self.limits.tail_bytes.min(share);
-        // A node that has just started does not know the cluster's version yet.
-        if facts.may_roll_back && facts.uptime >= self.limits.slack() {
-            budget = budget.min(ROLLBACK_TAIL_BYTES);
-        }
+        let budget = self.limits.tail_bytes.min(share);
         // Without the first entries, an empty member gets a snapshot, which is cheaper than replaying a long log.
         facts.last_beyond(budget).min(short.max(facts.last_beyond(STEP_BYTES))).max(1)
     }
@@ -499,7 +490,7 @@ impl<C: Group, M: RaftStateMachine<C>> Compactor<C, M> {
                 ages = saved;
                 ages.resume(wall_time());
             } else {
-                // Entries of unknown age, such as those of an earlier release, stay long enough for a rolling upgrade.
+                // Entries of unknown age stay long enough for a rolling restart.
                 ages.current = self.compaction.lock().limits.period() * (PERIODS - 1);
             }
         }
@@ -517,7 +508,6 @@ impl<C: Group, M: RaftStateMachine<C>> Compactor<C, M> {
     /// Updates the facts about the tail, and starts a new segment when one is due. Returns `None` if the log is closed.
     async fn follow_tail(&self, facts: &mut Facts, elapsed: Duration) -> Option<()> {
         facts.uptime += elapsed;
-        facts.may_roll_back = !Feature::LongLog.is_in(self.links.agreed());
         facts.is_paused = !self.space.for_more(SpaceLevel::Low).is_open();
         facts.unreadable = self.log.unreadable();
         facts.segments = self.log.segments();
@@ -705,7 +695,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tail_is_capped_by_bytes_by_free_space_and_for_a_rollback() {
+    fn the_tail_is_capped_by_bytes_and_by_free_space() {
         let kept_mib = |facts: Facts| {
             let through = Compaction::default().decide(&facts).purges_through.unwrap();
             (facts.bytes_through(u64::MAX) - facts.bytes_through(through)) / MIB
@@ -714,8 +704,6 @@ mod tests {
         assert_eq!(kept_mib(long(300)), 2_048);
         assert_eq!(kept_mib(Facts { spare_bytes: 800 * MIB, ..long(100) }), 400);
         assert_eq!(kept_mib(Facts { spare_bytes: 0, ..long(3) }), 8);
-        assert_eq!(kept_mib(Facts { may_roll_back: true, ..long(100) }), 256);
-        assert_eq!(kept_mib(Facts { may_roll_back: true, uptime: TICK, ..long(100) }), 800);
     }
 
     #[test]

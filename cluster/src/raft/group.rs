@@ -39,7 +39,6 @@ use crate::blocking;
 use crate::boxed;
 use crate::disk::{Gate, SpaceLevel};
 use crate::executor::LaneService;
-use crate::feature::Feature;
 use crate::link::Links;
 use crate::link::frame::Lane;
 use crate::node_id::{Incarnation, NodeId};
@@ -528,7 +527,7 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
         let changed_at = membership.log_id().as_ref().map_or(0, |id| id.index);
         followers.lock().set_voters(voters(membership.membership()), changed_at);
         // A learner of `store` is only about to gain a seat, or has just lost one.
-        if C::LANE == Lane::Routes && Feature::DeferredFlush.is_in(links.agreed()) {
+        if C::LANE == Lane::Routes {
             let applied = applied_as_learner::<C>(&raft.metrics().borrow_watched());
             deferral.set_learner_at(applied);
         }

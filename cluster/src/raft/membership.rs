@@ -102,44 +102,23 @@ where
     }
 
     async fn change(&self, change: Change) -> Result<(), GroupError> {
-        let view = self.view();
-        let (change, retain) = match change {
+        let change = match change {
             Change::Put(node, member) => {
                 let nodes = BTreeMap::from([(node, member)]);
                 // The address of a member may change, but a new member must not overwrite an existing ID.
-                let known = view.members.contains_key(&node);
-                (if known { ChangeMembers::SetNodes(nodes) } else { ChangeMembers::AddNodes(nodes) }, true)
+                let is_known = self.view().members.contains_key(&node);
+                if is_known { ChangeMembers::SetNodes(nodes) } else { ChangeMembers::AddNodes(nodes) }
             }
-            Change::Voters(voters) => (ChangeMembers::ReplaceAllVoters(voters), true),
-            Change::Remove(node) => (ChangeMembers::RemoveNodes(BTreeSet::from([node])), true),
-            Change::Replace { old, node, member } => replace(&view.voters, old, node, member),
+            Change::Voters(voters) => ChangeMembers::ReplaceAllVoters(voters),
+            Change::Remove(node) => ChangeMembers::RemoveNodes(BTreeSet::from([node])),
         };
-        match self.raft.change_membership(change, retain).await {
+        // Former voters stay as learners.
+        match self.raft.change_membership(change, true).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(error)) => Err(refused::<C>(error)),
             Err(error) => Err(GroupError::Failed(error.to_string())),
         }
     }
-}
-
-/// Adds the new node before it votes, and removes the old ones once they do not vote any more, in one joint change.
-fn replace(
-    voters: &BTreeSet<NodeId>,
-    old: BTreeSet<NodeId>,
-    node: NodeId,
-    member: Member,
-) -> (ChangeMembers<NodeId, Member>, bool) {
-    let comes = ChangeMembers::AddNodes(BTreeMap::from([(node, member)]));
-    let (voted, learned): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
-        old.into_iter().partition(|node| voters.contains(node));
-    let learners_go = ChangeMembers::RemoveNodes(learned);
-    if voted.is_empty() {
-        return (ChangeMembers::Batch(vec![comes, learners_go]), true);
-    }
-    let mut next: BTreeSet<NodeId> = voters.difference(&voted).copied().collect();
-    next.insert(node);
-    // Former voters do not stay as learners. The second half of the change removes them.
-    (ChangeMembers::Batch(vec![comes, learners_go, ChangeMembers::ReplaceAllVoters(next)]), false)
 }
 
 fn refused<C>(error: ClientWriteError<C>) -> GroupError

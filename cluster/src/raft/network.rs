@@ -38,7 +38,6 @@ use super::types::{Group, Member};
 use crate::blocking;
 use crate::boxed;
 use crate::disk::Gate;
-use crate::feature::Feature;
 use crate::lease::boot_time;
 use crate::link::frame::Lane;
 use crate::link::{LinkError, Links, Peer};
@@ -237,10 +236,8 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for PeerClient<S> {
         self.elections.record_election(term);
         let ballot = Ballot::of(&rpc);
         let request = match rpc.leadership_transfer_from {
-            Some(leader) if self.links.peer_supports(self.target, Feature::TransferVotes) => {
-                Request::TransferVote(ballot, leader)
-            }
-            _ => Request::Vote(ballot),
+            Some(leader) => Request::TransferVote(ballot, leader),
+            None => Request::Vote(ballot),
         };
         let Reply::Vote(reply) = self.call(request, ttl).await.map_err(failed)? else {
             return Err(failed(odd()));
@@ -382,9 +379,7 @@ impl<S> PeerClient<S> {
         S: Spool<C>,
     {
         let Snapshots { spool, compaction, purged, .. } = &self.snapshots;
-        // Staging raises the member's store format, which must wait until the upgrade can no longer be rolled back.
-        let is_supported = self.links.supports(Feature::StreamedSnapshots);
-        let Some(replica) = spool.streamed_replica().filter(|_| is_supported) else { return Ok(None) };
+        let Some(replica) = spool.streamed_replica() else { return Ok(None) };
         let encoded = wire::encode(vote)?.into();
         let fill = Fill {
             links: &self.links,
@@ -481,9 +476,6 @@ impl<S> PeerClient<S> {
     ) -> Result<Bytes, SendError> {
         let (transfer, request) = (last.transfer, SnapshotRequest::Piece(last));
         let stall = self.snapshots.compaction.lock().limits.stall;
-        if !self.links.peer_supports(self.target, Feature::SnapshotInstallation) {
-            return Ok(self.tell(request, stall).await?);
-        }
         let is_unanswered = AtomicBool::new(true);
         let reply = async {
             let reply = self.tell(request, INSTALLATION_DEADLINE).await;

@@ -5,7 +5,6 @@ use openraft::RaftTypeConfig;
 use openraft::alias::{LogIdOf, VoteOf};
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse};
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
-use openraft::vote::{RaftLeaderId as _, RaftTerm as _, RaftVote as _};
 use serde::{Deserialize, Serialize};
 
 use super::stream::message::StreamRequest;
@@ -31,7 +30,7 @@ pub(crate) enum Request<C: RaftTypeConfig> {
     /// The leader has found that the node lacks the entry with this index, which the node had acknowledged. The reply
     /// is always a refusal.
     Lost(u64),
-    /// As `Vote`, with the vote of the leader that has asked for the election. Needs `Feature::TransferVotes`.
+    /// As `Vote`, with the vote of the leader that has asked for the election.
     TransferVote(Ballot<C>, VoteOf<C>),
 }
 
@@ -41,8 +40,8 @@ pub(crate) enum Request<C: RaftTypeConfig> {
 pub(crate) struct Ballot<C: RaftTypeConfig> {
     vote: VoteOf<C>,
     last_log_id: Option<LogIdOf<C>>,
-    /// Whether a leader has asked for the election.
-    pub(crate) is_transfer: bool,
+    /// Whether a leader has asked for the election. No node reads this, because [`Request::TransferVote`] names that leader.
+    is_transfer: bool,
 }
 
 impl<C: RaftTypeConfig> Ballot<C> {
@@ -54,13 +53,6 @@ impl<C: RaftTypeConfig> Ballot<C> {
     /// The request of an election that `leader` has asked for, or of an ordinary one.
     pub(crate) fn into_request(self, leader: Option<VoteOf<C>>) -> VoteRequest<C> {
         VoteRequest { vote: self.vote, last_log_id: self.last_log_id, leadership_transfer_from: leader }
-    }
-
-    /// Guesses the leader behind a transfer from an older release, which does not name it. Its successor campaigns in the next
-    /// term, so a voter that `follows` the leader of any other term keeps its promise not to vote.
-    pub(crate) fn presumed_leader(&self, follows: VoteOf<C>) -> Option<VoteOf<C>> {
-        let is_next_term = follows.leader_id().term().next() == self.vote.leader_id().term();
-        (self.is_transfer && is_next_term).then_some(follows)
     }
 }
 
@@ -128,14 +120,14 @@ pub(crate) enum SnapshotRequest {
     Ask(SnapshotAsk),
     /// A piece of a snapshot.
     Piece(SnapshotPiece),
-    /// Asks for the [`Installation`] of a snapshot. Needs `Feature::SnapshotInstallation`.
+    /// Asks for the [`Installation`] of a snapshot.
     Installation {
         /// The group's [`crate::raft::types::Group::NAME`].
         group: String,
         /// The [`SnapshotPiece::transfer`].
         transfer: u64,
     },
-    /// A message of a streamed snapshot of the store. Needs `Feature::StreamedSnapshots`.
+    /// A message of a streamed snapshot of the store.
     Stream(StreamRequest),
 }
 
@@ -205,13 +197,5 @@ mod tests {
         let replies = [Appended::All, Appended::Conflict, Appended::HigherVote(Vote::new(5, NodeId::new(2)))];
         let encoded = replies.map(|reply| wire::encode(&Reply::<StoreGroup>::Append(reply)).unwrap());
         assert_eq!(encoded, [vec![0, 0], vec![0, 2], vec![0, 3, 5, 2, 0]]);
-    }
-
-    #[test]
-    fn a_delayed_transfer_of_an_older_release_does_not_override_the_lease_of_a_later_leader() {
-        let ballot = Ballot::of(&transfer_request());
-        let follows = |term| Vote::new_committed(term, NodeId::new(1));
-        assert_eq!([4, 5].map(|term| ballot.presumed_leader(follows(term))), [Some(follows(4)), None]);
-        assert_eq!(Ballot { is_transfer: false, ..ballot }.presumed_leader(follows(4)), None);
     }
 }

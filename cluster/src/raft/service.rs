@@ -206,16 +206,10 @@ where
                 self.backlog.record(batch.filter(|_| result.is_ok()));
                 Reply::Append(Appended::of(result))
             }
-            Request::Vote(ballot) | Request::PreVote(ballot)
-                if !ballot.is_transfer && !self.elections.may_vote() =>
-            {
+            Request::Vote(_) | Request::PreVote(_) if !self.elections.may_vote() => {
                 return Err(failed("the node has only just started"));
             }
-            Request::Vote(ballot) => {
-                let follows = self.raft.metrics().borrow_watched().vote.clone();
-                let leader = ballot.presumed_leader(follows);
-                self.vote(ballot.into_request(leader)).await?
-            }
+            Request::Vote(ballot) => self.vote(ballot.into_request(None)).await?,
             Request::TransferVote(ballot, leader) => self.vote(ballot.into_request(Some(leader))).await?,
             Request::PreVote(ballot) => {
                 Reply::Vote(self.with_space(self.raft.pre_vote(ballot.into_request(None))).await?)

@@ -17,7 +17,7 @@ use crate::wire;
 
 /// Version of the encoding.
 const VERSION: u8 = 2;
-/// Version of the encoding without cluster metadata. It is written until the cluster metadata has begun, since older releases read it.
+/// Version of the encoding without cluster metadata. It is only read.
 const WITHOUT_METADATA: u8 = 1;
 
 /// Number of routes in a part. Even with addresses of maximum length, it stays far below [`wire::MAX_VALUE`].
@@ -31,8 +31,7 @@ pub type RouteSnapshotMeta = SnapshotMetaOf<RouteGroup>;
 /// # Errors
 /// An error of `out`.
 pub fn write(out: &mut impl Write, meta: &RouteSnapshotMeta, table: &RouteTable) -> io::Result<()> {
-    let has_metadata = table.metadata().has_begun();
-    out.write_all(&[if has_metadata { VERSION } else { WITHOUT_METADATA }])?;
+    out.write_all(&[VERSION])?;
     frame(out, meta)?;
     frame(out, table.nodes())?;
     frame(out, table.answered())?;
@@ -43,7 +42,7 @@ pub fn write(out: &mut impl Write, meta: &RouteSnapshotMeta, table: &RouteTable)
         frame(out, &part.iter().map(|(_, session)| session).collect::<Vec<_>>())?;
     }
     frame(out, &[(); 0].as_slice())?;
-    if has_metadata { frame(out, table.metadata()) } else { Ok(()) }
+    frame(out, table.metadata())
 }
 
 /// Reads a snapshot that takes all of `input`.
@@ -134,11 +133,22 @@ mod tests {
     }
 
     #[test]
-    fn the_metadata_comes_back_and_only_it_needs_the_later_version() {
+    fn the_metadata_comes_back() {
         let mut table = filled(3);
-        assert_eq!(bytes_of(&table)[0], WITHOUT_METADATA);
         table.apply(BindIndex(9), crate::routes::Amend::Version { version: 4, replicas: 5 }.into());
         assert_eq!(read(&mut bytes_of(&table).as_slice()).unwrap().1.metadata(), table.metadata());
+    }
+
+    #[test]
+    fn a_snapshot_without_metadata_is_read() {
+        let table = filled(3);
+        let mut last_frame = Vec::new();
+        frame(&mut last_frame, table.metadata()).unwrap();
+        let mut older = bytes_of(&table).strip_suffix(last_frame.as_slice()).unwrap().to_vec();
+        older[0] = WITHOUT_METADATA;
+
+        let (_, restored) = read(&mut older.as_slice()).unwrap();
+        assert_eq!(bytes_of(&restored), bytes_of(&table));
     }
 
     #[test]

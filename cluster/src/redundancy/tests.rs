@@ -25,14 +25,11 @@ impl Scene {
 }
 
 fn fit(digits: &str) -> Report {
-    Report { fit: nodes(digits), backlogs: None }
+    Report { fit: nodes(digits), backlogs: Backlogs::default() }
 }
 
 fn behind(entries: u64) -> Report {
-    Report {
-        backlogs: Some(Backlogs { lags: [(MEMBER, entries)].into(), ..Backlogs::default() }),
-        ..fit("01")
-    }
+    Report { backlogs: Backlogs { lags: [(MEMBER, entries)].into(), ..Backlogs::default() }, ..fit("01") }
 }
 
 fn receiving(cause: Option<&str>) -> Report {
@@ -46,7 +43,7 @@ fn receiving(cause: Option<&str>) -> Report {
         lacks_space: false,
     };
     Report {
-        backlogs: Some(Backlogs { lags: [(MEMBER, 7)].into(), transfers: [(MEMBER, transfer)].into() }),
+        backlogs: Backlogs { lags: [(MEMBER, 7)].into(), transfers: [(MEMBER, transfer)].into() },
         ..fit("01")
     }
 }
@@ -101,13 +98,6 @@ fn a_transfer_may_take_hours() {
 }
 
 #[test]
-fn an_older_leader_reports_no_progress_and_that_is_not_a_stall() {
-    let mut scene = Scene::new("UUU");
-    scene.at(0, fit("01"));
-    assert_eq!(scene.at(3_600, fit("01")).state, CopyState::Behind);
-}
-
-#[test]
 fn a_replica_that_is_down_is_no_copy_and_a_spare_needs_none() {
     let mut scene = Scene::new("UUDu");
     assert_eq!(scene.at(0, fit("012")).state, CopyState::Down);
@@ -134,5 +124,5 @@ fn only_a_running_transfer_delays_the_drain_of_its_two_ends() {
 #[test]
 fn golden_bytes() {
     let bytes = crate::wire::encode(&receiving(Some("x")).backlogs).unwrap();
-    assert_eq!(bytes, [1, 1, 2, 7, 1, 2, 0, 1, 4, 1, 9, 0, 1, 1, b'x', 0]);
+    assert_eq!(bytes, [1, 2, 7, 1, 2, 0, 1, 4, 1, 9, 0, 1, 1, b'x', 0]);
 }

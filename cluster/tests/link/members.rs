@@ -9,7 +9,7 @@ use std::time::Duration;
 use althing_cluster::executor::{Begun, LaneService, TaskExecutor, TaskRefusal, TaskSource};
 use althing_cluster::link::Links;
 use althing_cluster::link::frame::Lane;
-use althing_cluster::link::hello::{ClusterId, Hello};
+use althing_cluster::link::hello::{ClusterId, Hello, VERSION_MIN};
 use althing_cluster::members::discovery::Removed;
 use althing_cluster::members::{
     Bootstrap, BootstrapError, Bootstrapped, Change, Discovery, Group, GroupError, GroupName, GroupView,
@@ -69,11 +69,6 @@ impl Group for SimulatedGroup {
         assert_eq!(world.leader, Some(self.node));
         match change {
             Change::Put(node, member) => drop(world.members.insert(node, member)),
-            Change::Replace { old, node, member } => {
-                assert!(old.is_subset(&world.removed), "it could come back");
-                world.members.retain(|node, _| !old.contains(node));
-                world.members.insert(node, member);
-            }
             Change::Voters(_) | Change::Remove(_) => {}
         }
         Ok(())
@@ -93,11 +88,14 @@ impl Removed for RemovedIds {
     }
 
     fn version(&self) -> u16 {
-        0
+        VERSION_MIN
     }
 
     async fn remove(&self, node: NodeId) -> Result<(), String> {
-        self.0.lock().removed.insert(node);
+        let mut world = self.0.lock();
+        world.removed.insert(node);
+        // The controller does this a moment later.
+        world.members.remove(&node);
         Ok(())
     }
 }

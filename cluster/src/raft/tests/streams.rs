@@ -74,7 +74,6 @@ impl Site {
         let last = site.write_and_snapshot().await;
         for node in &site.nodes {
             node.rows.4.is_enabled.store(true, Ordering::SeqCst);
-            node.links.set_agreed(VERSION_MAX);
             node.store_group.raft.trigger().purge_log(last).await.unwrap();
             until(|| node.store_group.metrics().purged.is_some_and(|id| id.index >= last)).await;
         }

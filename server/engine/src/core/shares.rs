@@ -27,7 +27,7 @@ pub fn available_nodes(node: &NodeContext) -> Vec<NodeId> {
 
 /// The nodes that have a share of the work and are not being drained. It is never empty.
 pub fn workers(node: &NodeContext) -> Vec<NodeId> {
-    let workers = node.placement().without_stopping_nodes().workers();
+    let workers = node.placement().workers();
     if workers.is_empty() { vec![node.node_id] } else { workers }
 }
 

@@ -10,7 +10,6 @@ use super::{Finding, Tree};
 const VERSIONS: &[&str] = &[
     ".spoken()",
     ".spoken_by(",
-    ".agreed()",
     ".since()",
     ".required_version()",
     "log.version()",

@@ -196,7 +196,7 @@ impl Senders {
 /// The node that sends for `pair`, according to the cluster's placement.
 pub fn host_of(node: &NodeContext, pair: &Pair) -> NodeId {
     let hash = mix(stable_hash(pair.local().as_str())) ^ stable_hash(pair.remote().as_str());
-    node.placement().without_stopping_nodes().host_of(hash).unwrap_or(node.node_id)
+    node.placement().host_of(hash).unwrap_or(node.node_id)
 }
 
 /// Hands a batch to the node of its pair. Returns `false` if it has to be sent again.

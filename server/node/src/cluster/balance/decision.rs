@@ -102,9 +102,9 @@ pub(super) struct NodeSessions {
 }
 
 impl NodeSessions {
-    /// A node whose classes are unknown. Its total is balanced, by moving sleeping sessions and then by closing idle connections.
-    pub(super) fn unclassified(node: NodeId, total: usize) -> Self {
-        NodeSessions { node, work_share: 1.0, counts: PerClass { sleeping: total, used: 0, idle: total } }
+    fn total(&self) -> usize {
+        let PerClass { sleeping, used, idle } = self.counts;
+        sleeping + used + idle
     }
 }
 
@@ -117,8 +117,6 @@ pub(super) struct Survey {
     pub(super) others: Vec<NodeSessions>,
     /// The sessions whose connections this node has closed, and whose clients have not resumed them yet.
     pub(super) pending: usize,
-    /// Whether some nodes run an older release, so that all are [unclassified](NodeSessions::unclassified).
-    pub(super) is_mixed: bool,
 }
 
 impl Survey {
@@ -126,16 +124,11 @@ impl Survey {
         std::iter::once(&self.own).chain(&self.others)
     }
 
-    fn total_on(&self, node: &NodeSessions) -> usize {
-        let PerClass { sleeping, used, idle } = node.counts;
-        if self.is_mixed { idle } else { sleeping + used + idle }
-    }
-
     /// The most sessions that this node may give away.
     fn spare_sessions(&self) -> usize {
-        let total: usize = self.nodes().map(|node| self.total_on(node)).sum();
-        let kept = if self.is_mixed || total <= SMALL_CLUSTER_SESSIONS { KEPT_SESSIONS } else { 0 };
-        self.total_on(&self.own).saturating_sub(kept)
+        let total: usize = self.nodes().map(NodeSessions::total).sum();
+        let kept = if total <= SMALL_CLUSTER_SESSIONS { KEPT_SESSIONS } else { 0 };
+        self.own.total().saturating_sub(kept)
     }
 }
 
@@ -150,20 +143,13 @@ struct Bounds {
 
 impl Bounds {
     /// The bounds beyond which moves start.
-    fn for_start(class: Class, is_mixed: bool) -> Self {
-        let underused = match class {
-            Class::Sleeping => 0.9,
-            _ if is_mixed => 0.0,
-            _ => 0.65,
-        };
-        Bounds { underused, crowded: 1.2, ignores_noise: !is_mixed }
+    fn for_start(class: Class) -> Self {
+        let underused = if class == Class::Sleeping { 0.9 } else { 0.65 };
+        Bounds { underused, crowded: 1.2, ignores_noise: true }
     }
 
     /// The bounds within which they stop. Few closed clients reach one particular node, so it is not filled completely.
-    fn for_stop(class: Class, is_mixed: bool) -> Self {
-        if is_mixed {
-            return Bounds::for_start(class, is_mixed);
-        }
+    fn for_stop(class: Class) -> Self {
         let underused = if class == Class::Sleeping { 0.9 } else { 0.8 };
         Bounds { underused, crowded: 1.1, ignores_noise: false }
     }
@@ -201,7 +187,7 @@ impl Spread {
         Spread {
             own: level(&survey.own),
             others: survey.others.iter().map(level).collect(),
-            tolerance: if survey.is_mixed { 0.0 } else { (mean / 20.0).max(MIN_DEVIATION) },
+            tolerance: (mean / 20.0).max(MIN_DEVIATION),
         }
     }
 
@@ -333,9 +319,8 @@ impl Balance {
     pub(super) fn decide(&mut self, survey: &Survey, now: Instant) -> PerClass<Moves> {
         self.observe_nodes(&survey.others, now);
 
-        let own_sessions = survey.total_on(&survey.own);
-        let min_closes = if survey.is_mixed { 1 } else { MIN_CLOSES_PER_ROUND };
-        let closes_per_class = (own_sessions / SESSIONS_PER_CLOSE).max(min_closes);
+        let own_sessions = survey.own.total();
+        let closes_per_class = (own_sessions / SESSIONS_PER_CLOSE).max(MIN_CLOSES_PER_ROUND);
         let max_pending = (own_sessions / SESSIONS_PER_PENDING).max(MIN_PENDING);
         let mut closes_left = max_pending.saturating_sub(survey.pending);
         let mut moves_left = survey.spare_sessions();
@@ -346,8 +331,6 @@ impl Balance {
             let receivers = self.review(class, survey, &spread, now);
             let limit = match class {
                 Class::Sleeping => SLEEPER_MOVES_PER_ROUND.div_ceil(spread.senders()),
-                // Both classes reduce the same total then.
-                _ if survey.is_mixed && self.classes.sleeping.is_moving(now) => 0,
                 _ => closes_per_class.min(closes_left),
             };
 
@@ -355,9 +338,7 @@ impl Balance {
             if class != Class::Sleeping {
                 closes_left -= targets.len();
             }
-            if !survey.is_mixed {
-                moves_left -= targets.len();
-            }
+            moves_left -= targets.len();
             plan[class] = Moves { targets, receivers: receivers.iter().map(|level| level.node).collect() };
         }
         plan
@@ -381,7 +362,7 @@ impl Balance {
     fn review(&mut self, class: Class, survey: &Survey, spread: &Spread, now: Instant) -> Vec<Level> {
         let progress = &mut self.classes[class];
         let bounds = if progress.is_moving(now) { Bounds::for_stop } else { Bounds::for_start };
-        let receivers = spread.receivers(bounds(class, survey.is_mixed));
+        let receivers = spread.receivers(bounds(class));
         if receivers.is_empty() || survey.spare_sessions() == 0 {
             progress.starts_at = None;
             return Vec::new();

@@ -6,7 +6,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::debug;
 
-use althing_cluster::feature::Feature;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::{NodeLoad, ReportLoad};
 use althing_engine::core::context::NodeContext;
@@ -94,9 +93,6 @@ impl Reports {
         let placement = node.placement();
         let is_peer = |peer: &NodeId| *peer != node.node_id && node.links.is_connected(*peer);
         let peers: Vec<NodeId> = placement.nodes().iter().copied().filter(is_peer).collect();
-        if !node.routes.table().metadata().supports(Feature::Placement) {
-            return survey_route_table(node, &peers, pending);
-        }
 
         // A node without sessions has nothing to decide.
         if counts != PerClass::default() {
@@ -113,12 +109,7 @@ impl Reports {
             };
             sessions(*peer, counts)
         });
-        Survey {
-            own: sessions(node.node_id, counts),
-            others: others.collect(),
-            pending: pending.len(),
-            is_mixed: false,
-        }
+        Survey { own: sessions(node.node_id, counts), others: others.collect(), pending: pending.len() }
     }
 
     async fn refresh(&mut self, node: &NodeContext, peers: &[NodeId]) {
@@ -132,20 +123,5 @@ impl Reports {
                 }
             }
         }
-    }
-}
-
-/// Older releases do not report their load, but the route table has each node's total.
-fn survey_route_table(node: &NodeContext, peers: &[NodeId], pending: &Pending) -> Survey {
-    let table = node.routes.table();
-    let own = table.sessions_on(node.node_id).saturating_sub(pending.len());
-    Survey {
-        own: NodeSessions::unclassified(node.node_id, own),
-        others: peers
-            .iter()
-            .map(|peer| NodeSessions::unclassified(*peer, table.sessions_on(*peer)))
-            .collect(),
-        pending: pending.len(),
-        is_mixed: true,
     }
 }

@@ -74,7 +74,6 @@ struct Node {
 
 pub(super) struct Model {
     pub(super) load_balancer: LoadBalancer,
-    pub(super) is_mixed: bool,
     pub(super) clients: Vec<Client>,
     pub(super) sleeper_moves: usize,
     store: Store,
@@ -95,7 +94,6 @@ impl Model {
     pub(super) fn new(store: Store, nodes: usize, load_balancer: LoadBalancer, seed: u64) -> Self {
         let mut model = Model {
             load_balancer,
-            is_mixed: false,
             clients: Vec::new(),
             sleeper_moves: 0,
             store,
@@ -191,7 +189,7 @@ impl Model {
 
     pub(super) fn work_share(&self, node: usize) -> f64 {
         let spares = self.nodes.len().saturating_sub(REPLICAS);
-        let gives_way = |node| self.store == Store::Embedded && !self.is_mixed && node < REPLICAS;
+        let gives_way = |node| self.store == Store::Embedded && node < REPLICAS;
         let weight = |node| if gives_way(node) { 3_usize.saturating_sub(spares) as f64 } else { 3.0 };
         weight(node) / (0..self.nodes.len()).map(weight).sum::<f64>()
     }
@@ -300,16 +298,16 @@ impl Model {
     }
 
     fn survey(&self, node: usize, own: PerClass<usize>) -> Survey {
-        let sessions = |node: usize, counts: PerClass<usize>| match self.is_mixed {
-            true => NodeSessions::unclassified(id(node), counts.sleeping + counts.used + counts.idle),
-            false => NodeSessions { node: id(node), work_share: self.work_share(node), counts },
+        let sessions = |node: usize, counts: PerClass<usize>| NodeSessions {
+            node: id(node),
+            work_share: self.work_share(node),
+            counts,
         };
         let others = self.reports.iter().enumerate().filter(|(other, _)| *other != node);
         Survey {
             own: sessions(node, own),
             others: others.map(|(other, counts)| sessions(other, *counts)).collect(),
             pending: self.nodes[node].pending.len(),
-            is_mixed: self.is_mixed,
         }
     }
 

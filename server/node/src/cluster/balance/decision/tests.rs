@@ -216,24 +216,10 @@ fn small_and_even_clusters_and_single_nodes_are_left_alone() {
 }
 
 #[test]
-fn a_mixed_cluster_closes_only_idle_connections_down_to_six_fifths_of_the_mean() {
-    let mut model =
-        cluster(Store::Embedded, 3, LoadBalancer::Always(0), 0, &[(Habit::Busy, 200), (Habit::Idle, 700)]);
-    model.is_mixed = true;
-    model.load_balancer = LoadBalancer::RoundRobin;
-    model.run(20 * MINUTE);
-
-    let PerClass { used, idle, .. } = model.counts()[0];
-    assert_eq!(used, 200);
-    assert!((355..=360).contains(&(used + idle)), "{:?}", model.counts());
-    assert_at_rest(&mut model);
-}
-
-#[test]
 fn a_large_node_closes_half_a_percent_a_second_and_moves_hundreds_of_sleepers() {
     let node = |id, counts| NodeSessions { node: NodeId::new(id), work_share: 0.5, counts };
     let own = node(1, PerClass { sleeping: 5_000, used: 0, idle: 5_000 });
-    let survey = Survey { own, others: vec![node(2, PerClass::default())], pending: 0, is_mixed: false };
+    let survey = Survey { own, others: vec![node(2, PerClass::default())], pending: 0 };
     let mut balance = Balance::default();
     let now = Instant::now();
     assert_eq!(balance.decide(&survey, now), PerClass::default());

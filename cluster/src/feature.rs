@@ -272,10 +272,10 @@ impl Feature {
     }
 }
 
-/// The version after `since` in the table of tasks or of route commands: a number, or the name of a [`Feature`].
+/// The first version of a task or a route command: that of the [`Feature`] in its row, or the oldest supported one.
 macro_rules! first_version {
-    ($number:literal) => {
-        $number
+    () => {
+        $crate::link::hello::VERSION_MIN
     };
     ($feature:ident) => {
         $crate::feature::Feature::$feature.since()

@@ -4,12 +4,12 @@
 //! route table and sends it a task, such as [`DeliverStanza`]. The task is serialized, travels over a [link](crate::link), and runs
 //! on the owning node, in the dispatcher `server/node/src/tasks.rs`. It is never forwarded, so it cannot loop.
 //!
-//! A row has the task's number in the encoding, its name and fields, the type of its reply, the protocol version or
-//! [`Feature`](crate::feature::Feature) that introduced it, and how it is [run](Run). Each row becomes a struct, and a variant of
-//! the enums [`ClusterTask`] and [`Reply`]. `task/tests.rs` pins their encodings.
+//! A row has the task's number in the encoding, its name and fields, the type of its reply, and how it is [run](Run). A task that
+//! the oldest supported release lacks ends with its [`Feature`](crate::feature::Feature): `-> u64, InOrder, since Notes;`. Each row
+//! becomes a struct, and a variant of the enums [`ClusterTask`] and [`Reply`]. `task/tests.rs` pins their encodings.
 //!
-//! Nodes of different releases work together, so a number is never reused, and a task's fields and reply never change. Number 10
-//! is reserved for a task that clears a cache.
+//! Nodes of different releases work together, so a number is never reused, and a task's fields and reply never change. Numbers 9 and
+//! 12 are retired, and 10 is reserved for a task that clears a cache.
 
 mod load;
 mod table;
@@ -26,7 +26,7 @@ use table::task_table;
 pub use load::{BalanceObstacle, Balancing, NodeLoad};
 pub use table::{Request, Run, TaskRow};
 pub use values::{
-    Activation, ClockReading, DeviceState, NodeFigure, NodeNumbers, Reception, SessionDetails, SessionEnding,
+    Activation, ClockReading, DeviceState, NodeFigure, Reception, SessionDetails, SessionEnding,
     SessionFound, SessionInfo, StreamTaken, TaskAudience, UploadCopy, UploadsFound, WatchBatch,
     WatchDirection, WatchLine,
 };
@@ -40,7 +40,7 @@ task_table! {
         owner: BindIndex,
         /// The complete stanza with all its namespaces.
         xml: Bytes,
-    } -> SessionFound, since 1, InOrder;
+    } -> SessionFound, InOrder;
 
     /// Delivers one presence stanza to many sessions. The reply is the number of sessions that were found.
     2 FanOutPresence {
@@ -48,13 +48,13 @@ task_table! {
         recipients: Vec<(FullJid, BindIndex)>,
         /// The stanza without `to`.
         xml: Bytes,
-    } -> u64, since 1, InOrder;
+    } -> u64, InOrder;
 
     /// Delivers a stanza to all sessions of the node. The reply is their number.
     3 BroadcastLocal {
         /// The stanza without `to`.
         xml: Bytes,
-    } -> u64, since 1, InOrder;
+    } -> u64, InOrder;
 
     /// Ends a session that a later bind has displaced, with the stream error `conflict`.
     4 ReplaceSession {
@@ -64,13 +64,13 @@ task_table! {
         owner: BindIndex,
         /// The bind index of the new session.
         by: BindIndex,
-    } -> SessionFound, since 1, InOrder;
+    } -> SessionFound, InOrder;
 
     /// Requests information about a session. The reply is `None` if the session is not there.
     5 DescribeSession {
         /// The full JID of the session.
         jid: FullJid,
-    } -> Option<SessionInfo>, since 1, Aside;
+    } -> Option<SessionInfo>, Aside;
 
     /// Notifies the account's sessions on the node of a changed roster item. The reply is the number of sessions.
     6 PushRosterItem {
@@ -78,7 +78,7 @@ task_table! {
         account: BareJid,
         /// The change, in the server's own encoding.
         item: Bytes,
-    } -> u64, since 1, InOrder;
+    } -> u64, InOrder;
 
     /// Takes over the session of a client that resumes its stream on the sending node (XEP-0198). The session ends on
     /// the receiving node.
@@ -91,23 +91,13 @@ task_table! {
         token: Bytes,
         /// The number of stanzas that the client has handled (`h`).
         handled: u32,
-    } -> StreamTaken, since 1, Aside;
-
-    /// Requests the basic numbers of the node.
-    9 NodeStats {} -> NodeNumbers, since 1, Aside;
+    } -> StreamTaken, Aside;
 
     /// Reads from the store on a node that has a copy of it. Query and reply are in the store's own encoding.
     11 ReadStore {
         /// The encoded query.
         query: Bytes,
-    } -> Bytes, since 1, Aside;
-
-    /// Writes to the store for a node of protocol version 3 that has no replica. Command and reply are in the store's own
-    /// encoding.
-    12 WriteStore {
-        /// The encoded command.
-        command: Bytes,
-    } -> Bytes, since 1, Aside;
+    } -> Bytes, Aside;
 
     /// Requests presence from the account's sessions on the node. The reply is the number of sessions.
     13 ProbeAccount {
@@ -115,7 +105,7 @@ task_table! {
         account: BareJid,
         /// The address that requests the presence.
         from: Jid,
-    } -> u64, since 1, InOrder;
+    } -> u64, InOrder;
 
     /// Delivers a stanza to some of the account's sessions on the node. The reply is the number of sessions.
     14 DeliverToAccount {
@@ -125,7 +115,7 @@ task_table! {
         audience: TaskAudience,
         /// The complete stanza with all its namespaces.
         xml: Bytes,
-    } -> u64, since 1, InOrder;
+    } -> u64, InOrder;
 
     /// Requests the presence of sessions on the node, for a session that has become available. The presence follows
     /// in one or more [`ShowPresence`] tasks. The reply is the number of presence stanzas.
@@ -136,7 +126,7 @@ task_table! {
         asker: BindIndex,
         /// The bind indices of the sessions whose presence is requested.
         sessions: Vec<BindIndex>,
-    } -> u64, since 1, InOrder;
+    } -> u64, InOrder;
 
     /// Delivers the presence that a session has requested. The reply is the number of presence stanzas.
     16 ShowPresence {
@@ -146,7 +136,7 @@ task_table! {
         owner: BindIndex,
         /// The complete presence stanzas with all their namespaces, but without `to`.
         presences: Vec<Bytes>,
-    } -> u64, since 1, InOrder;
+    } -> u64, InOrder;
 
     /// Notifies the account's sessions on the node of its avatar. The reply is the number of sessions.
     20 ShowAvatar {
@@ -156,13 +146,13 @@ task_table! {
         revision: u64,
         /// The hash of the image; `None` if there is no avatar.
         hash: Option<String>,
-    } -> u64, since 1, InOrder;
+    } -> u64, InOrder;
 
     /// Ends the account's sessions on the node, because the account was removed. The reply is the number of sessions.
     21 EndAccount {
         /// The account.
         account: BareJid,
-    } -> u64, since 1, InOrder;
+    } -> u64, InOrder;
 
     /// Ends a session for a reason that does not come from its client.
     24 EndSession {
@@ -172,13 +162,13 @@ task_table! {
         owner: BindIndex,
         /// The reason.
         ending: SessionEnding,
-    } -> SessionFound, since 1, Aside;
+    } -> SessionFound, Aside;
 
     /// Requests details about sessions on the node. The reply contains those that were found.
     70 DescribeSessions {
         /// The bind indices of the sessions.
         sessions: Vec<BindIndex>,
-    } -> Vec<SessionDetails>, since 2, Aside;
+    } -> Vec<SessionDetails>, Aside;
 
     /// Ends a session on request of an administrator, and tells its client the reason.
     71 EndSessionWithReason {
@@ -188,13 +178,13 @@ task_table! {
         owner: BindIndex,
         /// The text of the stream error.
         reason: String,
-    } -> SessionFound, since 2, Aside;
+    } -> SessionFound, Aside;
 
     /// Requests the clocks of a voter.
-    260 ReadClock {} -> ClockReading, since ClockReading, Aside;
+    260 ReadClock {} -> ClockReading, Aside;
 
     /// Requests the metrics of the node.
-    25 NodeFigures {} -> Vec<NodeFigure>, since 1, Aside;
+    25 NodeFigures {} -> Vec<NodeFigure>, Aside;
 
     /// Notifies the account's sessions on the node of changed privacy lists. The reply is the number of sessions.
     30 PushPrivacyChange {
@@ -202,21 +192,21 @@ task_table! {
         account: BareJid,
         /// The change, in the server's own encoding.
         change: Bytes,
-    } -> u64, since 1, InOrder;
+    } -> u64, InOrder;
 
     /// Notifies the account's sessions on the node that messages are waiting for them. The reply is the number of
     /// sessions.
     40 DrainInbox {
         /// The account.
         account: BareJid,
-    } -> u64, since 1, InOrder;
+    } -> u64, InOrder;
 
     /// Makes the account's sessions on the node read the archiving preferences again. The reply is the number of
     /// sessions.
     54 ReadPreferences {
         /// The account.
         account: BareJid,
-    } -> u64, since 1, InOrder;
+    } -> u64, InOrder;
 
     /// Counts the sessions that show their presence to an address. Nothing is sent to the address.
     31 CountShown {
@@ -224,19 +214,19 @@ task_table! {
         to: Jid,
         /// The bind indices of the sessions.
         sessions: Vec<BindIndex>,
-    } -> u64, since 1, Aside;
+    } -> u64, Aside;
 
     /// Counts the sessions whose clients fetch waiting messages by themselves.
     48 CountFetching {
         /// The bind indices of the sessions.
         sessions: Vec<BindIndex>,
-    } -> u64, since 1, Aside;
+    } -> u64, Aside;
 
     /// Selects the sessions whose clients are being used now. The reply contains their bind indices.
     62 FindUsed {
         /// The bind indices of the sessions.
         sessions: Vec<BindIndex>,
-    } -> Vec<BindIndex>, since 1, Aside;
+    } -> Vec<BindIndex>, Aside;
 
     /// Delivers a copy of a stanza to one session, while other sessions of the account get copies too.
     35 DeliverCopy {
@@ -251,7 +241,7 @@ task_table! {
         /// The number of copies on this node, if no other node has any. Then this node routes the stanza again if all
         /// the sessions end before they have received it. Otherwise 0.
         here: u32,
-    } -> SessionFound, since 1, InOrder;
+    } -> SessionFound, InOrder;
 
     /// Notifies the account's sessions on the node of a message. The reply tells whether a recipient of the message
     /// was among them.
@@ -270,13 +260,13 @@ task_table! {
         owed: Vec<BindIndex>,
         /// The message with all its namespaces; empty if no session there needs it.
         xml: Bytes,
-    } -> SessionFound, since 2, InOrder;
+    } -> SessionFound, InOrder;
 
     /// Forwards the answer to an IQ request of the server itself to the node that has sent the request.
     8 AnswerIq {
         /// The complete answer with all its namespaces.
         xml: Bytes,
-    } -> (), since 1, Aside;
+    } -> (), Aside;
 
     /// Hands a session without a connection to another node, because the sending node stops (XEP-0198). The route
     /// names the receiving node already. The reply tells whether that node has accepted the session.
@@ -289,7 +279,7 @@ task_table! {
         sent: u32,
         /// The session, in the server's own encoding.
         session: Bytes,
-    } -> bool, since 1, Aside;
+    } -> bool, Aside;
 
     /// Attaches a connection of the sending node to a session, whose client resumes its stream (XEP-0198). The reply is the number
     /// of the client's stanzas that are handled, or `None` if the sender has to use [`TakeStream`].
@@ -302,7 +292,7 @@ task_table! {
         id: u64,
         /// The client's claim and its connection, in the server's own encoding.
         request: Bytes,
-    } -> Option<u32>, since Relay, InOrder;
+    } -> Option<u32>, InOrder;
 
     /// Carries bytes of a relayed connection, in either direction. The reply is `false` if the connection has ended.
     231 RelayBytes {
@@ -312,7 +302,7 @@ task_table! {
         offset: u64,
         /// The bytes, without TLS.
         bytes: Bytes,
-    } -> bool, since Relay, InOrder;
+    } -> bool, InOrder;
 
     /// Grants credit for more [`RelayBytes`].
     232 ConfirmRelay {
@@ -320,16 +310,16 @@ task_table! {
         id: u64,
         /// The total of the bytes that the sending node has passed on.
         offset: u64,
-    } -> (), since Relay, InOrder;
+    } -> (), InOrder;
 
     /// Follows the sending node's last [`RelayBytes`].
     233 EndRelay {
         /// The connection.
         id: u64,
-    } -> (), since Relay, InOrder;
+    } -> (), InOrder;
 
     /// Asks whether the node can take disconnected sessions now: it is not stopping, has memory for them, and reaches the store.
-    234 CanTakeSleepers {} -> bool, since 6, Aside;
+    234 CanTakeSleepers {} -> bool, Aside;
 
     /// Reads a piece of an uploaded file on the node's disk. The reply is `None` if the file is not there,
     /// and shorter than requested at its end.
@@ -340,7 +330,7 @@ task_table! {
         from: u64,
         /// Maximum number of bytes.
         length: u32,
-    } -> Option<Bytes>, since 2, Aside;
+    } -> Option<Bytes>, Aside;
 
     /// Makes the node copy an uploaded file from the sender. The copy goes on after the reply, and the sender repeats
     /// the task to learn its result.
@@ -349,53 +339,53 @@ task_table! {
         id: [u8; 16],
         /// Its size in bytes.
         size: u64,
-    } -> UploadCopy, since UploadCopies, Aside;
+    } -> UploadCopy, Aside;
 
     /// Asks which of some uploaded files are on the node's disk.
     92 FindUploads {
         /// The id and the size of each file.
         files: Vec<([u8; 16], u64)>,
-    } -> UploadsFound, since UploadCopies, Aside;
+    } -> UploadsFound, Aside;
 
     /// Deletes the node's copy of an uploaded file whose record is deleted.
     970 DeleteUpload {
         /// The id of the file.
         id: [u8; 16],
-    } -> (), since UploadCleanup, Aside;
+    } -> (), Aside;
 
     /// Requests the node's `upload.expiry_days`. The reply is `u32::MAX` if its files never expire.
-    972 ReadUploadExpiry {} -> u32, since UploadCleanup, Aside;
+    972 ReadUploadExpiry {} -> u32, Aside;
 
     /// Begins a backup for a node without a replica. The reply is its header as JSON, or the reason for a refusal.
     93 BeginBackup {
         /// The number of the backup.
         id: u64,
-    } -> Result<String, String>, since RemoteBackup, Aside;
+    } -> Result<String, String>, Aside;
 
     /// Reads the next rows of a backup. The reply is `None` after the last ones, or the reason why it has ended.
     94 ReadBackup {
         /// The number of the backup.
         id: u64,
-    } -> Result<Option<Bytes>, String>, since RemoteBackup, Aside;
+    } -> Result<Option<Bytes>, String>, Aside;
 
     /// Abandons a backup.
     95 EndBackup {
         /// The number of the backup.
         id: u64,
-    } -> (), since RemoteBackup, Aside;
+    } -> (), Aside;
 
     /// Hands stanzas to the node that sends to another server. The reply is `false` if they have to be sent again.
     102 SendToServer {
         /// The domains and the stanzas, in the server's own encoding.
         batch: Bytes,
-    } -> bool, since Federation, InOrder;
+    } -> bool, InOrder;
 
     /// Requests the node's streams to and from other servers. The reply is in the server's own encoding.
-    103 ListServerLinks {} -> Bytes, since 4, Aside;
+    103 ListServerLinks {} -> Bytes, Aside;
 
     /// Requests what each remote domain has sent to the node in the last day: the numbers of messages to users, of messages to
     /// rooms, and of subscription requests.
-    971 CountServerTraffic {} -> Vec<(String, [u64; 3])>, since SpamControl, Aside;
+    971 CountServerTraffic {} -> Vec<(String, [u64; 3])>, Aside;
 
     /// Waits until the node has handled the stanzas that have arrived on its streams from another server.
     106 FlushServerStreams {
@@ -403,7 +393,7 @@ task_table! {
         local: BareJid,
         /// The domain of the other server.
         remote: BareJid,
-    } -> (), since 4, Aside;
+    } -> (), Aside;
 
     /// Notifies the sessions and rooms of the node that another server is lost, or has returned.
     110 ReportReachability {
@@ -413,7 +403,7 @@ task_table! {
         remote: BareJid,
         /// Whether the other server has returned.
         is_reachable: bool,
-    } -> (), since 4, InOrder;
+    } -> (), InOrder;
 
     /// Tells a session that the store lists receivers on other servers for its address, under another bind.
     111 CheckAnnouncement {
@@ -421,7 +411,7 @@ task_table! {
         owner: BindIndex,
         /// The bind index that identifies the row in the store.
         first_bind: BindIndex,
-    } -> (), since 4, InOrder;
+    } -> (), InOrder;
 
     /// Asks how far connected sessions have received some messages of a room. For each, the reply has the number of messages
     /// before the first one that its client has yet to acknowledge (XEP-0198).
@@ -430,7 +420,7 @@ task_table! {
         sessions: Vec<BindIndex>,
         /// The stanza IDs of the messages, in the order of the room.
         messages: Vec<StanzaId>,
-    } -> Vec<(BindIndex, u64)>, since 6, Aside;
+    } -> Vec<(BindIndex, u64)>, Aside;
 
     /// Activates a transfer of the proxy (XEP-0065) if the node has both of its connections.
     155 ActivateBytestream {
@@ -438,41 +428,41 @@ task_table! {
         hash: [u8; 20],
         /// The account that activates it.
         user: BareJid,
-    } -> Activation, since 4, Aside;
+    } -> Activation, Aside;
 
     /// Makes the node read the bans from the store and end the sessions of banned addresses. The reply is their number, or the
     /// error of the store.
-    135 ReloadBans {} -> Result<u64, String>, since 4, Aside;
+    135 ReloadBans {} -> Result<u64, String>, Aside;
 
     /// Makes the account's sessions on the node read their shared roster groups again. The reply is the number of sessions.
     187 ReadGroups {
         /// The account.
         account: BareJid,
-    } -> u64, since 5, InOrder;
+    } -> u64, InOrder;
 
     /// Makes the node read the webhooks from the store soon.
-    165 ReloadWebhooks {} -> (), since 5, Aside;
+    165 ReloadWebhooks {} -> (), Aside;
 
     /// Makes the node read the added domains from the store, and serve them. The reply is the error of the store, if any.
-    191 ReloadDomains {} -> Result<(), String>, since 5, Aside;
+    191 ReloadDomains {} -> Result<(), String>, Aside;
 
     /// Makes the node read the plug-ins from the store, and run them. The reply is the error of the store, if any.
-    270 ReloadPlugins {} -> Result<(), String>, since Plugins, Aside;
+    270 ReloadPlugins {} -> Result<(), String>, Aside;
 
     /// Requests the state of the node's plug-ins, as JSON.
     271 DescribePlugins {
         /// The plug-in whose log is requested too.
         log_of: Option<String>,
-    } -> Bytes, since Plugins, Aside;
+    } -> Bytes, Aside;
 
     /// Requests those of the account's sessions on the node that belong to a device with tokens (XEP-0484).
     140 FindDeviceSessions {
         /// The account.
         account: BareJid,
-    } -> Vec<(BindIndex, DeviceId)>, since 4, Aside;
+    } -> Vec<(BindIndex, DeviceId)>, Aside;
 
     /// Makes the node end the sessions of revoked API keys. The reply is the error of the store, if any.
-    215 EndKeySessions {} -> Result<(), String>, since 6, Aside;
+    215 EndKeySessions {} -> Result<(), String>, Aside;
 
     /// Ends a session because the tokens of its device were revoked.
     141 EndRevokedSession {
@@ -480,7 +470,7 @@ task_table! {
         jid: FullJid,
         /// Its bind index.
         owner: BindIndex,
-    } -> SessionFound, since 4, Aside;
+    } -> SessionFound, Aside;
 
     /// Ends a session if it has logged in with a login token, because the account's credentials were revoked. The reply is whether
     /// it has ended.
@@ -489,7 +479,7 @@ task_table! {
         jid: FullJid,
         /// Its bind index.
         owner: BindIndex,
-    } -> bool, since 6, Aside;
+    } -> bool, Aside;
 
     /// Passes an HTTP request to a BOSH session of the node (XEP-0124). Its answer follows in [`AnswerBoshRequest`].
     145 ForwardBoshRequest {
@@ -501,7 +491,7 @@ task_table! {
         is_encrypted: bool,
         /// The body of the request.
         body: Bytes,
-    } -> (), since 4, InOrder;
+    } -> (), InOrder;
 
     /// Answers a request that the node has forwarded.
     146 AnswerBoshRequest {
@@ -511,7 +501,7 @@ task_table! {
         status: u16,
         /// The body of the answer.
         body: Bytes,
-    } -> (), since 4, InOrder;
+    } -> (), InOrder;
 
     /// Tells a BOSH session of the node that nobody waits for the answer to a forwarded request.
     147 AbandonBoshRequest {
@@ -519,31 +509,31 @@ task_table! {
         id: u64,
         /// The session.
         sid: String,
-    } -> (), since 4, InOrder;
+    } -> (), InOrder;
 
     /// Selects the sessions whose clients use BOSH. The reply contains their bind indices.
     148 FindBoshSessions {
         /// The bind indices of the sessions.
         sessions: Vec<BindIndex>,
-    } -> Vec<BindIndex>, since 4, Aside;
+    } -> Vec<BindIndex>, Aside;
 
     /// Requests `<show/>` and `<status/>` of those of the sessions that publish a presence. A missing element is empty.
     149 DescribePresences {
         /// The bind indices of the sessions.
         sessions: Vec<BindIndex>,
-    } -> Vec<(BindIndex, String, String)>, since 5, Aside;
+    } -> Vec<(BindIndex, String, String)>, Aside;
 
     /// Requests the node's recent samples for the charts of the console. The reply is in the server's own encoding.
-    180 ReadHistory {} -> Bytes, since 5, Aside;
+    180 ReadHistory {} -> Bytes, Aside;
 
     /// Requests the node's disk use and a day of history for the console. The reply is in the server's own encoding.
-    182 ReadUsage {} -> Bytes, since UsageReports, Aside;
+    182 ReadUsage {} -> Bytes, Aside;
 
     /// Requests the node's health conditions, in the server's own encoding. Neither node needs a lease.
     250 ExchangeHealth {
         /// The sender's claim to send the notifications, and its record of them. `None` if it only reads.
         poll: Option<Bytes>,
-    } -> Bytes, since 6, Aside;
+    } -> Bytes, Aside;
 
     /// Has the node drain itself for a user of the console. The reply says what the drain waits for, or why it is refused.
     181 DrainFor {
@@ -551,26 +541,26 @@ task_table! {
         name: String,
         /// Whether it is one of `xmpp.admins`, and not an operator.
         is_administrator: bool,
-    } -> Result<Option<String>, String>, since 5, Aside;
+    } -> Result<Option<String>, String>, Aside;
 
     /// Hands requests to a chat room that the node runs. The reply follows when they are committed, and has the numbers of those
     /// that were refused, with the reasons. It is `None` if the requests have to be sent again.
     100 AskRoom {
         /// The room and the requests, in the server's own encoding.
         requests: Bytes,
-    } -> Option<Vec<(u64, String)>>, since 3, InOrder;
+    } -> Option<Vec<(u64, String)>>, InOrder;
 
     /// Passes events of a chat room to the sessions on the node that are in the room.
     101 PublishRoomEvents {
         /// The room and the events, in the server's own encoding.
         events: Bytes,
-    } -> (), since 3, InOrder;
+    } -> (), InOrder;
 
     /// Asks whether the devices of these sessions have received their alerts. The reply has one entry per session.
     200 CheckReception {
         /// The bind indices of the sessions.
         sessions: Vec<BindIndex>,
-    } -> Vec<Reception>, since PushPolicy, Aside;
+    } -> Vec<Reception>, Aside;
 
     /// Delivers the result of a trial login to the node at which `althing check sso` is waiting. The reply is whether it still is.
     201 ReportTrialLogin {
@@ -578,58 +568,58 @@ task_table! {
         id: String,
         /// The claims and the steps, in JSON.
         report: String,
-    } -> bool, since SignOn, InOrder;
+    } -> bool, InOrder;
 
     /// Wakes the devices of ended sessions.
     220 WakeDevices {
         /// The addresses of the sessions.
         sessions: Vec<FullJid>,
-    } -> (), since HandedShares, Aside;
+    } -> (), Aside;
 
     /// Deletes expired messages for a limited time. The reply has the encoded numbers of deleted messages.
     221 ExpireMessages {
         /// The encoded accounts, limits and pace.
         share: Bytes,
-    } -> Bytes, since HandedShares, Aside;
+    } -> Bytes, Aside;
 
     /// Starts the senders of stored outboxes.
     222 ResumeOutboxes {
         /// The encoded outboxes.
         share: Bytes,
-    } -> (), since HandedShares, Aside;
+    } -> (), Aside;
 
     /// Requests the node's records for `althing why`. The reply is in JSON.
     900 RecallRecords {
         /// The subject, the filters and the caller's rights, in JSON.
         query: Bytes,
-    } -> Bytes, since Diagnostics, Aside;
+    } -> Bytes, Aside;
 
     /// Removes the node's records of a deleted account.
     901 ForgetRecords {
         /// The account.
         account: BareJid,
-    } -> (), since Diagnostics, Aside;
+    } -> (), Aside;
 
     /// Requests the release of the node, such as `0.7.0`.
-    240 ReadRelease {} -> String, since 8, Aside;
+    240 ReadRelease {} -> String, Aside;
 
     /// Makes the node reload cached tables from the store. The reply follows when they are in force.
     241 ReloadTables {
         /// The names of the tables. Unknown names are ignored.
         names: Vec<String>,
-    } -> Result<(), String>, since CachedTables, Aside;
+    } -> Result<(), String>, Aside;
 
     /// Requests the node's busiest accounts and rooms, in the server's own encoding.
     920 ReadBusiest {
         /// How many seconds to look back.
         since_s: u64,
-    } -> Bytes, since Diagnostics, Aside;
+    } -> Bytes, Aside;
 
     /// Requests the node's latest load, and the state of its balancing.
-    950 ReportLoad {} -> NodeLoad, since Placement, Aside;
+    950 ReportLoad {} -> NodeLoad, Aside;
 
     /// Requests the node's last hour of the two objectives, for the console. The reply is in the server's own encoding.
-    940 ReadObjectives {} -> Bytes, since Diagnostics, Aside;
+    940 ReadObjectives {} -> Bytes, Aside;
 
     /// Makes the node collect the outlines of some connections' elements. The error is the reason why it does not.
     910 StartWatching {
@@ -639,7 +629,7 @@ task_table! {
         target: String,
         /// For how long.
         duration: std::time::Duration,
-    } -> Result<(), String>, since Diagnostics, Aside;
+    } -> Result<(), String>, Aside;
 
     /// Requests the next lines of a watch. The reply is `None` if the node does not have that watch.
     911 ReadWatchLines {
@@ -647,7 +637,7 @@ task_table! {
         id: u64,
         /// The number of the first line that is wanted. The node forgets those before it.
         from: u64,
-    } -> Option<WatchBatch>, since Diagnostics, Aside;
+    } -> Option<WatchBatch>, Aside;
 }
 
 #[cfg(test)]

@@ -85,11 +85,11 @@ pub(crate) fn read_reply(mut body: Bytes) -> Result<Bytes, LinkError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::task::NodeStats;
+    use crate::task::ReadRelease;
 
     #[test]
     fn tasks_and_replies_come_back() {
-        let task = ClusterTask::from(NodeStats {});
+        let task = ClusterTask::from(ReadRelease {});
         let body = task_body(Incarnation(3), 7, &task.encode().unwrap());
         assert_eq!(
             read_task(&body),

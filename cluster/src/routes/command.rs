@@ -1,8 +1,7 @@
 //! The commands that change the route table, in the encoding that the log uses.
 //!
 //! The tag of a kind is never given to another kind, and the fields of a kind never change. A change needs a new
-//! kind, marked with the first version of the cluster protocol that knows it. So nodes of two releases can share a
-//! log.
+//! kind, whose row ends with `since` and its feature. So nodes of two releases can share a log.
 
 use std::fmt;
 
@@ -118,7 +117,7 @@ pub struct NodeLeft {
 
 /// Defines the enum, its tags and its encoding from one table.
 macro_rules! commands {
-    ($($(#[$doc:meta])* $tag:literal $name:ident, since $since:tt;)*) => {
+    ($($(#[$doc:meta])* $tag:literal $name:ident $(, since $feature:ident)?;)*) => {
         /// A command that changes the route table. Applying it reads neither clock nor random numbers.
         ///
         /// Encoding: the tag, then the fields.
@@ -133,9 +132,9 @@ macro_rules! commands {
                 match self { $(RouteCommand::$name(_) => $tag,)* }
             }
 
-            /// The first version of the cluster protocol that knows the kind.
+            /// The first supported protocol version that knows the kind.
             pub const fn since(&self) -> u16 {
-                match self { $(RouteCommand::$name(_) => first_version!($since),)* }
+                match self { $(RouteCommand::$name(_) => first_version!($($feature)?),)* }
             }
 
             /// The name of the kind, for logs and metrics.
@@ -178,30 +177,30 @@ macro_rules! commands {
 commands! {
     /// A session begins and becomes the owner of its full JID. Refused with [`RouteReply::Fenced`] unless this
     /// incarnation of the node is up. Reply: [`RouteReply::Bound`].
-    1 Bind, since 1;
+    1 Bind;
     /// A session ends. The command names the bind of the session, so that an old session cannot remove a newer one.
     /// Reply: [`RouteReply::Changed`].
-    2 Unbind, since 1;
+    2 Unbind;
     /// A session's presence priority changes. Reply: [`RouteReply::Changed`].
-    3 Priority, since 1;
+    3 Priority;
     /// A session has lost its stream and can be resumed (XEP-0198 §5). Reply: [`RouteReply::Changed`].
-    4 Detach, since 1;
+    4 Detach;
     /// A session is resumed or handed to another node. It keeps its priority and gets a new bind index. Refused with
     /// [`RouteReply::Fenced`] unless this incarnation of the node is up. Reply: [`RouteReply::Moved`].
-    5 Move, since 1;
+    5 Move;
     /// The time to resume a detached session is over. Stale if the session has moved, or if it can be resumed for
     /// longer than the command says. Reply: [`RouteReply::Changed`].
-    6 Expire, since 1;
+    6 Expire;
     /// An incarnation of a node begins. Its earlier incarnations are over, as after `NodeDown`. Stale if the table
     /// knows a later incarnation, or if this one is over. Reply: [`RouteReply::Ended`].
-    7 NodeUp, since 1;
+    7 NodeUp;
     /// An incarnation of a node is over for good. Its sessions end, except detached ones, which stay until they
     /// expire. Stale if the table knows this already, or knows a later incarnation. Reply: [`RouteReply::Ended`].
-    8 NodeDown, since 1;
+    8 NodeDown;
     /// The [`ClusterMetadata`](super::ClusterMetadata) changes. Reply: [`RouteReply::Changed`].
-    9 Amend, since Metadata;
+    9 Amend;
     /// As `NodeDown`, from a node that stops in order: the other nodes have executed all its tasks.
-    10 NodeLeft, since NodeLeft;
+    10 NodeLeft;
 }
 
 impl RouteCommand {

@@ -17,7 +17,7 @@ pub enum Run {
 pub struct TaskRow {
     /// The number in the encoding.
     pub tag: u16,
-    /// The first protocol version that knows the kind.
+    /// The first supported protocol version that knows the kind.
     pub since: u16,
     /// How a request of this kind is executed.
     pub run: Run,
@@ -46,7 +46,7 @@ impl Request for ClusterTask {
 macro_rules! task_table {
     ($(
         $(#[$doc:meta])*
-        $tag:literal $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* } -> $reply:ty, since $since:tt, $run:ident;
+        $tag:literal $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* } -> $reply:ty, $run:ident $(, since $feature:ident)?;
     )*) => {
         $(
             $(#[$doc])*
@@ -59,7 +59,7 @@ macro_rules! task_table {
                 /// The properties of this kind of task.
                 pub const ROW: TaskRow = TaskRow {
                     tag: $tag,
-                    since: $crate::feature::first_version!($since),
+                    since: $crate::feature::first_version!($($feature)?),
                     run: Run::$run,
                     label: stringify!($name),
                 };

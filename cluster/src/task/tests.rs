@@ -27,7 +27,6 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
             "0007056a40642f7207043c612f3efb2c01",
             TakeStream { jid: jid(), owner, token: xml(), handled: 300 }.into(),
         ),
-        ("0009", NodeStats {}.into()),
         ("0087", ReloadBans {}.into()),
         ("00a5", ReloadWebhooks {}.into()),
         ("00d7", EndKeySessions {}.into()),
@@ -53,7 +52,6 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
         ("0070010700", CountReceivedMessages { sessions: vec![owner], messages: Vec::new() }.into()),
         ("00950107", DescribePresences { sessions: vec![owner] }.into()),
         ("000b043c612f3e", ReadStore { query: xml() }.into()),
-        ("000c043c612f3e", WriteStore { command: xml() }.into()),
         (
             "000d036a406403624063",
             ProbeAccount { account: jid().to_bare(), from: Jid::new("b@c").unwrap() }.into(),
@@ -178,7 +176,6 @@ fn replies() -> Vec<(&'static str, Reply)> {
         is_encrypted: true,
         is_detached: false,
     };
-    let numbers = NodeNumbers { started: Timestamp::from_millis(5), sessions: 6, applied: 7 };
     vec![
         ("000100", Reply::DeliverStanza(SessionFound::Done)),
         ("00010109", Reply::DeliverStanza(SessionFound::NoSession { applied: 9 })),
@@ -194,9 +191,7 @@ fn replies() -> Vec<(&'static str, Reply)> {
         ("000701", Reply::TakeStream(StreamTaken::Unknown)),
         ("000702", Reply::TakeStream(StreamTaken::Unavailable)),
         ("0007030504", Reply::TakeStream(StreamTaken::TooHigh { handled: 5, sent: 4 })),
-        ("0009050607", Reply::NodeStats(numbers)),
         ("000b0178", Reply::ReadStore(Bytes::from_static(b"x"))),
-        ("000c0178", Reply::WriteStore(Bytes::from_static(b"x"))),
         ("000d03", Reply::ProbeAccount(3)),
         ("000e03", Reply::DeliverToAccount(3)),
         ("000f03", Reply::ProbeSessions(3)),

@@ -115,17 +115,6 @@ pub enum Activation {
     TooMany,
 }
 
-/// The basic numbers of a node: the reply to [`NodeStats`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeNumbers {
-    /// The time at which the process started.
-    pub started: Timestamp,
-    /// The number of sessions on the node.
-    pub sessions: u64,
-    /// The index up to which the node has applied the log of `routes`.
-    pub applied: u64,
-}
-
 /// A metric of a node: an entry of the reply to [`NodeFigures`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFigure {

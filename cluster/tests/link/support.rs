@@ -10,8 +10,7 @@ use althing_cluster::link::frame::Lane;
 use althing_cluster::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
 use althing_cluster::link::{LaneStatus, LinkLimits, LinkTimes, LinkTls, Links, Peer};
 use althing_cluster::node_id::{Incarnation, NodeId};
-use althing_cluster::task::{BroadcastLocal, ClusterTask, NodeNumbers, ReadStore, Reply, SessionFound};
-use althing_proto::time::Timestamp;
+use althing_cluster::task::{BroadcastLocal, ClusterTask, ReadStore, Reply, SessionFound};
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -141,9 +140,7 @@ impl TaskExecutor for Recorder {
                 self.note(source, text(&task.query)).await;
                 Reply::ReadStore(task.query)
             }
-            ClusterTask::NodeStats(_) => {
-                Reply::NodeStats(NodeNumbers { started: Timestamp::from_millis(1), sessions: 2, applied: 3 })
-            }
+            ClusterTask::ReadRelease(_) => Reply::ReadRelease(String::new()),
             ClusterTask::ReplaceSession(_) => Reply::DeliverStanza(SessionFound::Done),
             other => return Err(TaskRefusal::Failed(format!("{} is not in this test", other.row().label))),
         };

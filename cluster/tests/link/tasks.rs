@@ -8,7 +8,7 @@ use althing_cluster::link::frame::Lane;
 use althing_cluster::link::{LinkError, Links};
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::BindIndex;
-use althing_cluster::task::{DescribeSession, NodeStats, ReplaceSession};
+use althing_cluster::task::{DescribeSession, ReadRelease, ReplaceSession};
 use althing_proto::jid::FullJid;
 
 use super::support::{Ca, Node, Setup, TIMEOUT, is_note, note, read, reserve_address};
@@ -94,7 +94,7 @@ async fn what_runs_aside_waits_for_nothing_in_order() {
     let [a, b, _] = three().await;
     a.links.send(b.id, note("wait")).unwrap();
     assert!(a.links.request(b.id, read("x"), TIMEOUT).await.is_ok());
-    assert!(a.links.request(b.id, NodeStats {}, TIMEOUT).await.is_ok());
+    assert!(a.links.request(b.id, ReadRelease {}, TIMEOUT).await.is_ok());
     assert_eq!(a.links.request(b.id, note(1), SHORT).await, Err(LinkError::Deadline));
     b.recorder.open_gate();
     assert!(a.links.request(b.id, note(2), TIMEOUT).await.is_ok());

@@ -26,9 +26,9 @@ use althing_cluster::executor::{Begun, TaskExecutor, TaskRefusal, TaskSource};
 use althing_cluster::routes::{BindIndex, NodeState};
 use althing_cluster::task::{
     BroadcastLocal, ClusterTask, DeliverCopy, DeliverStanza, DeliverToAccount, DescribeSession, DrainInbox,
-    EndAccount, EndSessionWithReason, FanOutPresence, NodeNumbers, NotifyMessage, ProbeAccount,
-    PushPrivacyChange, PushRosterItem, ReadGroups, ReadPreferences, ReplaceSession, Reply, SessionFound,
-    SessionInfo, ShowAvatar, ShowPresence, TaskAudience,
+    EndAccount, EndSessionWithReason, FanOutPresence, NotifyMessage, ProbeAccount, PushPrivacyChange,
+    PushRosterItem, ReadGroups, ReadPreferences, ReplaceSession, Reply, SessionFound, SessionInfo,
+    ShowAvatar, ShowPresence, TaskAudience,
 };
 use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
@@ -95,12 +95,6 @@ pub trait StoreServer: Send + Sync {
     /// # Errors
     /// The reason, as text.
     async fn read(&self, query: Bytes) -> Result<Bytes, String>;
-
-    /// Executes a command. The command and the result are in the encoding of the store.
-    ///
-    /// # Errors
-    /// The reason, as text.
-    async fn write(&self, command: Bytes) -> Result<Bytes, String>;
 }
 
 /// Executes tasks for one node. It is created before the node, because the links need it and the node needs the links.
@@ -397,18 +391,9 @@ impl NodeExecutor {
                 Reply::PushRosterItem(deliver::notify_account(node, &owner, &event))
             }
             ClusterTask::NodeFigures(_) => Reply::NodeFigures(figures_of_node(node).await),
-            ClusterTask::NodeStats(_) => Reply::NodeStats(NodeNumbers {
-                started: node.started,
-                sessions: node.sessions.len() as u64,
-                applied: node.routes.applied(),
-            }),
             ClusterTask::ReadStore(task) => {
                 let answer = self.store()?.read(task.query).await;
                 Reply::ReadStore(answer.map_err(TaskRefusal::Failed)?)
-            }
-            ClusterTask::WriteStore(task) => {
-                let answer = self.store()?.write(task.command).await;
-                Reply::WriteStore(answer.map_err(TaskRefusal::Failed)?)
             }
             ClusterTask::ProbeAccount(ProbeAccount { account, from }) => {
                 let event = UserEvent::Probe { from };

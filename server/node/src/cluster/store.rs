@@ -54,8 +54,4 @@ impl StoreServer for StoreSlot {
     async fn read(&self, query: Bytes) -> Result<Bytes, String> {
         self.get()?.answer_read(query).await
     }
-
-    async fn write(&self, command: Bytes) -> Result<Bytes, String> {
-        self.get()?.answer_write(command).await
-    }
 }

@@ -32,9 +32,8 @@ use althing_cluster::link::LinkError;
 use althing_cluster::node_id::Incarnation;
 use althing_cluster::routes::command::NodeDown;
 use althing_cluster::task::{
-    BroadcastLocal, ClusterTask, DeliverCopy, DescribeSession, FanOutPresence, NodeStats, NotifyMessage,
-    ProbeAccount, ProbeSessions, PushRosterItem, ReadStore, ReplaceSession, Reply, SessionFound,
-    ShowPresence,
+    BroadcastLocal, ClusterTask, DeliverCopy, DescribeSession, FanOutPresence, NotifyMessage, ProbeAccount,
+    ProbeSessions, PushRosterItem, ReadRelease, ReadStore, ReplaceSession, Reply, SessionFound, ShowPresence,
 };
 use althing_engine::core::effect::{Effect, RosterChanged, SessionChange, UserEvent};
 use althing_engine::routing::deliver;
@@ -333,14 +332,12 @@ async fn resources_on_two_nodes_see_each_other_and_the_loss_of_one_once() {
 }
 
 #[actix_rt::test]
-async fn who_asks_about_a_node_and_its_sessions_is_answered() {
+async fn a_node_answers_questions_about_its_sessions() {
     let (_log, nodes) = cluster(2).await;
     let mut b = nodes[1].bind("b", "r").await;
     let links = &nodes[0].context.links;
     let target = nodes[1].context.node_id;
     let ask = async |task: ClusterTask| links.request(target, task, LONG).await;
-    let Ok(Reply::NodeStats(numbers)) = ask(NodeStats {}.into()).await else { panic!("no numbers") };
-    assert_eq!((numbers.sessions, numbers.applied), (1, nodes[1].context.routes.applied()));
     let describe = DescribeSession { jid: b.session.jid.clone() };
     let Ok(Reply::DescribeSession(Some(info))) = ask(describe.into()).await else { panic!("no session") };
     assert_eq!((info.owner, info.priority), (b.session.index, None));
@@ -366,7 +363,7 @@ async fn who_asks_about_a_node_and_its_sessions_is_answered() {
 #[actix_rt::test]
 async fn tasks_of_a_node_that_is_declared_down_are_refused() {
     let (log, nodes) = cluster(2).await;
-    let ask = async || nodes[0].context.links.request(nodes[1].context.node_id, NodeStats {}, LONG).await;
+    let ask = async || nodes[0].context.links.request(nodes[1].context.node_id, ReadRelease {}, LONG).await;
     assert!(ask().await.is_ok());
     nodes[0].view.lag(true);
     log.append(None, NodeDown { node: nodes[0].context.node_id, incarnation: Incarnation(1) });

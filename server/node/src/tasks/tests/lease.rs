@@ -15,7 +15,7 @@ use althing_cluster::lease::{Lease, LeaseState, LeaseTimes, boot_time};
 use althing_cluster::link::LinkError;
 use althing_cluster::node_id::Incarnation;
 use althing_cluster::routes::command::{NodeDown, NodeUp};
-use althing_cluster::task::{DeliverStanza, NodeStats, NotifyMessage};
+use althing_cluster::task::{DeliverStanza, NotifyMessage, ReadRelease};
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::deliver::Receiver;
 use althing_engine::routing::nodes::transit;
@@ -129,7 +129,7 @@ async fn a_lost_lease_closes_the_sessions_and_nothing_else() {
     here.until("id='n1'", 1).await;
     assert!(!here.read.contains("unavailable"), "{}", here.read);
 
-    let ask = first.context.links.request(second.context.node_id, NodeStats {}, LONG).await;
+    let ask = first.context.links.request(second.context.node_id, ReadRelease {}, LONG).await;
     assert_eq!(ask, Err(LinkError::Refused(TaskRefusal::Suspended)));
 }
 

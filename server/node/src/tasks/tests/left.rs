@@ -8,7 +8,7 @@ use std::time::Duration;
 use althing_cluster::node_id::Incarnation;
 use althing_cluster::routes::BindIndex;
 use althing_cluster::routes::command::{NodeDown, NodeLeft, NodeUp};
-use althing_cluster::task::{NodeStats, NotifyMessage};
+use althing_cluster::task::{NotifyMessage, ReadRelease};
 use althing_engine::session::handle::EndReason;
 use althing_engine::session::transfer::handoff::Handoff;
 use althing_proto::jid::BareJid;
@@ -50,7 +50,7 @@ pub(super) fn lose(log: &Log, node: &mut Node) {
 /// Takes longer than anything that does not wait for other events: the node sends many requests to itself.
 async fn busy(node: &Node) {
     for _ in 0..50 {
-        let asked = node.context.links.request(node.context.node_id, NodeStats {}, TEST_TIMEOUT);
+        let asked = node.context.links.request(node.context.node_id, ReadRelease {}, TEST_TIMEOUT);
         asked.await.unwrap();
     }
 }

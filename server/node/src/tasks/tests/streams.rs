@@ -7,7 +7,7 @@ use std::time::Duration;
 use althing_cluster::lease::{Lease, LeaseTimes, boot_time};
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::command::NodeDown;
-use althing_cluster::task::NodeStats;
+use althing_cluster::task::ReadRelease;
 use althing_engine::session::handle::EndReason;
 use althing_engine::session::node_loss;
 use althing_engine::session::stream::acknowledgements::{AckGuard, ReceivedStanzas};
@@ -327,7 +327,7 @@ async fn what_comes_while_a_session_moves_goes_after_it_in_order() {
         }
         // Longer than several attempts that are refused.
         for _ in 0..50 {
-            let asked = NodeStats {}.into();
+            let asked = ReadRelease {}.into();
             let answer = nodes[2].context.links.request(NodeId::new(1), asked, Duration::from_secs(5)).await;
             answer.unwrap();
         }

@@ -1,9 +1,8 @@
 //! A rolling upgrade: the nodes of a cluster change from an earlier release to this one, one after another, while
 //! clients exchange messages, talk in chat rooms and use personal eventing.
 //!
-//! `ALTHING_RELEASED` names the binary of 0.2.0 or a later release; `make test-gate` sets it.
-//! Without it, the test is skipped. `ALTHING_OLDER_RELEASE` adds the same test for a second release, whose protocol version is
-//! older. `ALTHING_UPGRADE_NODES=5` upgrades five nodes instead of three.
+//! `ALTHING_RELEASED` names the binary of 0.9.0 or a later release; `make test-gate` sets it. Without it, the test is skipped.
+//! `ALTHING_UPGRADE_NODES=5` upgrades five nodes instead of three.
 
 #![allow(clippy::print_stdout, reason = "a test harness speaks to its terminal")]
 
@@ -15,22 +14,15 @@ use std::time::Duration;
 use althing_proto::ns;
 use althing_tests::admin::ClusterStatus;
 use althing_tests::archive::catch_up_at;
-use althing_tests::client::{Client, Security};
+use althing_tests::client::Client;
 use althing_tests::cluster::TestCluster;
 use althing_tests::converse::{Speaker, round};
 use althing_tests::deadline::{number, sized, step};
 use althing_tests::login::newcomer;
 use althing_tests::rooms;
-use althing_tests::tls::Versions;
 use anyhow::{Context, Result, ensure};
 use minidom::Element;
 use tokio::time::{Instant, sleep};
-
-/// The name of each test, and the variable that names the binary from which it upgrades.
-const TESTS: [(&str, &str); 2] = [
-    ("a_cluster_is_upgraded_node_by_node_while_clients_talk", "ALTHING_RELEASED"),
-    ("a_cluster_with_an_older_protocol_is_upgraded_while_clients_talk", "ALTHING_OLDER_RELEASE"),
-];
 
 /// Number of chat rooms. They are spread over the nodes, so some of them move when a node stops.
 const ROOMS: usize = 6;
@@ -270,11 +262,6 @@ async fn check_pair(cluster: &TestCluster, [node, other]: [usize; 2], stored: &m
     Ok(())
 }
 
-async fn offers_sasl2(cluster: &TestCluster, node: usize) -> Result<bool> {
-    let (_, features) = Client::open(&cluster.endpoint(node), Security::StartTls, Versions::Any).await?;
-    Ok(features.has_child("authentication", ns::SASL2))
-}
-
 /// The last upgraded node reports no outage, and only nodes of the earlier release may be missing from its report.
 async fn check_health(cluster: &TestCluster, node: usize) -> Result<()> {
     let deadline = Instant::now() + step();
@@ -334,7 +321,6 @@ async fn upgrade_all(cluster: &mut TestCluster, released: &Path) -> Result<()> {
         rooms::create(&mut owner, room).await?;
     }
     let mut stored = Stored::default();
-    let had_sasl2 = offers_sasl2(cluster, 0).await?;
     for node in 0..nodes() {
         let upgraded = Box::pin(upgrade_in_use(cluster, node, &mut stored)).await;
         upgraded.with_context(|| format!("during the upgrade of node {node}"))?;
@@ -343,11 +329,6 @@ async fn upgrade_all(cluster: &mut TestCluster, released: &Path) -> Result<()> {
             checked.with_context(|| format!("after the upgrade of node {node}, with node {other}"))?;
         }
         check_health(cluster, node).await?;
-        // Clients take a node without SASL2 for an attacker once they have seen it.
-        let is_due = had_sasl2 || node + 1 == nodes();
-        for asked in 0..nodes() {
-            ensure!(offers_sasl2(cluster, asked).await? == is_due, "SASL2 of node {asked} after node {node}");
-        }
         if node + 2 == nodes() {
             go_back_and_forth(cluster, node, released).await.context("going back")?;
         }
@@ -381,15 +362,14 @@ async fn run(released: PathBuf) -> Result<()> {
 }
 
 fn main() -> ExitCode {
-    let tests = TESTS.map(|(name, variable)| {
-        let released = std::env::var_os(variable);
-        let is_ignored = released.is_none();
-        let test = libtest_mimic::Trial::test(name, move || {
-            let released = released.ok_or_else(|| format!("{variable} is not set"))?;
+    let released = std::env::var_os("ALTHING_RELEASED");
+    let is_ignored = released.is_none();
+    let test =
+        libtest_mimic::Trial::test("a_cluster_is_upgraded_node_by_node_while_clients_talk", move || {
+            let released = released.ok_or("ALTHING_RELEASED is not set")?;
             let result = tokio::runtime::Runtime::new()?.block_on(Box::pin(run(released.into())));
             result.map_err(|error| format!("{error:#}").into())
         });
-        test.with_ignored_flag(is_ignored)
-    });
-    libtest_mimic::run(&libtest_mimic::Arguments::from_args(), tests.into()).exit_code()
+    libtest_mimic::run(&libtest_mimic::Arguments::from_args(), vec![test.with_ignored_flag(is_ignored)])
+        .exit_code()
 }

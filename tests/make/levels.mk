@@ -22,7 +22,7 @@ GATE_NAMES += remote_rooms:: silence:: sleep:: tasks::tests::lease:: a_node_stop
 
 # Rust tests that only `make test-all` runs, by a part of their names. Those named `slow_` have targets of their own.
 SLOW_NAMES := ::replicated_elsewhere:: a_node_that_gets_no_more_files a_chat_for_a_session_that_never_starts \
-	accepted_xml_comes_back_unchanged sessions_do_not_query_the_store_one_by_one thousands_of_messages a_cluster_with_an_older_protocol \
+	accepted_xml_comes_back_unchanged sessions_do_not_query_the_store_one_by_one thousands_of_messages \
 	nodes_of_the_first_release_are_refused a_redirected_chat_keeps_its_timestamp_behind an_endless_value_needs_bounded_memory \
 	check_chat_waits_for_a_new_cluster a_sleeper_gets_the_state_of_a_room
 
@@ -68,7 +68,7 @@ DOCTESTS = $(CARGO) test -q --workspace -- .rs
 
 # On fewer than four cores, running both suites concurrently saves no time.
 BESIDE = $(if $(filter 1 2 3,$(shell nproc)),,--beside)
-WITH_RELEASES := tests/releases/with last older first 0.7.0 --
+WITH_RELEASES := tests/releases/with last older first 0.7.0 0.8.0 0.9.0 --
 
 .PHONY: target/released
 target/released:

@@ -15,7 +15,7 @@ from harness.endpoint import DOMAIN
 from harness.health import until_condition
 from harness.node import Cluster, Node
 from harness.postgres import store_config
-from harness.released import OlderNode, needs_release, with_each_release
+from harness.released import ReleasedNode, needs_release, with_each_release
 from harness.sources import available
 from harness.wait import TIMEOUT_S, until
 
@@ -86,14 +86,11 @@ def test_backups_become_overdue_if_the_responsible_node_has_no_schedule(tmp_path
 @needs_release
 def test_the_schedule_starts_after_a_rolling_upgrade_and_rotates_earlier_backups(tmp_path):
     folder = tmp_path / "backups"
-    with Cluster(tmp_path, UPLOADS, kind=OlderNode) as cluster:
+    with Cluster(tmp_path, UPLOADS, kind=ReleasedNode) as cluster:
         first, _, last = cluster.nodes
         upload(available(first, *first.add_user()), b"a picture")
         for node in cluster.nodes:
             if node is last:
-                if OlderNode.version() < (0, 5):
-                    assert "all nodes" in first.run("backup", fails=True)
-                    assert first.operate("get_backups")["schedule"]["next"] is None
                 first.run("backup", "--keep", 2, folder)
                 assert last.rows("restore", "--check", *folder.iterdir())[0]["files"] == 1
                 last.run("backup", "--keep", 2, folder)
@@ -115,8 +112,6 @@ def test_the_schedule_starts_after_a_rolling_upgrade_and_rotates_earlier_backups
 @with_each_release
 @pytest.mark.parametrize("store", ["embedded", "postgres"])
 def test_a_stopped_server_restores_the_backup_of_an_earlier_release(tmp_path, kind, store):
-    if kind.version() < (0, 4):
-        pytest.skip("needs the HTTP API of 0.4.0")
     backup, room = tmp_path / "backup", f"team@conference.{DOMAIN}"
     config = UPLOADS + API + "rooms.service = true\n"
     with kind(tmp_path / "old", config) as old:

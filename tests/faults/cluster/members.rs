@@ -227,7 +227,6 @@ async fn a_cluster_shrinks_to_any_one_member_and_grows_again() {
     mailbox.check_at(&cluster, 0).await;
 }
 
-/// Release 0.2.0 could remove no member, so its clusters may have voters that are gone for good.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_members_of_the_last_release_can_be_removed_after_the_upgrade() {
     let Some(released) = std::env::var_os("ALTHING_RELEASED") else {
@@ -236,12 +235,6 @@ async fn dead_members_of_the_last_release_can_be_removed_after_the_upgrade() {
     let mut cluster = TestCluster::prepare(5, SHORT_TIMES).await.unwrap();
     cluster.nodes_mut().iter_mut().for_each(|node| node.set_binary(Some(released.clone().into())));
     cluster.start_all().await.unwrap();
-    let knows_removal = std::process::Command::new(&released)
-        .args(["cluster", "remove", "--help"])
-        .output()
-        .unwrap()
-        .status
-        .success();
     let mut mailbox = Mailbox::new(&cluster).await;
     mailbox.write_at(&cluster, 4).await;
     cluster.kill_all().unwrap();
@@ -249,15 +242,7 @@ async fn dead_members_of_the_last_release_can_be_removed_after_the_upgrade() {
     cluster.start_nodes(&[0, 1, 2]).await.unwrap();
     cluster.until_settled().await.unwrap();
 
-    if knows_removal {
-        cluster.remove(4, 0).await.unwrap();
-    } else {
-        let (code, output) = cluster.node(0).run(&["cluster", "replicas", "3"]).await.unwrap();
-        assert!(code == 1 && output.contains("node-3, node-4"), "{output}");
-        let (code, output) =
-            cluster.node(0).run(&["cluster", "remove", "node-4", "--timeout", "1"]).await.unwrap();
-        assert!(code == 1 && output.contains("the upgrade or the removal of node-3"), "{output}");
-    }
+    cluster.remove(4, 0).await.unwrap();
     cluster.remove(3, 0).await.unwrap();
     cluster.until_members(&[0, 1, 2], &[0, 1, 2]).await.unwrap();
     cluster.node_mut(0).kill().unwrap();

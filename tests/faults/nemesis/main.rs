@@ -483,9 +483,7 @@ impl Scene {
 
     /// Plays the script, then waits until all messages have arrived.
     async fn run(&mut self, time: Duration) -> Result<Vec<Log>> {
-        if Script::chosen() != Script::Upgrade {
-            self.phones.start_writing();
-        }
+        self.phones.start_writing();
         match Script::chosen() {
             Script::Journey => Box::pin(self.journey()).await?,
             Script::Upgrade => Box::pin(self.upgrade()).await?,

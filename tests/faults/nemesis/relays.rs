@@ -56,10 +56,6 @@ impl fmt::Display for Hits {
 impl Scene {
     /// Makes `node` and its neighbour relay a connection to each other, and counts the connections that the fault will hit.
     pub(crate) async fn aim(&mut self, kind: Kind, node: usize) -> Result<()> {
-        // A cluster with an earlier release relays nothing.
-        if std::env::var_os("ALTHING_BIN_NODE_0").is_some() {
-            return Ok(());
-        }
         let (began, neighbour) = (Instant::now(), self.neighbour(node));
         let wanted = [Path { relay: node, owner: neighbour }, Path { relay: neighbour, owner: node }];
         let mut paths = self.paths(node).await?;

@@ -88,7 +88,6 @@ async fn a_node_with_data_of_another_release_refuses_and_the_others_go_on() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_of_the_first_release_are_refused_and_their_data_opens_after_a_stop_of_all() {
-    const TOO_OLD: &str = "too old for a rolling upgrade: stop all nodes";
     if skip_unless_embedded("the first release does not support PostgreSQL") {
         return;
     }
@@ -107,15 +106,13 @@ async fn nodes_of_the_first_release_are_refused_and_their_data_opens_after_a_sto
     assert!(cluster.node_mut(REFUSES).terminate().await.unwrap());
     cluster.node_mut(REFUSES).set_binary(None);
     cluster.node_mut(REFUSES).spawn().unwrap();
-    let others = cluster.others(REFUSES);
-    for other in &others {
-        let member = format!("member=\"node-{other}\"");
-        cluster.node(REFUSES).until_logged(&["ERROR", TOO_OLD, &member]).await.unwrap();
-    }
-    // The other nodes are still a majority.
-    writer.write(&to, MESSAGES..2 * MESSAGES).await.unwrap();
+    assert_eq!(cluster.node_mut(REFUSES).ended().await.unwrap(), Some(1));
     let log = cluster.node(REFUSES).log();
-    assert_eq!(log.matches(TOO_OLD).count(), others.len(), "one line for each node: {log}");
+    assert!(log.contains("a release older than 0.9.0 is running on node-0, node-1"), "{log}");
+
+    cluster.node_mut(REFUSES).set_binary(Some(first.into()));
+    cluster.node_mut(REFUSES).restart().await.unwrap();
+    writer.write(&to, MESSAGES..2 * MESSAGES).await.unwrap();
 
     for node in cluster.nodes_mut() {
         assert!(node.terminate().await.unwrap());

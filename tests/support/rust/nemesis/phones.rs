@@ -106,20 +106,6 @@ impl Phones {
         Ok(Phones { shared, tasks })
     }
 
-    /// The phones without a session visit their rooms once more.
-    ///
-    /// # Errors
-    /// As for [`start`](Self::start).
-    pub async fn revisit_rooms(&self) -> Result<()> {
-        for phone in &self.shared.phones[PHONES / 2..] {
-            let Some(room) = phone.room else { continue };
-            let mut client = connect(&self.shared.endpoints[0], &phone.account, "phone").await?;
-            rooms::join(&mut client, room, "phone").await?;
-            client.close().await?;
-        }
-        Ok(())
-    }
-
     /// Begins to write to each phone.
     pub fn start_writing(&mut self) {
         for phone in 0..self.shared.phones.len() {

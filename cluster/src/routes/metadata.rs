@@ -76,7 +76,7 @@ impl ClusterMetadata {
 
     /// Whether the cluster has committed a protocol version with this feature. From then on, no node without it can join.
     pub const fn supports(&self, feature: Feature) -> bool {
-        feature.is_in(self.version) || feature.is_in(VERSION_MIN)
+        feature.is_in(self.version)
     }
 
     /// Applies a change.

@@ -37,7 +37,7 @@ static NEW_SESSIONS: LazyLock<Limiter> = LazyLock::new(Limiter::default);
 /// The page. A link needs a click, so that a program that fetches a preview does not use it up.
 pub(crate) fn page(node: &NodeContext, link: &str, error: Option<&Error>) -> Html {
     let config = node.config();
-    let providers = &config.extensions().sources.oidc;
+    let providers = &config.sources.oidc;
     let form = html! {
         form method="post" action=(PATH) {
             @if let Some(error) = error { (ui::failure(error)) }

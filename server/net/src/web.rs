@@ -318,7 +318,7 @@ impl Exchange {
 
     async fn answer_portal(&self, request: Request<Incoming>, client: Client) -> Response<WebBody> {
         let config = self.node.config();
-        let is_on = config.web.chat || !config.extensions().sources.oidc.is_empty();
+        let is_on = config.web.chat || !config.sources.oidc.is_empty();
         let Some(respond) = self.node.state::<PortalHandler>().0.get().filter(|_| is_on) else {
             return self.finish(Answer::not_found(), client);
         };

@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Starts waiting, if the configuration asks for it.
 pub(crate) fn start(context: &Arc<NodeContext>, health: &Health, tasks: &mut TaskGroup) {
-    if !context.config().extensions().restore.wait {
+    if !context.config().restore.wait {
         return;
     }
     awaited::set_stage(context, Stage::Unknown);

@@ -80,7 +80,7 @@ impl Purpose {
         match (stanza.name(), type_of(stanza)) {
             ("presence", "available") if has(ns::MUC) => Some(Purpose::Join),
             // Only the room knows whether the sender is an occupant already.
-            ("presence", "available") if config.extensions().compatibility.plain_joins => Some(Purpose::Join),
+            ("presence", "available") if config.compatibility.plain_joins => Some(Purpose::Join),
             ("iq", "get" | "set") if has(ns::MAM) || has(ns::LEGACY_MAM) => Some(Purpose::Archive),
             ("iq", "set") if stanza.has_child("subscribe", MUCSUB) => Some(Purpose::Subscribe),
             ("iq", "get") if has(ns::UPLOAD) || has(ns::LEGACY_UPLOAD) => Some(Purpose::Upload),

@@ -15,7 +15,7 @@ pub const SENDER_RESOURCE: &str = "health";
 const MAX_TEXT_CHARS: usize = 600;
 
 macro_rules! topics {
-    (frozen { $($topic:ident = $name:literal,)* } added { $($added:ident = $added_name:literal,)* }) => {
+    ($($topic:ident = $name:literal,)*) => {
         /// The part of the server that a condition concerns. docs/operators/health.md describes each.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Topic {
@@ -31,82 +31,39 @@ macro_rules! topics {
                 match self { $(Topic::$topic => $name,)* }
             }
         }
-
-        impl AddedTopic {
-            $(#[doc = concat!("`", $added_name, "`.")] pub const $added: AddedTopic = AddedTopic($added_name);)*
-
-            const ALL: &[AddedTopic] = &[$(AddedTopic::$added,)*];
-        }
     };
 }
 
 topics! {
-    frozen {
-        Quorum = "quorum",
-        Replicas = "replicas",
-        Node = "node",
-        Disk = "disk",
-        Database = "database",
-        Restore = "restore",
-        Certificate = "certificate",
-        NodeCertificate = "node_certificate",
-        Backup = "backup",
-        Reload = "reload",
-        Configuration = "configuration",
-        Clock = "clock",
-        Webhook = "webhook",
-        Directory = "directory",
-        Job = "job",
-        Notification = "notification",
-        Plugin = "plugin",
-        Store = "store",
-        Domain = "domain",
-        Task = "task",
-    }
-    added {
-        LOG = "log",
-        SSO = "sso",
-        PEOPLE = "people",
-        API_KEY = "api_key",
-        UPLOADS = "uploads",
-        SLOWNESS = "slowness",
-        CAPACITY = "capacity",
-        STORE_SIZE = "store_size",
-        FEDERATION = "federation",
-    }
-}
-
-/// A topic that is newer than release 0.6.0. Each is a row in the block `added` of `topics!`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct AddedTopic(&'static str);
-
-impl AddedTopic {
-    /// As [`Condition::new`].
-    pub fn condition(self, severity: Severity, summary: impl AsRef<str>, fix: impl AsRef<str>) -> Condition {
-        Condition::named(self.0, severity, summary.as_ref(), fix.as_ref())
-    }
-
-    /// Whether `condition` concerns this topic.
-    pub fn includes(self, condition: &Condition) -> bool {
-        condition.name == self.0
-    }
-
-    /// As [`set_part`].
-    pub fn set(self, node: &NodeContext, part: &'static str, conditions: Vec<Condition>) {
-        node.state::<Reported>().0.lock().insert((AnyTopic::Added(self), part), conditions);
-    }
-}
-
-/// A topic of either type, in the order in which conditions are reported.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum AnyTopic {
-    Released(Topic),
-    Added(AddedTopic),
-}
-
-/// The names of all topics, including the added ones.
-pub fn topic_names() -> impl Iterator<Item = &'static str> {
-    Topic::ALL.iter().map(|topic| topic.name()).chain(AddedTopic::ALL.iter().map(|topic| topic.0))
+    Quorum = "quorum",
+    Replicas = "replicas",
+    Node = "node",
+    Disk = "disk",
+    Database = "database",
+    Restore = "restore",
+    Certificate = "certificate",
+    NodeCertificate = "node_certificate",
+    Backup = "backup",
+    Reload = "reload",
+    Configuration = "configuration",
+    Clock = "clock",
+    Webhook = "webhook",
+    Directory = "directory",
+    Job = "job",
+    Notification = "notification",
+    Plugin = "plugin",
+    Store = "store",
+    Domain = "domain",
+    Task = "task",
+    Log = "log",
+    Sso = "sso",
+    People = "people",
+    ApiKey = "api_key",
+    Uploads = "uploads",
+    Slowness = "slowness",
+    Capacity = "capacity",
+    StoreSize = "store_size",
+    Federation = "federation",
 }
 
 /// The urgency of a condition.
@@ -154,12 +111,14 @@ pub struct Condition {
 impl Condition {
     /// A condition of the whole server. It is listed once, however many nodes report it.
     pub fn new(topic: Topic, severity: Severity, summary: impl AsRef<str>, fix: impl AsRef<str>) -> Self {
-        Condition::named(topic.name(), severity, summary.as_ref(), fix.as_ref())
-    }
-
-    fn named(name: &str, severity: Severity, summary: &str, fix: &str) -> Self {
-        let (summary, fix) = (sanitize(summary), sanitize(fix));
-        Condition { name: name.to_owned(), severity, node: None, subject: None, summary, fix }
+        Condition {
+            name: topic.name().to_owned(),
+            severity,
+            node: None,
+            subject: None,
+            summary: sanitize(summary.as_ref()),
+            fix: sanitize(fix.as_ref()),
+        }
     }
 
     /// Attributes the condition to the node with this name.
@@ -195,7 +154,7 @@ fn sanitize(text: &str) -> String {
 
 /// The conditions that the services of this node have reported.
 #[derive(Default)]
-pub(crate) struct Reported(Mutex<BTreeMap<(AnyTopic, &'static str), Vec<Condition>>>);
+pub(crate) struct Reported(Mutex<BTreeMap<(Topic, &'static str), Vec<Condition>>>);
 
 /// Replaces this node's conditions of `topic`. An empty list clears them.
 pub fn set(node: &NodeContext, topic: Topic, conditions: Vec<Condition>) {
@@ -204,7 +163,7 @@ pub fn set(node: &NodeContext, topic: Topic, conditions: Vec<Condition>) {
 
 /// As [`set`], for an additional task that reports on `topic`. Each `part` replaces only its own conditions.
 pub fn set_part(node: &NodeContext, topic: Topic, part: &'static str, conditions: Vec<Condition>) {
-    node.state::<Reported>().0.lock().insert((AnyTopic::Released(topic), part), conditions);
+    node.state::<Reported>().0.lock().insert((topic, part), conditions);
 }
 
 /// The conditions that are [`set`] on this node.
@@ -217,13 +176,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_added_topic_is_reported_and_cleared_beside_the_others() {
-        let (node, sample) = (crate::testing::context(), AddedTopic("sample"));
+    async fn each_topic_is_reported_and_cleared_separately() {
+        let node = crate::testing::context();
         let names = || reported(&node).into_iter().map(|condition| condition.name).collect::<Vec<_>>();
-        sample.set(&node, "", vec![sample.condition(Severity::Warning, "summary", "fix")]);
-        set(&node, Topic::Disk, vec![Condition::new(Topic::Disk, Severity::Warning, "summary", "fix")]);
-        assert_eq!(names(), ["disk", "sample"]);
-        sample.set(&node, "", Vec::new());
+        for topic in [Topic::Log, Topic::Disk] {
+            set(&node, topic, vec![Condition::new(topic, Severity::Warning, "summary", "fix")]);
+        }
+        assert_eq!(names(), ["disk", "log"]);
+
+        set(&node, Topic::Log, Vec::new());
         assert_eq!(names(), ["disk"]);
     }
 

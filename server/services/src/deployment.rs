@@ -18,7 +18,7 @@ pub fn machine() -> Option<String> {
 
 /// The failure zone of this node: `node.zone`, or else the chart's variable.
 pub fn zone(config: &Config) -> Option<String> {
-    let configured = config.extensions().node.zone.clone().filter(|zone| !zone.is_empty());
+    let configured = config.node.zone.clone().filter(|zone| !zone.is_empty());
     configured.or_else(|| variable("ALTHING_ZONE"))
 }
 

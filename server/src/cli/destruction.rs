@@ -249,7 +249,7 @@ fn describe_preview(losses: &Losses, max_names: usize) -> String {
 
 /// A mistake elsewhere in the file must not turn the question off. With `--socket`, there may be no file.
 pub(super) fn needs_confirmation(file: &Path) -> bool {
-    Config::load_for_command(file).map_or(true, |config| config.extensions().commands.confirm)
+    Config::load_for_command(file).map_or(true, |config| config.commands.confirm)
 }
 
 /// Shows the losses on the terminal, and fails unless the operator agrees to `action`.

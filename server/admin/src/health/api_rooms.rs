@@ -19,10 +19,10 @@ struct IgnoredDefault {
 
 /// Leaves out `rooms.default_change_subject`, which is off on most sites without anybody having chosen that.
 fn ignored_defaults(config: &Config) -> Vec<IgnoredDefault> {
-    if config.extensions().compatibility.api_room_defaults {
+    if config.compatibility.api_room_defaults {
         return Vec::new();
     }
-    let rooms = &config.extensions().rooms;
+    let rooms = &config.rooms;
     let all = [
         (!rooms.default_public, "rooms.default_public", "publicroom"),
         (rooms.default_members_only, "rooms.default_members_only", "membersonly"),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use althing_cluster::{descriptors, tick};
 use althing_engine::core::context::NodeContext;
-use althing_services::conditions::{AddedTopic, Condition, Severity};
+use althing_services::conditions::{self, Condition, Severity, Topic};
 
 use super::report::NodeHealth;
 use super::slowness;
@@ -31,7 +31,7 @@ pub(super) async fn watch_connections(node: &NodeContext) {
 
         let found = usage.condition(&node.config().node.name, is_warning);
         is_warning = found.is_some();
-        AddedTopic::CAPACITY.set(node, "", Vec::from_iter(found));
+        conditions::set(node, Topic::Capacity, Vec::from_iter(found));
 
         tick::wait(SAMPLE_INTERVAL).await;
     }
@@ -75,7 +75,7 @@ impl ConnectionUsage {
             self.limit()
         );
         let fix = format!("More nodes would help. Add one, or {alternative}. See docs/operators/growing.md.");
-        Some(AddedTopic::CAPACITY.condition(Severity::Warning, summary, fix).on(node).about("connections"))
+        Some(Condition::new(Topic::Capacity, Severity::Warning, summary, fix).on(node).about("connections"))
     }
 }
 
@@ -131,7 +131,7 @@ pub(super) fn store_condition(nodes: &[NodeHealth], store: Store) -> Option<Cond
         serving.len()
     );
     let fix = format!("{advice} See docs/operators/growing.md.");
-    Some(AddedTopic::CAPACITY.condition(Severity::Warning, summary, fix).about("store"))
+    Some(Condition::new(Topic::Capacity, Severity::Warning, summary, fix).about("store"))
 }
 
 #[cfg(test)]
@@ -157,7 +157,7 @@ mod tests {
             name: "a".to_owned(),
             has_lease: true,
             is_serving: true,
-            conditions: vec![AddedTopic::SLOWNESS.condition(Severity::Warning, "", "").about(*subject)],
+            conditions: vec![Condition::new(Topic::Slowness, Severity::Warning, "", "").about(*subject)],
         };
         store_condition(&Vec::from_iter(subjects.iter().map(node)), store).map(|condition| condition.fix)
     }

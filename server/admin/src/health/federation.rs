@@ -8,7 +8,7 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::refused_certificates::{
     Occasion, RefusedCertificate, RefusedCertificates,
 };
-use althing_services::conditions::{AddedTopic, Condition, Severity};
+use althing_services::conditions::{Condition, Severity, Topic};
 
 /// Maximum number of refused servers that a node reports. `althing servers` lists more.
 const MAX_SERVERS: usize = 5;
@@ -35,7 +35,7 @@ fn unverified_servers() -> Condition {
                    and write as any remote server.";
     let fix = "Remove that key, list the servers without a valid certificate in federation.insecure_domains, and run \
                `althing reload`. Dialback still works without the key.";
-    AddedTopic::FEDERATION.condition(Severity::Warning, summary, fix).about("federation.dialback")
+    Condition::new(Topic::Federation, Severity::Warning, summary, fix).about("federation.dialback")
 }
 
 /// A public server always meets some invalid certificates, and strangers must not be able to notify its operator. So only a partner
@@ -51,5 +51,5 @@ fn refused_server(federation: &Federation, refusal: &RefusedCertificate) -> Cond
     let summary = format!("The remote server {remote} is refused at {}.", refusal.reason);
     let fix =
         format!("Ask its operator to install a valid certificate. {}", federation.exception_advice(remote));
-    AddedTopic::FEDERATION.condition(severity(federation, refusal), summary, fix).about(remote)
+    Condition::new(Topic::Federation, severity(federation, refusal), summary, fix).about(remote)
 }

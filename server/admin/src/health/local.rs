@@ -73,14 +73,14 @@ pub(super) fn evaluate(operations: &Operations) -> NodeHealth {
 }
 
 fn publish(node: &NodeContext, found: &[Condition]) {
-    for name in conditions::topic_names() {
-        let level = match found.iter().filter(|it| it.name == name).map(|it| it.severity).max() {
+    for topic in Topic::ALL {
+        let level = match found.iter().filter(|it| it.is(*topic)).map(|it| it.severity).max() {
             None => 0,
             Some(Severity::Notice) => 1,
             Some(Severity::Warning) => 2,
             Some(Severity::Critical) => 3,
         };
-        node.metrics.upkeep.set_condition(name, level);
+        node.metrics.upkeep.set_condition(topic.name(), level);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use althing_services::conditions::{AddedTopic, Condition, Severity};
+use althing_services::conditions::{Condition, Severity, Topic};
 
 use crate::telemetry::queue::WriteStatus;
 
@@ -40,7 +40,7 @@ pub(super) fn condition(status: &WriteStatus, node: &str) -> Option<Condition> {
     } else {
         return None;
     };
-    Some(AddedTopic::LOG.condition(severity, format!("{node} {problem}."), fix).on(node))
+    Some(Condition::new(Topic::Log, severity, format!("{node} {problem}."), fix).on(node))
 }
 
 #[cfg(test)]

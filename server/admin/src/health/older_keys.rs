@@ -7,7 +7,7 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_plugins::api::KEY_PREFIX;
 use althing_plugins::bundled;
-use althing_services::conditions::{AddedTopic, Condition, Severity};
+use althing_services::conditions::{self, Condition, Severity, Topic};
 use althing_storage::{ApiKey, ListApiKeys, StorageError};
 
 use crate::operations::AnyScope;
@@ -26,7 +26,7 @@ pub async fn report_older_keys(node: Arc<NodeContext>) {
             return Ok(Next::NotReady);
         }
         let keys = find(&node).await?;
-        AddedTopic::API_KEY.set(&node, "", describe(&node, &keys));
+        conditions::set(&node, Topic::ApiKey, describe(&node, &keys));
         Ok(Next::Interval)
     };
     Job::new("older_keys", CHECK_INTERVAL, Scope::EveryNode).run(&node, round).await;
@@ -35,7 +35,7 @@ pub async fn report_older_keys(node: Arc<NodeContext>) {
 /// The valid keys with the implied scope, sorted by name. It permits nothing in a domain without a provider.
 async fn find(node: &NodeContext) -> Result<Vec<ApiKey>, StorageError> {
     let domains: Vec<String> =
-        node.config().extensions().sources.oidc.iter().map(|source| source.domain.clone()).collect();
+        node.config().sources.oidc.iter().map(|source| source.domain.clone()).collect();
     if domains.is_empty() {
         return Ok(Vec::new());
     }
@@ -64,7 +64,7 @@ fn describe(node: &NodeContext, keys: &[ApiKey]) -> Vec<Condition> {
         );
         let fix = "Replace each key: run `althing api-key create`, with users:provision only if the application \
                    provisions people, and then `althing api-key revoke NAME --keep-sessions`.";
-        found.push(AddedTopic::API_KEY.condition(Severity::Notice, summary, fix));
+        found.push(Condition::new(Topic::ApiKey, Severity::Notice, summary, fix));
     }
     found
 }
@@ -85,5 +85,5 @@ fn plugin_condition(name: &str, origin: Option<&str>) -> Condition {
              source. Then run `althing plugin add FILE --name {name}`."
         ),
     };
-    AddedTopic::API_KEY.condition(Severity::Notice, summary, fix).about(name)
+    Condition::new(Topic::ApiKey, Severity::Notice, summary, fix).about(name)
 }

@@ -11,7 +11,7 @@ use althing_cluster::raft::FlushTimes;
 use althing_cluster::tick;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::failover;
-use althing_services::conditions::{AddedTopic, Condition, Severity};
+use althing_services::conditions::{self, Condition, Severity, Topic};
 
 use crate::operations::Operations;
 
@@ -54,13 +54,13 @@ pub(super) async fn watch(node: &NodeContext) {
         disk.add(read_flushes(&operations));
         found.extend(disk.problem().map(|problem| of_disk(problem, &name)));
 
-        AddedTopic::SLOWNESS.set(node, "", found);
+        conditions::set(node, Topic::Slowness, found);
     }
 }
 
 /// Whether `condition` says that chats are waiting for commits. The subject is the stage's stable name.
 pub(super) fn is_about_commits(condition: &Condition) -> bool {
-    AddedTopic::SLOWNESS.includes(condition) && condition.subject.as_deref() == Some("commit")
+    condition.is(Topic::Slowness) && condition.subject.as_deref() == Some("commit")
 }
 
 /// The logs of both groups are on the same disk, so their flushes are added up.
@@ -183,7 +183,7 @@ fn of_stage(numbers: &StageNumbers, problem: Problem, node: &str, has_database: 
             format!("Chats on {node} are stuck: one has been waiting {} s for {cause}.", age.as_secs())
         }
     };
-    AddedTopic::SLOWNESS.condition(Severity::Warning, summary, fix).on(node).about(numbers.name)
+    Condition::new(Topic::Slowness, Severity::Warning, summary, fix).on(node).about(numbers.name)
 }
 
 fn of_disk(problem: Problem, node: &str) -> Condition {
@@ -197,7 +197,7 @@ fn of_disk(problem: Problem, node: &str) -> Condition {
     let summary =
         format!("The disk of {node} is slow: {finding}. Users wait whenever the quorum needs this node.");
     let fix = "Check that disk's health, its I/O limits and its other users, or replace it. Do this before you restart another replica.";
-    AddedTopic::SLOWNESS.condition(Severity::Warning, summary, fix).on(node).about("disk")
+    Condition::new(Topic::Slowness, Severity::Warning, summary, fix).on(node).about("disk")
 }
 
 #[cfg(test)]

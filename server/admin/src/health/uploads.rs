@@ -3,7 +3,7 @@
 use althing_engine::core::context::NodeContext;
 use althing_modules::upload::{UnknownFiles, unknown_files};
 use althing_services::backup::writing::uploaded_files;
-use althing_services::conditions::{AddedTopic, Condition, Severity};
+use althing_services::conditions::{Condition, Severity, Topic};
 
 /// The condition of the node called `name`, if it has such files.
 pub(super) fn condition(node: &NodeContext, name: &str) -> Option<Condition> {
@@ -20,5 +20,5 @@ pub(super) fn condition(node: &NodeContext, name: &str) -> Option<Condition> {
         "{name} has {files} that {store} has never known. Such files are neither served nor deleted."
     );
     let fix = format!("{first_step} Otherwise move or delete the files that {} lists.", list.display());
-    Some(AddedTopic::UPLOADS.condition(severity, summary, fix).on(name))
+    Some(Condition::new(Topic::Uploads, severity, summary, fix).on(name))
 }

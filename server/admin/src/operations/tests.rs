@@ -86,7 +86,7 @@ const ROLES: [&str; 4] = ["administrator", "help_desk", "moderator", "auditor"];
 
 fn grant_roles(operations: &Operations, tables: &Value) {
     operations.node.configure(|config| {
-        config.extensions_mut().console.roles = serde_json::from_value(tables.clone()).unwrap();
+        config.console.roles = serde_json::from_value(tables.clone()).unwrap();
     });
 }
 
@@ -155,9 +155,9 @@ async fn only_the_scope_all_controls_a_role_holder() {
     let (operations, user) = (operations(), BareJid::new("ann@example.org").unwrap());
     let (storage, now) = (&operations.node.storage, operations.node.now());
     let provider = json!([{"domain": "example.org", "issuer": "http://localhost", "client_id": "a", "client_secret_file": "a"}]);
-    operations.node.configure(|config| {
-        config.extensions_mut().sources.oidc = serde_json::from_value(provider.clone()).unwrap()
-    });
+    operations
+        .node
+        .configure(|config| config.sources.oidc = serde_json::from_value(provider.clone()).unwrap());
     storage
         .run(BindAccount {
             user: user.clone(),

@@ -61,8 +61,6 @@ section! {
         anonymous_per_ip_per_hour: u32 = 60, in 1..=1000000 => Kept, Reload;
         /// Burst size for `anonymous_per_ip_per_hour`.
         anonymous_per_ip_burst: u32 = 20, in 1..=1000000 => Kept, Reload;
-    }
-    added {
         /// Accounts that cannot log in, whether they exist yet or not, in the form of `registration.reserved_names`. Their sessions
         /// end, and they get no push notifications.
         blocked_accounts: Vec<String> = Vec::new() => Kept, Reload;
@@ -92,8 +90,6 @@ section! {
         /// Whether loopback clients are exempt from the rate limits on registration and anonymous login. For development
         /// and tests.
         unlimited_on_loopback: bool = false => Kept, Reload;
-    }
-    added {
         /// Account names that only administrators can give out, such as `postmaster`, or `info@example.org` for one domain. In a name,
         /// `*` stands for any text and `?` for one character. Existing accounts are not affected.
         reserved_names: Vec<String> = Vec::new() => Kept, Reload;
@@ -106,12 +102,12 @@ section! {
 impl Config {
     /// Whether `registration.reserved_names` has this account.
     pub fn reserves_name(&self, user: &BareJid) -> bool {
-        self.is_listed(user, &self.extensions().registration.reserved_names)
+        self.is_listed(user, &self.registration.reserved_names)
     }
 
     /// Whether `auth.blocked_accounts` has this account.
     pub fn blocks_account(&self, user: &BareJid) -> bool {
-        self.is_listed(user, &self.extensions().auth.blocked_accounts)
+        self.is_listed(user, &self.auth.blocked_accounts)
     }
 
     fn is_listed(&self, user: &BareJid, entries: &[String]) -> bool {
@@ -125,8 +121,8 @@ impl Config {
 
     pub(super) fn check_name_lists(&self, found: &mut Vec<Finding>) {
         for (key, entries) in [
-            ("auth.blocked_accounts", &self.extensions().auth.blocked_accounts),
-            ("registration.reserved_names", &self.extensions().registration.reserved_names),
+            ("auth.blocked_accounts", &self.auth.blocked_accounts),
+            ("registration.reserved_names", &self.registration.reserved_names),
         ] {
             for entry in entries.iter().filter(|entry| name_pattern(entry, "example.org").is_none()) {
                 let what = format!("\"{entry}\" is not an account name");
@@ -155,9 +151,5 @@ section! {
         per_hour: u32 = 120, in 1..=1000000 => Kept, Reload;
         /// Burst size for `per_hour`.
         burst: u32 = 20, in 1..=1000000 => Kept, Reload;
-    }
-    added {
-        /// A sample for the tests of added keys.
-        sample: u32 = 5, in 1..=9, if test => Kept, Reload;
     }
 }

@@ -45,8 +45,6 @@ section! {
         timeout_s: u64 = 10, in 1..=25 => Kept, Reload;
         /// Maximum number of concurrent login checks per node against one directory or web service. Additional logins wait.
         logins_at_once: usize = 32, in 1..=1024 => Kept, Reload;
-    }
-    added {
         /// OpenID providers for single sign-on, each in a table `[[sources.oidc]]`. `docs/operators/single-sign-on.md` explains the
         /// settings. A domain can have one, alone or beside other sources. It does not change the SASL mechanisms.
         oidc: Vec<OidcSource> = Vec::new() => Kept, Reload;
@@ -232,7 +230,7 @@ const OIDC: &str = "sources.oidc";
 const HTTP: &str = "sources.http";
 
 impl Sources {
-    /// The domain of each source, after the key that has it.
+    /// The domain of each source of accounts, after the key that has it. OpenID providers do not count.
     fn domains(&self) -> impl Iterator<Item = (&'static str, &String)> {
         let ldap = self.ldap.iter().map(|source| (LDAP, &source.domain));
         let jwt = self.jwt.iter().map(|source| (JWT, &source.domain));
@@ -263,7 +261,8 @@ impl Sources {
         let ldap = self.ldap.iter_mut().map(|source| &mut source.domain);
         let jwt = self.jwt.iter_mut().map(|source| &mut source.domain);
         let http = self.http.iter_mut().map(|source| &mut source.domain);
-        ldap.chain(jwt).chain(http).chain(&mut self.local_accounts)
+        let oidc = self.oidc.iter_mut().map(|source| &mut source.domain);
+        ldap.chain(jwt).chain(http).chain(oidc).chain(&mut self.local_accounts)
     }
 
     /// Warns of connections without TLS that leave the machine.
@@ -432,7 +431,7 @@ impl JwtSource {
         if self.has_issuer_and_audience() {
             return Vec::new();
         }
-        if !config.extensions().sources.tokens_without_issuer.contains(&self.domain) {
+        if !config.sources.tokens_without_issuer.contains(&self.domain) {
             return vec![(
                 "issuer or audience is missing",
                 "the values used in the tokens; if they have none, list the domain in sources.tokens_without_issuer",
@@ -493,8 +492,8 @@ impl Config {
             found.push(finding(key, format!("\"{domain}\": {what}"), allowed));
         };
         let mut seen = BTreeSet::new();
-        let added = &self.extensions().sources;
-        for (key, domain) in sources.domains().chain(added.oidc.iter().map(|source| (OIDC, &source.domain))) {
+        for (key, domain) in sources.domains().chain(sources.oidc.iter().map(|source| (OIDC, &source.domain)))
+        {
             if !self.xmpp.domains.contains(domain) {
                 refuse(key, domain, ("this server does not serve the domain", "a domain from xmpp.domains"));
             } else if !seen.insert((domain, if key == HTTP { LDAP } else { key })) {
@@ -520,11 +519,11 @@ impl Config {
                 refuse("sources.local_accounts", account, mistake);
             }
         }
-        for source in &added.oidc {
+        for source in &sources.oidc {
             source.mistakes(self).into_iter().for_each(|mistake| refuse(OIDC, &source.domain, mistake));
         }
         for issuer in
-            added.unbound_issuers.iter().filter(|it| !sources.jwt.iter().any(|jwt| jwt.issuer == **it))
+            sources.unbound_issuers.iter().filter(|it| !sources.jwt.iter().any(|jwt| jwt.issuer == **it))
         {
             refuse(
                 "sources.unbound_issuers",
@@ -532,7 +531,7 @@ impl Config {
                 ("no source has this issuer", "an issuer from sources.jwt"),
             );
         }
-        for code in added.revocation_codes.iter().filter(|code| !code.starts_with(char::is_alphabetic)) {
+        for code in sources.revocation_codes.iter().filter(|code| !code.starts_with(char::is_alphabetic)) {
             let mistake = ("it is not an error code", "a whole code, such as \"AADSTS50173\"");
             refuse("sources.revocation_codes", code, mistake);
         }
@@ -541,16 +540,16 @@ impl Config {
                 refuse(JWT, &source.domain, mistake);
             }
         }
-        for domain in &added.tokens_beside_passwords {
+        for domain in &sources.tokens_beside_passwords {
             let keys: Vec<_> =
                 sources.domains().filter(|(_, own)| *own == domain).map(|(key, _)| key).collect();
-            if keys != [JWT] || added.oidc.iter().any(|provider| provider.domain == *domain) {
+            if keys != [JWT] || sources.oidc.iter().any(|provider| provider.domain == *domain) {
                 let mistake =
                     ("the domain's only source must be in sources.jwt", "a domain with only a token issuer");
                 refuse("sources.tokens_beside_passwords", domain, mistake);
             }
         }
-        for domain in &added.tokens_without_issuer {
+        for domain in &sources.tokens_without_issuer {
             if !sources.jwt.iter().any(|jwt| jwt.domain == *domain && !jwt.has_issuer_and_audience()) {
                 let mistake = (
                     "the domain has no table in sources.jwt that omits issuer or audience",

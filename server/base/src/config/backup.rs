@@ -6,7 +6,6 @@ use std::time::Duration;
 use ring::agreement::{EphemeralPrivateKey, UnparsedPublicKey, X25519, agree_ephemeral};
 use ring::rand::SystemRandom;
 
-use super::Config;
 use super::section::section;
 use super::validate::{Finding, finding};
 
@@ -28,8 +27,6 @@ section! {
         /// File with the `AWS_*` variables for a bucket, one `NAME=value` per line. It is read for each backup. Defaults to the
         /// environment of the server.
         credentials_file: Option<PathBuf> = None, like "\"/etc/althing/backup.env\"" => Secret, Reload;
-    }
-    added {
         /// Whether `destination` is a repository for continuous backups: a weekly base, and the changes of each minute. It covers at
         /// least `keep` times `interval_hours`. PostgreSQL gets only a base in each interval.
         continuous: bool = false => Machine, Reload;
@@ -64,17 +61,7 @@ impl Backup {
         if AgeRecipients::parse(&self.recipients).is_none() {
             found.push(finding("backup.recipients", "contains an unusable key", AgeRecipients::ALLOWED));
         }
-    }
-}
-
-impl Config {
-    /// Whether `backup.continuous` is set.
-    pub fn has_continuous_backups(&self) -> bool {
-        self.extensions().backup.continuous
-    }
-
-    pub(super) fn check_continuous_backups(&self, found: &mut Vec<Finding>) {
-        if self.has_continuous_backups() && self.backup.destination.is_none() {
+        if self.continuous && self.destination.is_none() {
             let allowed = "a folder, or s3://BUCKET/PREFIX";
             found.push(finding("backup.destination", "is missing, but backup.continuous is set", allowed));
         }

@@ -120,20 +120,6 @@ mod tests {
     }
 
     #[test]
-    fn added_keys_change_or_wait_for_a_restart_like_the_others() {
-        let old = valid(|_| ());
-        let wanted = valid(|config| {
-            config.extensions_mut().search.sample = 6;
-            config.extensions_mut().restore.wait = true;
-        });
-        let change = old.changed_to(&wanted).unwrap();
-        assert_eq!(change.changed, ["search.sample"]);
-        assert_eq!(change.restart, ["restore.wait"]);
-        assert_eq!(change.config, valid(|config| config.extensions_mut().search.sample = 6));
-        assert_ne!(change.config.fingerprint(), old.fingerprint());
-    }
-
-    #[test]
     fn a_reload_keeps_exactly_the_keys_that_need_a_restart() {
         let old = valid(|_| ());
         for section in SECTIONS {

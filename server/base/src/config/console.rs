@@ -73,7 +73,7 @@ impl RoleGrant {
 
     /// The domain whose provider supplies the groups. Another provider can have groups with the same names.
     fn provider<'a>(&self, config: &'a Config) -> Option<&'a str> {
-        match (&self.provider, config.extensions().sources.oidc.as_slice()) {
+        match (&self.provider, config.sources.oidc.as_slice()) {
             (Some(domain), _) => config.oidc(domain).map(|source| source.domain.as_str()),
             (None, [only]) => Some(&only.domain),
             (None, _) => None,
@@ -84,7 +84,7 @@ impl RoleGrant {
 impl Config {
     /// The groups of the provider of `domain` that grant a role.
     pub fn role_groups(&self, domain: &str) -> Vec<&str> {
-        let grants = self.extensions().console.roles.iter();
+        let grants = self.console.roles.iter();
         let grants = grants.filter(|grant| grant.provider(self) == Some(domain));
         grants.flat_map(|grant| &grant.groups).map(String::as_str).collect()
     }
@@ -107,7 +107,7 @@ impl Config {
     ) -> Vec<HeldRole> {
         let own = user.domain().as_str();
         let mut held = Vec::new();
-        for grant in self.extensions().console.roles.iter().filter(|grant| is_wanted(grant)) {
+        for grant in self.console.roles.iter().filter(|grant| is_wanted(grant)) {
             if grant.accounts.iter().any(|account| account == user.as_str())
                 || (grant.provider(self) == Some(own) && grant.groups.iter().any(|it| groups.contains(it)))
             {
@@ -127,7 +127,7 @@ impl Config {
         let is_account = |text: &String| BareJid::new(text).is_ok_and(|jid| jid.node().is_some());
         let is_domain =
             |text: &String| text == WHOLE_SERVER || BareJid::new(text).is_ok_and(|jid| jid.node().is_none());
-        for (index, grant) in self.extensions().console.roles.iter().enumerate() {
+        for (index, grant) in self.console.roles.iter().enumerate() {
             for (what, allowed) in mistakes([
                 (
                     grant.accounts.is_empty() && grant.groups.is_empty(),

@@ -29,7 +29,7 @@ impl Config {
                 ("storage.url", storage.url.is_some()),
                 ("storage.password_file", storage.password_file.is_some()),
                 ("storage.ca", storage.ca.is_some()),
-                ("storage.replicated_disk", self.extensions().storage.replicated_disk),
+                ("storage.replicated_disk", self.storage.replicated_disk),
             ] {
                 let what = "is set, but storage.backend is not \"postgres\"";
                 found.extend(

@@ -243,7 +243,7 @@ impl Config {
 
     /// A domain with single sign-on has neither registration nor invitations.
     fn offers_of_providers(&self) -> impl Iterator<Item = (String, RegistrationOffer)> {
-        let providers = self.extensions().sources.oidc.iter();
+        let providers = self.sources.oidc.iter();
         providers.map(|source| (source.domain.clone(), RegistrationOffer::new(false, false)))
     }
 }

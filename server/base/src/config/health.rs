@@ -14,8 +14,6 @@ section! {
         notify_url: Option<Hidden> = None, like "\"https://hooks.example.org/TOKEN\"" => Secret, Reload;
         /// URL that gets a GET request every minute while the server is up, for a monitor that alerts when the requests stop.
         heartbeat_url: Option<Hidden> = None, like "\"https://monitor.example.org/ping/TOKEN\"" => Secret, Reload;
-    }
-    added {
         /// Disk space for the tables in PostgreSQL, in GiB, excluding the write-ahead log. Nodes cannot see that disk, and need this
         /// value to warn before it fills up. 0: no warning.
         database_gib: u64 = 0, in 0..=1073741824 => Machine, Reload;

@@ -11,7 +11,6 @@ use althing_storage::{StoredDomain, SweepRules};
 use serde::{Deserialize, Serialize};
 
 use super::domain_settings::Overrides;
-use super::extensions::Extensions;
 use super::section::{Described, Kind};
 use super::validate::{Finding, finding};
 use super::{Archive, Config};
@@ -174,14 +173,6 @@ pub struct AddedDomains {
     pub(super) isolated: Vec<String>,
     /// The stored settings of added and configured domains.
     pub(super) overrides: Overrides,
-    /// Not from the store: `extensions.rs` explains why it is here.
-    pub(super) extensions: Extensions,
-}
-
-impl AddedDomains {
-    pub(super) fn empty(extensions: Extensions) -> Self {
-        AddedDomains { extensions, ..AddedDomains::default() }
-    }
 }
 
 impl Config {
@@ -274,7 +265,7 @@ impl Config {
 
     /// This configuration as it is in the file.
     pub fn without_added(&self) -> Config {
-        let mut config = Config { added: AddedDomains::empty(self.extensions().clone()), ..self.clone() };
+        let mut config = Config { added: AddedDomains::default(), ..self.clone() };
         config.xmpp.domains.truncate(self.configured_domains().len());
         config.federation.block.truncate(self.configured_blocks());
         config

@@ -20,7 +20,6 @@ mod database;
 mod domain_settings;
 mod error;
 mod events;
-pub mod extensions;
 mod federation;
 mod filters;
 mod health;
@@ -56,6 +55,8 @@ mod why;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
 
 use althing_proto::jid;
 
@@ -108,86 +109,93 @@ pub use why::Why;
 
 use section::{Key, Section};
 
-/// The whole configuration of one node.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct Config {
-    /// Section `[node]`.
-    pub node: Node,
-    /// Section `[xmpp]`.
-    pub xmpp: Xmpp,
-    /// Section `[contact]`.
-    pub contact: Contact,
-    /// Section `[listen]`.
-    pub listen: Listen,
-    /// Section `[tls]`.
-    pub tls: Tls,
-    /// Section `[acme]`.
-    pub acme: Acme,
-    /// Section `[web]`.
-    pub web: Web,
-    /// Section `[api]`.
-    pub api: Api,
-    /// Section `[events]`.
-    pub events: Events,
-    /// Section `[upload]`.
-    pub upload: Upload,
-    /// Section `[proxy65]`.
-    pub proxy65: Proxy65,
-    /// Section `[cluster]`.
-    pub cluster: Cluster,
-    /// Section `[components]`.
-    pub components: Components,
-    /// Section `[services]`.
-    pub services: Services,
-    /// Section `[auth]`.
-    pub auth: Auth,
-    /// Section `[sources]`.
-    pub sources: Sources,
-    /// Section `[registration]`.
-    pub registration: Registration,
-    /// Section `[invitations]`.
-    pub invitations: Invitations,
-    /// Section `[search]`.
-    pub search: Search,
-    /// Section `[pubsub]`.
-    pub pubsub: Pubsub,
-    /// Section `[rooms]`.
-    pub rooms: Rooms,
-    /// Section `[moderation]`.
-    pub moderation: Moderation,
-    /// Section `[federation]`.
-    pub federation: Federation,
-    /// Section `[messages]`.
-    pub messages: Messages,
-    /// Section `[archive]`.
-    pub archive: Archive,
-    /// Section `[offline]`.
-    pub offline: Offline,
-    /// Section `[receipts]`.
-    pub receipts: Receipts,
-    /// Section `[push]`.
-    pub push: Push,
-    /// Section `[filters]`.
-    pub filters: Filters,
-    /// Section `[limits]`.
-    pub limits: Limits,
-    /// Section `[storage]`.
-    pub storage: Storage,
-    /// Section `[backup]`.
-    pub backup: Backup,
-    /// Section `[health]`.
-    pub health: Health,
-    /// Section `[log]`.
-    pub log: Log,
-    /// Section `[http]`.
-    pub http: Http,
-    /// Section `[runtime]`.
-    pub runtime: Runtime,
-    /// The domains that come from the store. See [`Config::with_added`]. This value also holds the keys that have no public field, so
-    /// replacing it resets them to their defaults.
-    pub added: AddedDomains,
-    /// The keys that the file or the environment sets, as `section.key`, even if only to their defaults.
-    pub explicit_keys: BTreeSet<String>,
+/// Makes [`Config`] and [`SECTIONS`] from one list of sections.
+macro_rules! sections {
+    ($($field:ident: $type:ident,)+) => {
+        /// The whole configuration of one node.
+        #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+        #[serde(deny_unknown_fields, default)]
+        pub struct Config {
+            $(
+                #[doc = concat!("Section `[", stringify!($field), "]`.")]
+                pub $field: $type,
+            )+
+            /// The domains that come from the store. See [`Config::with_added`].
+            #[serde(skip)]
+            pub added: AddedDomains,
+            /// The keys that the file or the environment sets, as `section.key`, even if only to their defaults.
+            #[serde(skip)]
+            pub explicit_keys: BTreeSet<String>,
+        }
+
+        /// All sections, in the order of the reference.
+        pub const SECTIONS: &[SectionInfo] = &[$($type::INFO,)+];
+
+        impl Config {
+            /// [`Section::unequal_keys`] of all sections, each with its section's name.
+            fn unequal_keys(&self, other: &Config) -> Vec<(&'static str, &'static str)> {
+                let mut keys = Vec::new();
+                for (section, names) in [$(($type::INFO.name, self.$field.unequal_keys(&other.$field)),)+] {
+                    keys.extend(names.into_iter().map(|name| (section, name)));
+                }
+                keys
+            }
+
+            /// [`Section::keep_fixed`] for all sections.
+            fn keep_fixed(&self, wanted: &mut Config) {
+                $(self.$field.keep_fixed(&mut wanted.$field);)+
+            }
+
+            /// [`Section::resolve_paths`] for all sections.
+            fn resolve_all_paths(&mut self, base: &Path) {
+                $(self.$field.resolve_paths(base);)+
+            }
+        }
+    };
+}
+
+sections! {
+    node: Node,
+    xmpp: Xmpp,
+    contact: Contact,
+    listen: Listen,
+    tls: Tls,
+    acme: Acme,
+    web: Web,
+    api: Api,
+    console: Console,
+    events: Events,
+    upload: Upload,
+    proxy65: Proxy65,
+    cluster: Cluster,
+    components: Components,
+    services: Services,
+    auth: Auth,
+    sources: Sources,
+    registration: Registration,
+    invitations: Invitations,
+    search: Search,
+    pubsub: Pubsub,
+    rooms: Rooms,
+    compatibility: Compatibility,
+    moderation: Moderation,
+    federation: Federation,
+    messages: Messages,
+    archive: Archive,
+    offline: Offline,
+    receipts: Receipts,
+    push: Push,
+    filters: Filters,
+    limits: Limits,
+    storage: Storage,
+    backup: Backup,
+    restore: Restore,
+    health: Health,
+    why: Why,
+    commands: Commands,
+    log: Log,
+    http: Http,
+    runtime: Runtime,
 }
 
 /// What is known of a section: name, text, keys.
@@ -197,62 +205,18 @@ pub struct SectionInfo {
     pub name: &'static str,
     /// Its doc comment, a line an entry.
     pub about: &'static [&'static str],
-    /// Its keys.
+    /// Its keys, in the order of the reference.
     pub keys: &'static [Key],
 }
 
-const fn info<S: Section>() -> SectionInfo {
-    SectionInfo { name: S::NAME, about: S::ABOUT, keys: S::KEYS }
+/// The section with this name, if there is one.
+fn find_section(name: &str) -> Option<&'static SectionInfo> {
+    SECTIONS.iter().find(|info| info.name == name)
 }
-
-/// All sections, in the order of the reference.
-pub const SECTIONS: &[SectionInfo] = &[
-    info::<Node>(),
-    info::<Xmpp>(),
-    info::<Contact>(),
-    info::<Listen>(),
-    info::<Tls>(),
-    info::<Acme>(),
-    info::<Web>(),
-    info::<Api>(),
-    info::<Console>(),
-    info::<Events>(),
-    info::<Upload>(),
-    info::<Proxy65>(),
-    info::<Cluster>(),
-    info::<Components>(),
-    info::<Services>(),
-    info::<Auth>(),
-    info::<Sources>(),
-    info::<Registration>(),
-    info::<Invitations>(),
-    info::<Search>(),
-    info::<Pubsub>(),
-    info::<Rooms>(),
-    info::<Compatibility>(),
-    info::<Moderation>(),
-    info::<Federation>(),
-    info::<Messages>(),
-    info::<Archive>(),
-    info::<Offline>(),
-    info::<Receipts>(),
-    info::<Push>(),
-    info::<Filters>(),
-    info::<Limits>(),
-    info::<Storage>(),
-    info::<Backup>(),
-    info::<Restore>(),
-    info::<Health>(),
-    info::<Why>(),
-    info::<Commands>(),
-    info::<Log>(),
-    info::<Http>(),
-    info::<Runtime>(),
-];
 
 /// The key `section.name`, if there is one.
 fn find_key(section: &str, name: &str) -> Option<&'static Key> {
-    SECTIONS.iter().find(|info| info.name == section)?.keys.iter().find(|key| key.name == name)
+    find_section(section)?.keys.iter().find(|key| key.name == name)
 }
 
 /// The variables of this process.
@@ -338,15 +302,8 @@ impl Config {
         let components = self.components.external.iter_mut().flat_map(|component| {
             std::iter::once(&mut component.domain).chain(&mut component.privileges.domains)
         });
-        let providers = self.added.extensions.sources.oidc.iter_mut().map(|source| &mut source.domain);
-        let roles = self.added.extensions.console.roles.iter_mut().flat_map(RoleGrant::addresses_mut);
-        for address in xmpp
-            .chain(hosts)
-            .chain(components)
-            .chain(providers)
-            .chain(roles)
-            .chain(self.sources.addresses_mut())
-        {
+        let roles = self.console.roles.iter_mut().flat_map(RoleGrant::addresses_mut);
+        for address in xmpp.chain(hosts).chain(components).chain(roles).chain(self.sources.addresses_mut()) {
             if let Ok(jid) = jid::parse(address) {
                 *address = jid.into_inner();
             }
@@ -534,49 +491,32 @@ mod tests {
         assert!(error.contains("listen.http") && error.contains("allowed: address:port"), "{error}");
     }
 
-    /// `search.sample` was added to a released section, and `[restore]` is an added section.
     #[test]
-    fn added_keys_come_from_defaults_the_file_and_the_environment() {
+    fn values_come_from_defaults_the_file_and_the_environment() {
         let values = |text: &str, variables| {
             let config = load(&format!("{TLS}{text}"), variables).unwrap().with_added(&[]).0;
-            (config.extensions().search.sample, config.extensions().restore.wait)
+            (config.search.results, config.restore.wait)
         };
-        assert_eq!(values("", &[]), (5, false));
-        let text = "[search]\nsample = 6\n[restore]\nwait = true\n";
+        assert_eq!(values("", &[]), (50, false));
+        let text = "[search]\nresults = 6\n[restore]\nwait = true\n";
         assert_eq!(values(text, &[]), (6, true));
-        let variables = [("ALTHING__SEARCH__SAMPLE", "7"), ("ALTHING__RESTORE__WAIT", "false")];
+        let variables = [("ALTHING__SEARCH__RESULTS", "7"), ("ALTHING__RESTORE__WAIT", "false")];
         assert_eq!(values(text, &variables), (7, false));
     }
 
     #[test]
-    fn errors_in_added_keys_name_the_source_the_key_and_what_is_allowed() {
-        let range = "allowed: whole number from 1 to 9";
-        for (text, variables, parts) in [
-            ("[search]\nsample = \"x\"", &[][..], ["DIR/althing.toml: search.sample: ", range]),
-            (
-                "[search]\nsample = 10",
-                &[][..],
-                ["DIR/althing.toml: search.sample: 10 is out of range", range],
-            ),
-            (
-                "",
-                &[("ALTHING__SEARCH__SAMPLE", "x")][..],
-                ["variable ALTHING__SEARCH__SAMPLE: search.sample: ", range],
-            ),
-            ("[search]\nsampel = 1", &[][..], ["search.sampel: unknown key", ", sample"]),
-            ("[restore]\nwait = 1", &[][..], ["DIR/althing.toml: restore.wait: ", "allowed: true or false"]),
-        ] {
-            let error = load(&format!("{TLS}{text}"), variables).unwrap_err();
-            assert!(parts.iter().all(|part| error.contains(part)), "{error}");
-        }
+    fn a_number_out_of_range_names_the_source_the_key_and_the_range() {
+        let error = load(&format!("{TLS}[search]\nresults = 501"), &[]).unwrap_err();
+        assert!(error.contains("DIR/althing.toml: search.results: 501 is out of range"), "{error}");
+        assert!(error.contains("allowed: whole number from 1 to 500"), "{error}");
     }
 
     #[test]
-    fn a_configuration_that_an_earlier_release_has_serialized_gets_the_added_defaults() {
-        let mut table = toml::Table::try_from(Config::default()).unwrap();
-        table.remove("restore").unwrap();
-        table["search"].as_table_mut().unwrap().remove("sample").unwrap();
-        assert_eq!(table.try_into::<Config>().unwrap(), Config::default());
+    fn internal_fields_are_not_sections() {
+        for name in ["added", "explicit_keys"] {
+            let error = load(&format!("{TLS}[{name}]\n"), &[]).unwrap_err();
+            assert!(error.contains(&format!("{name}: unknown section")), "{error}");
+        }
     }
 
     #[test]

@@ -12,8 +12,6 @@ section! {
         name: String = "node-0".to_owned() => Machine, Restart;
         /// Directory for all data of the node. It is created if it does not exist.
         data_dir: PathBuf = PathBuf::from("/var/lib/althing") => Machine, Restart;
-    }
-    added {
         /// Failure zone of this node, such as a data centre. `althing health` warns if one zone holds a quorum of the replicas.
         /// Defaults to the environment variable `ALTHING_ZONE`.
         zone: Option<String> = None, like "\"eu-central-1a\"" => Machine, Restart;
@@ -87,8 +85,6 @@ section! {
         /// this value is free on a node, its replica stops; if less than an eighth is free, the node serves no
         /// clients. Both resume when there is space again.
         reserve_mib: u64 = 256, in 0..=1048576 => Machine, Restart;
-    }
-    added {
         /// Whether PostgreSQL's disk is replicated synchronously, and a failover uses that disk instead of promoting a standby, as
         /// with many managed databases. Asynchronous read replicas then cause no durability warning.
         replicated_disk: bool = false => Machine, Restart;

@@ -161,7 +161,7 @@ impl OidcSource {
 impl Config {
     /// The OpenID provider of `domain`, if it has one.
     pub fn oidc(&self, domain: &str) -> Option<&OidcSource> {
-        self.extensions().sources.oidc.iter().find(|source| source.domain == domain)
+        self.sources.oidc.iter().find(|source| source.domain == domain)
     }
 
     /// The OpenID provider of the domain of `user`, unless the user is in `sources.local_accounts`.
@@ -177,7 +177,7 @@ impl Config {
 
     /// Whether the accounts of `domain` are ordinary ones, to which an issuer's tokens also log in.
     pub fn has_tokens_beside_passwords(&self, domain: &str) -> bool {
-        self.extensions().sources.tokens_beside_passwords.iter().any(|own| own == domain)
+        self.sources.tokens_beside_passwords.iter().any(|own| own == domain)
     }
 }
 
@@ -192,7 +192,7 @@ mod tests {
         table.extend(toml::from_str::<toml::Table>(settings).unwrap());
         let mut config = Config::default();
         config.xmpp.domains = vec!["a.example".to_owned()];
-        config.extensions_mut().sources.oidc = vec![toml::Value::Table(table).try_into().unwrap()];
+        config.sources.oidc = vec![toml::Value::Table(table).try_into().unwrap()];
         config
     }
 
@@ -224,7 +224,7 @@ mod tests {
             assert!(found.len() == 1 && found[0].contains(expected), "{settings}: {found:?}");
         }
         let mut config = config("");
-        let sources = &mut config.extensions_mut().sources;
+        let sources = &mut config.sources;
         sources.oidc.extend_from_within(..);
         sources.unbound_issuers.push("https://id.example".to_owned());
         sources.revocation_codes.push("50173".to_owned());

@@ -1,8 +1,6 @@
 //! PURE. The properties that a key declares after the arrow on its line in `section!`: `=> Machine, Restart`.
 
-use std::path::Path;
-
-use super::extensions::properties_of;
+use super::{find_key, find_section};
 
 /// Whether a key's value travels in a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,59 +30,19 @@ impl TakesEffect {
     }
 }
 
-/// The properties of one key.
-#[derive(Debug)]
-pub(super) struct Properties {
-    /// The key's name inside its section.
-    pub(super) name: &'static str,
-    pub(super) class: KeyClass,
-    pub(super) effect: TakesEffect,
-}
-
-/// A struct whose fields are keys. `section!` implements it.
-pub(super) trait Keys {
-    /// The properties of each field.
-    const PROPERTIES: &'static [Properties];
-
-    /// The names of the keys that have another value in `other`. Secrets are compared too.
-    fn unequal_keys(&self, other: &Self) -> Vec<&'static str>;
-
-    /// Copies the values of the keys that need a restart into `wanted`.
-    fn keep_fixed(&self, wanted: &mut Self);
-
-    /// Makes relative paths count from `base`.
-    fn resolve_paths(&mut self, base: &Path);
-}
-
-/// The added keys of a section that has none.
-impl Keys for () {
-    const PROPERTIES: &'static [Properties] = &[];
-
-    fn unequal_keys(&self, (): &()) -> Vec<&'static str> {
-        Vec::new()
-    }
-
-    fn keep_fixed(&self, (): &mut ()) {}
-
-    fn resolve_paths(&mut self, _base: &Path) {}
-}
-
-fn find(section: &str, key: &str) -> Option<&'static Properties> {
-    properties_of(section)?.into_iter().flatten().find(|properties| properties.name == key)
-}
-
 /// The class of a key. `None` if there is no such key.
 pub fn key_class(section: &str, key: &str) -> Option<KeyClass> {
-    find(section, key).map(|properties| properties.class)
+    find_key(section, key).map(|key| key.class)
 }
 
 /// Whether a key is read at the start of the node only. For an unknown key, whether its whole section is.
 pub fn needs_restart(section: &str, key: &str) -> bool {
-    if let Some(properties) = find(section, key) {
-        return properties.effect.needs_restart();
+    match find_key(section, key) {
+        Some(key) => key.effect.needs_restart(),
+        None => {
+            find_section(section).is_some_and(|info| info.keys.iter().all(|key| key.effect.needs_restart()))
+        }
     }
-    let Some(groups) = properties_of(section) else { return false };
-    groups.into_iter().flatten().all(|properties| properties.effect.needs_restart())
 }
 
 #[cfg(test)]

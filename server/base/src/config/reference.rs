@@ -121,24 +121,14 @@ mod tests {
         std::fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()))
     }
 
-    /// `text` without `sample`, which describes the added key that exists only in these tests.
-    fn without(text: &str, sample: &str) -> String {
-        assert!(text.contains(sample), "{sample}");
-        text.replace(sample, "")
-    }
-
     #[test]
     fn reference_page_is_up_to_date() {
-        let sample =
-            "| `sample` | whole number from 1 to 9 | `5` | A sample for the tests of added keys. |\n";
-        assert_eq!(deployed("docs/reference/config.md"), without(&markdown(), sample), "run `make fix`");
+        assert_eq!(deployed("docs/reference/config.md"), markdown(), "run `make fix`");
     }
 
     #[test]
     fn example_file_is_up_to_date() {
-        let sample =
-            "\n# A sample for the tests of added keys.\n# Allowed: whole number from 1 to 9.\nsample = 5\n";
-        assert_eq!(deployed("deploy/config/single.toml"), without(&example(), sample), "run `make fix`");
+        assert_eq!(deployed("deploy/config/single.toml"), example(), "run `make fix`");
     }
 
     #[test]

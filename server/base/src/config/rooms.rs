@@ -48,8 +48,6 @@ section! {
         remote_timeout_s: u64 = 259_200, in 1..=2592000 => Kept, Reload;
         /// Maximum number of members that one message can mention. Those who are not in the room are notified; 0 for none.
         mentions_per_message: usize = 10, in 0..=50 => Kept, Reload;
-    }
-    added {
         /// Whether a new room stays when it is empty. If it is not set, the room stays as long as it has history or other members
         /// than its creator. Owners can change this and the following defaults.
         default_persistent: Option<bool> = None, like "true" => Kept, Reload;

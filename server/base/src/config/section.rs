@@ -3,6 +3,9 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use super::SectionInfo;
+use super::properties::{KeyClass, TakesEffect};
+
 /// What is known of one key: the source of the reference page and of error messages.
 #[derive(Debug, Clone, Copy)]
 pub struct Key {
@@ -18,6 +21,10 @@ pub struct Key {
     pub like: &'static [&'static str],
     /// The doc comment, a line an entry.
     pub text: &'static [&'static str],
+    /// Whether backups record its value.
+    pub(super) class: KeyClass,
+    /// When a running node applies a new value.
+    pub(super) effect: TakesEffect,
 }
 
 impl Key {
@@ -123,132 +130,26 @@ impl<T: Described> Described for Option<T> {
     }
 }
 
-/// A section of the configuration.
-pub trait Section {
-    /// The section's name between brackets.
-    const NAME: &'static str;
-    /// The section's doc comment, a line an entry.
-    const ABOUT: &'static [&'static str];
-    /// Its keys, in the order of the reference.
-    const KEYS: &'static [Key];
+/// A section of the configuration. `section!` implements it.
+pub(super) trait Section {
+    /// The section's name, text and keys.
+    const INFO: SectionInfo;
+
+    /// The names of the keys that have another value in `other`. Secrets are compared too.
+    fn unequal_keys(&self, other: &Self) -> Vec<&'static str>;
+
+    /// Copies the values of the keys that need a restart into `wanted`.
+    fn keep_fixed(&self, wanted: &mut Self);
+
+    /// Makes relative paths count from `base`.
+    fn resolve_paths(&mut self, base: &Path);
 }
 
 /// Makes a section: `field: Type = default, in low..=high, example "toml", like "toml" => Class, Effect;` after a doc comment.
 ///
-/// `Class` is a [`KeyClass`](super::KeyClass), and `Effect` a [`TakesEffect`](super::properties::TakesEffect). Neither has a default, so
-/// that no value reaches a backup because a word was forgotten.
-///
-/// The struct of a released section is frozen. Its newer keys follow in a block `added { .. }`, and their values are kept in
-/// [`Extensions`](super::extensions::Extensions). There, a key with `, if test` before the arrow exists only in the unit tests.
+/// `Class` is a [`KeyClass`], and `Effect` a [`TakesEffect`]. Neither has a default, so that no value reaches a backup because a word
+/// was forgotten.
 macro_rules! section {
-    (@keys $name:ident { $($field:ident $(, if $cfg:meta)? => $class:ident, $effect:ident;)+ }) => {
-        #[allow(unused, reason = "a struct is empty if its keys exist only in the unit tests")]
-        const _: () = {
-            use $crate::config::properties::{KeyClass, Keys, Properties, TakesEffect};
-            use $crate::config::section::Described;
-
-            impl Keys for $name {
-                const PROPERTIES: &'static [Properties] = &[$(
-                    $(#[cfg($cfg)])?
-                    Properties { name: stringify!($field), class: KeyClass::$class, effect: TakesEffect::$effect },
-                )+];
-
-                fn unequal_keys(&self, other: &Self) -> Vec<&'static str> {
-                    let mut names = Vec::new();
-                    $(
-                        $(#[cfg($cfg)])?
-                        if self.$field != other.$field {
-                            names.push(stringify!($field));
-                        }
-                    )+
-                    names
-                }
-
-                fn keep_fixed(&self, wanted: &mut Self) {
-                    $(
-                        $(#[cfg($cfg)])?
-                        if TakesEffect::$effect.needs_restart() {
-                            wanted.$field.clone_from(&self.$field);
-                        }
-                    )+
-                }
-
-                fn resolve_paths(&mut self, base: &std::path::Path) {
-                    $( $(#[cfg($cfg)])? Described::resolve_paths(&mut self.$field, base); )+
-                }
-            }
-        };
-    };
-    (@extensible $name:ident { $($frozen:tt)* }) => {
-        impl $crate::config::extensions::Extensible for $name {
-            type Added = ();
-            type Whole = $name;
-
-            fn join(&self, (): &()) -> $name {
-                self.clone()
-            }
-
-            fn split(whole: $name) -> ($name, ()) {
-                (whole, ())
-            }
-        }
-    };
-    (
-        @extensible $name:ident { $($field:ident: $type:ty,)+ }
-        {$(
-            $(#[doc = $text:literal])+
-            $added:ident: $added_type:ty = $default:expr $(, if $cfg:meta)? => $class:ident, $effect:ident;
-        )+}
-    ) => {
-        const _: () = {
-            use $crate::config::extensions::Extensible;
-
-            /// The keys of the block `added`.
-            #[derive(Debug, Clone, PartialEq)]
-            #[non_exhaustive]
-            pub struct Added {
-                $( $(#[cfg($cfg)])? $(#[doc = $text])+ pub $added: $added_type, )+
-            }
-
-            #[allow(clippy::derivable_impls, reason = "it depends on the defaults")]
-            impl Default for Added {
-                fn default() -> Self {
-                    Added { $( $(#[cfg($cfg)])? $added: $default, )+ }
-                }
-            }
-
-            $crate::config::section::section! { @keys Added { $($added $(, if $cfg)? => $class, $effect;)+ } }
-
-            /// The section as it is in a file. Missing keys have defaults, because earlier releases do not write the added ones.
-            #[derive(serde::Serialize, serde::Deserialize)]
-            #[serde(deny_unknown_fields, default)]
-            pub struct Whole {
-                $( $field: $type, )+
-                $( $(#[cfg($cfg)])? $added: $added_type, )+
-            }
-
-            impl Default for Whole {
-                fn default() -> Self {
-                    $name::default().join(&Added::default())
-                }
-            }
-
-            impl Extensible for $name {
-                type Added = Added;
-                type Whole = Whole;
-
-                fn join(&self, added: &Added) -> Whole {
-                    let $name { $($field,)+ } = self.clone();
-                    let Added { $( $(#[cfg($cfg)])? $added, )+ } = added.clone();
-                    Whole { $($field,)+ $( $(#[cfg($cfg)])? $added, )+ }
-                }
-
-                fn split(whole: Whole) -> ($name, Added) {
-                    ($name { $($field: whole.$field,)+ }, Added { $( $(#[cfg($cfg)])? $added: whole.$added, )+ })
-                }
-            }
-        };
-    };
     (
         $(#[doc = $about:literal])+
         $name:ident = $section:literal {
@@ -259,29 +160,10 @@ macro_rules! section {
                 => $class:ident, $effect:ident;
             )+
         }
-        $(added {
-            $(
-                $(#[doc = $added_text:literal])+
-                $added:ident : $added_type:ty = $added_default:expr
-                $(, in $added_low:literal ..= $added_high:literal)? $(, example $added_example:literal)?
-                $(, like $added_like:literal)? $(, if $cfg:meta)?
-                => $added_class:ident, $added_effect:ident;
-            )+
-        })?
     ) => {
-        $crate::config::section::section! {
-            @extensible $name { $($field: $type,)+ }
-            $({$(
-                $(#[doc = $added_text])+
-                $added: $added_type = $added_default $(, if $cfg)? => $added_class, $added_effect;
-            )+})?
-        }
-
-        $crate::config::section::section! { @keys $name { $($field => $class, $effect;)+ } }
-
         $(#[doc = $about])+
         #[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
-        #[serde(deny_unknown_fields)]
+        #[serde(deny_unknown_fields, default)]
         pub struct $name {
             $( $(#[doc = $text])+ pub $field: $type, )+
         }
@@ -293,26 +175,44 @@ macro_rules! section {
         }
 
         impl $crate::config::section::Section for $name {
-            const NAME: &'static str = $section;
-            const ABOUT: &'static [&'static str] = &[$($about),+];
-            const KEYS: &'static [$crate::config::section::Key] = &[
-                $( $crate::config::section::Key {
-                    name: stringify!($field),
-                    kind: <$type as $crate::config::section::Described>::KIND,
-                    range: &[$(($low, $high))?],
-                    example: &[$($example)?],
-                    like: &[$($like)?],
-                    text: &[$($text),+],
-                }, )+
-                $($( $(#[cfg($cfg)])? $crate::config::section::Key {
-                    name: stringify!($added),
-                    kind: <$added_type as $crate::config::section::Described>::KIND,
-                    range: &[$(($added_low, $added_high))?],
-                    example: &[$($added_example)?],
-                    like: &[$($added_like)?],
-                    text: &[$($added_text),+],
-                }, )+)?
-            ];
+            const INFO: $crate::config::SectionInfo = $crate::config::SectionInfo {
+                name: $section,
+                about: &[$($about),+],
+                keys: &[$(
+                    $crate::config::section::Key {
+                        name: stringify!($field),
+                        kind: <$type as $crate::config::section::Described>::KIND,
+                        range: &[$(($low, $high))?],
+                        example: &[$($example)?],
+                        like: &[$($like)?],
+                        text: &[$($text),+],
+                        class: $crate::config::KeyClass::$class,
+                        effect: $crate::config::properties::TakesEffect::$effect,
+                    },
+                )+],
+            };
+
+            fn unequal_keys(&self, other: &Self) -> Vec<&'static str> {
+                let mut names = Vec::new();
+                $(
+                    if self.$field != other.$field {
+                        names.push(stringify!($field));
+                    }
+                )+
+                names
+            }
+
+            fn keep_fixed(&self, wanted: &mut Self) {
+                $(
+                    if $crate::config::properties::TakesEffect::$effect.needs_restart() {
+                        wanted.$field.clone_from(&self.$field);
+                    }
+                )+
+            }
+
+            fn resolve_paths(&mut self, base: &std::path::Path) {
+                $( $crate::config::section::Described::resolve_paths(&mut self.$field, base); )+
+            }
         }
     };
 }

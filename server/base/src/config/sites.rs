@@ -57,7 +57,7 @@ impl Site {
 impl Config {
     /// The entries of `web.sites`.
     pub fn sites(&self) -> &[Site] {
-        &self.extensions().web.sites
+        &self.web.sites
     }
 
     /// The site for the host of a request.
@@ -125,7 +125,7 @@ impl Config {
 
     /// Gives the hosts the form that browsers send. Invalid names are left for [`Config::validate`].
     pub(super) fn prepare_sites(&mut self) {
-        for site in &mut self.extensions_mut().web.sites {
+        for site in &mut self.web.sites {
             if let Some(host) = dns_name(&site.host) {
                 site.host = host;
             }

@@ -10,7 +10,7 @@ use figment::{Figment, Metadata, Profile, Provider, Source};
 
 use super::error::{ConfigError, Problem};
 use super::section::{Key, Kind};
-use super::{Config, SECTIONS, find_key, read_text};
+use super::{Config, SECTIONS, find_key, find_section, read_text};
 
 /// Every environment variable with this beginning is part of the configuration.
 pub const ENV_PREFIX: &str = "ALTHING__";
@@ -160,7 +160,7 @@ fn unknown_in_file(file: &Path, table: &toml::Table) -> Vec<Problem> {
 /// The problem of a section or key that does not exist.
 fn unknown(source: &str, section: &str, key: Option<&str>) -> Option<Problem> {
     let names = |list: Vec<&str>| list.join(", ");
-    let (key, what, allowed) = match (SECTIONS.iter().find(|info| info.name == section), key) {
+    let (key, what, allowed) = match (find_section(section), key) {
         (None, _) => {
             (section.to_owned(), "unknown section", names(SECTIONS.iter().map(|info| info.name).collect()))
         }

@@ -74,7 +74,6 @@ impl Config {
         self.push.check(&mut found);
         self.filters.check(&mut found);
         self.backup.check(&mut found);
-        self.check_continuous_backups(&mut found);
         self.health.check(&mut found);
         self.check_moderation(&mut found);
         self.check_services(&mut found);

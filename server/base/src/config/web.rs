@@ -28,8 +28,6 @@ section! {
         /// Addresses or networks (`10.0.0.0/8`) of reverse proxies whose `X-Forwarded-For` and `X-Forwarded-Proto` headers are trusted on
         /// `listen.web` and `listen.api`. If the proxy reports `https` or `wss`, clients can log in as if they used TLS to this server.
         trusted_proxies: Vec<String> = Vec::new() => Machine, Reload;
-    }
-    added {
         /// Directories of your own files to serve, each in a table `[[web.sites]]` with the keys `host` and `directory`. With
         /// `scripts = true`, their scripts run, and that host serves none of the server's pages. See `docs/operators/websites.md`.
         sites: Vec<Site> = Vec::new() => Machine, Reload;

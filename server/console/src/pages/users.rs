@@ -76,7 +76,7 @@ async fn show(visit: Visit) -> Answer {
     let mut columns = vec!["User", "Name", "State"];
     columns.extend(has_links.then_some("Single sign-on"));
     columns.push("Sessions");
-    let has_provider = !visit.node.config().extensions().sources.oidc.is_empty();
+    let has_provider = !visit.node.config().sources.oidc.is_empty();
     let checkbox = |label, name| ui::checkbox(label, name, "on", visit.flag(name));
     let checkboxes = html! {
         (checkbox("Only disabled", "disabled"))

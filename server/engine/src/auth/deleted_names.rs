@@ -78,7 +78,7 @@ pub async fn is_retired(
     user: &BareJid,
     applicant: Applicant<'_>,
 ) -> Result<bool, StorageError> {
-    if node.config().extensions().registration.reuse_names {
+    if node.config().registration.reuse_names {
         return Ok(false);
     }
     let Some(deletion) = last_deletion(node, user).await? else { return Ok(false) };

@@ -159,7 +159,7 @@ fn end_minute(node: &NodeContext) {
     minutes.current = Minute::new(now, node.now());
 
     // A minute that would expire before the next call is removed now.
-    let retention = node.config().extensions().why.retention();
+    let retention = node.config().why.retention();
     minutes.expire(retention.saturating_sub(Duration::from_millis(*MINUTE_MILLIS)), now);
 }
 
@@ -205,7 +205,7 @@ struct Recent {
 }
 
 fn recent(node: &NodeContext, period: Duration) -> Recent {
-    let retention = node.config().extensions().why.retention();
+    let retention = node.config().why.retention();
     let mut remembered = node.state::<History>().0.lock();
     let now = Instant::now();
     remembered.expire(retention, now);

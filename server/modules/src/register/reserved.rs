@@ -38,7 +38,7 @@ fn configured_addresses(config: &Config) -> impl Iterator<Item = BareJid> {
     let passing_rules = config.filters.rules.iter().filter(|rule| rule.action == FilterAction::Pass);
     let unfiltered = passing_rules.flat_map(|rule| rule.from.iter().chain(&rule.to).flatten());
     let directory_rooms = config.sources.synchronized().flat_map(|(_, sync)| sync.rooms.keys());
-    let provider_rooms = config.extensions().sources.oidc.iter().flat_map(|source| source.rooms.keys());
+    let provider_rooms = config.sources.oidc.iter().flat_map(|source| source.rooms.keys());
     let listed =
         unfiltered.chain(directory_rooms).chain(provider_rooms).filter_map(|text| BareJid::new(text).ok());
     config.contact.addresses().chain(list_owners).chain(listed)

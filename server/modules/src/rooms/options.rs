@@ -151,7 +151,7 @@ impl Options {
 
     /// The configuration of a new room, however it is created. Its creator's choices are applied on top of this.
     pub(super) fn initial(config: &Config) -> Self {
-        let rooms = &config.extensions().rooms;
+        let rooms = &config.rooms;
         Options {
             is_persistent: rooms.default_persistent.unwrap_or(true),
             is_public: rooms.default_public,

@@ -188,7 +188,7 @@ impl Site {
         config.archive.retention_days = 10;
         config.events.audit_retention_days = 10;
         config.backup.destination = Some(self.path("backups"));
-        config.extensions_mut().backup.continuous = data == Data::BackupChain;
+        config.backup.continuous = data == Data::BackupChain;
         // Without a period to cover, each chain replaces the previous one.
         config.backup.keep = if data == Data::BackupChain { 0 } else { 1 };
 

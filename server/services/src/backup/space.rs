@@ -34,7 +34,7 @@ pub(super) fn mount_point_of(path: &Path) -> io::Result<PathBuf> {
 
 /// PURE: whether continuous backups on the data disk would copy uploaded files that are on that disk too.
 pub fn would_store_uploads_twice(config: &Config) -> bool {
-    config.has_continuous_backups()
+    config.backup.continuous
         && config.backup.files
         && config.upload.enabled
         && config.upload.bucket_url.is_none()

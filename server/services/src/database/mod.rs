@@ -129,7 +129,7 @@ impl Database {
         lock: Option<File>,
     ) -> anyhow::Result<Self> {
         let position_file = Some(config.node.data_dir.join(POSITION_FILE));
-        let has_replicated_disk = config.extensions().storage.replicated_disk;
+        let has_replicated_disk = config.storage.replicated_disk;
         let engine = Postgres::start(PostgresOptions { position_file, ..options.clone() })?;
         engine.set_replicated_disk(has_replicated_disk);
         Ok(Database {

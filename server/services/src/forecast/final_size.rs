@@ -6,7 +6,7 @@
 use althing_base::config::Config;
 
 use super::trend::Growth;
-use crate::conditions::{AddedTopic, Condition, Severity};
+use crate::conditions::{Condition, Severity, Topic};
 
 const GB: u64 = 1_000_000_000;
 /// The largest embedded store that `docs/operators/performance.md` recommends.
@@ -89,7 +89,7 @@ impl FinalSize {
         let fix = "Move to PostgreSQL soon, because the downtime of the move grows with the store: run `althing backup`, \
                    then `althing restore` on a server with PostgreSQL. Or shorten archive.retention_days. More nodes do not \
                    help, since each replica holds the whole store. See docs/operators/growing.md.";
-        Some(AddedTopic::STORE_SIZE.condition(Severity::Warning, summary, fix))
+        Some(Condition::new(Topic::StoreSize, Severity::Warning, summary, fix))
     }
 
     /// The notice, if the store will need more than the `room_bytes` that the disk of `node` has for it.
@@ -101,7 +101,7 @@ impl FinalSize {
 
         let summary = format!("{} The disk of {node} has room for {}.", self.describe(), in_gb(room_bytes));
         let fix = "Plan a larger disk, or shorten archive.retention_days. See docs/operators/growing.md.";
-        Some(AddedTopic::STORE_SIZE.condition(Severity::Notice, summary, fix).on(node).about("disk"))
+        Some(Condition::new(Topic::StoreSize, Severity::Notice, summary, fix).on(node).about("disk"))
     }
 
     /// The space that is still to be taken.
@@ -123,7 +123,7 @@ impl FinalSize {
             in_gb(self.growth.bytes.saturating_add(free_bytes))
         );
         let fix = "Plan a larger disk or a bucket, or set a lower upload.expiry_days. See docs/operators/upload.md.";
-        Some(AddedTopic::STORE_SIZE.condition(Severity::Notice, summary, fix).on(node).about("files"))
+        Some(Condition::new(Topic::StoreSize, Severity::Notice, summary, fix).on(node).about("files"))
     }
 
     fn describe(&self) -> String {

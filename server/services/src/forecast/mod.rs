@@ -24,7 +24,7 @@ use althing_storage::postgres::{MAX_TABLE_BYTES, table_sizes};
 
 use self::final_size::{FinalSize, Retention};
 use self::trend::{Forecast, Trend};
-use crate::conditions::{self, AddedTopic, Condition, Severity, Topic};
+use crate::conditions::{self, Condition, Severity, Topic};
 use crate::{deployment, file_systems, state_file};
 
 const NAME: &str = "forecast";
@@ -157,7 +157,7 @@ async fn check_final_size(
     if let (Some(forecast), Some(free_bytes)) = (forecast, free_bytes) {
         found.extend(forecast.disk_notice(&node.config().node.name, bytes.saturating_add(free_bytes)));
     }
-    AddedTopic::STORE_SIZE.set(node, NAME, found);
+    conditions::set_part(node, Topic::StoreSize, NAME, found);
     Ok(forecast.map_or(0, |forecast| forecast.remaining_bytes()))
 }
 
@@ -171,7 +171,7 @@ fn check_files(node: &NodeContext, trends: &mut Trends, day: u64, free_bytes: Op
     let forecast = trend.growth().and_then(|growth| FinalSize::of(growth, Retention::of_files(&config)));
     let notice =
         forecast.zip(free_bytes).and_then(|(forecast, free)| forecast.files_notice(&config.node.name, free));
-    AddedTopic::STORE_SIZE.set(node, FILES_SUBJECT, Vec::from_iter(notice));
+    conditions::set_part(node, Topic::StoreSize, FILES_SUBJECT, Vec::from_iter(notice));
 }
 
 async fn check_copy_time(node: &NodeContext) -> anyhow::Result<()> {
@@ -219,7 +219,7 @@ async fn measure_database(config: &Config, bytes: u64) -> anyhow::Result<Vec<Spa
         title: "The database's disk".to_owned(),
         fix: "Enlarge the disk and raise health.database_gib, or lower archive.retention_days.",
         used_bytes: bytes,
-        capacity_bytes: match config.extensions().health.database_gib {
+        capacity_bytes: match config.health.database_gib {
             0 => u64::MAX,
             gib => gib.saturating_mul(1 << 30),
         },

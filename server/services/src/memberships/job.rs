@@ -14,7 +14,7 @@ use althing_engine::routing::bots;
 use althing_storage::StorageError;
 
 use super::{Options, ReconcileError, Sources};
-use crate::conditions::{AddedTopic, Condition, Severity};
+use crate::conditions::{self, Condition, Severity, Topic};
 use crate::sign_on::unlinked;
 
 /// How soon a changed mapping is noticed.
@@ -37,7 +37,7 @@ pub async fn run(node: Arc<NodeContext>) {
     let round = async || {
         // Bots would count as unlinked accounts.
         let is_runner = Scope::OneNode.includes(&node) && bots::are_known(&node);
-        let mut sources = node.config().extensions().sources.oidc.clone();
+        let mut sources = node.config().sources.oidc.clone();
         sources.retain(|source| is_runner && node.serves(&source.domain));
         rounds.retain(|_, last| last.next_at > Instant::now() && sources.contains(&last.settings));
         for settings in sources {
@@ -45,7 +45,11 @@ pub async fn run(node: Arc<NodeContext>) {
                 rounds.insert(settings.domain.clone(), Box::pin(run_round(&node, settings)).await?);
             }
         }
-        AddedTopic::PEOPLE.set(&node, "", rounds.values().flat_map(|last| last.conditions.clone()).collect());
+        conditions::set(
+            &node,
+            Topic::People,
+            rounds.values().flat_map(|last| last.conditions.clone()).collect(),
+        );
         Ok(Next::Interval)
     };
     // With `Scope::OneNode`, a former runner would keep its conditions.
@@ -91,6 +95,6 @@ async fn reconcile_domain(node: &Arc<NodeContext>, domain: &str) -> Result<Optio
         let summary = format!("The provider's groups of {domain} are not fully applied: {problem}.");
         let fix = "Check the group names in rooms and roster_groups of sources.oidc; `althing check sso` shows a person's \
                    groups. If the groups really are empty, remove the members yourself.";
-        AddedTopic::PEOPLE.condition(Severity::Warning, summary, fix).about(format!("{domain}/groups"))
+        Condition::new(Topic::People, Severity::Warning, summary, fix).about(format!("{domain}/groups"))
     }))
 }

@@ -349,7 +349,7 @@ async fn apply_missed_revocation(
         return Ok(());
     }
 
-    let codes = node.config().extensions().sources.revocation_codes.clone();
+    let codes = node.config().sources.revocation_codes.clone();
     if provider.has_revoked(&stored, &codes).await {
         life_cycle::apply(node, user, LifeCycle::CredentialsRevoked).await?;
         info!(jid = %user, "device passwords and tokens revoked: the provider has revoked the person's sessions");

@@ -29,7 +29,7 @@ use althing_storage::{
 use super::policy::{Action, FollowUp, Policy, Request, Verdict, ensure_grant};
 use super::watch::{Opening, Watch};
 use super::{claims, notices};
-use crate::conditions::{AddedTopic, Condition, Severity};
+use crate::conditions::{self, Condition, Severity, Topic};
 use crate::memberships;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -51,9 +51,7 @@ pub async fn run(node: Arc<NodeContext>) {
         let config = Arc::clone(&node.config());
         let is_runner = Scope::OneNode.includes(&node);
         let mut earlier = std::mem::take(&mut watches);
-        for source in
-            config.extensions().sources.oidc.iter().filter(|it| is_runner && node.serves(&it.domain))
-        {
+        for source in config.sources.oidc.iter().filter(|it| is_runner && node.serves(&it.domain)) {
             watches.insert(source.domain.clone(), earlier.remove(&source.domain).unwrap_or_default());
         }
         let rounds = watches.iter().filter_map(|(domain, watch)| {
@@ -62,14 +60,10 @@ pub async fn run(node: Arc<NodeContext>) {
         });
         let results = join_all(rounds).await;
         let conditions = watches.iter().flat_map(|(domain, watch)| watch.borrow().conditions(domain));
-        AddedTopic::SSO.set(&node, "", conditions.collect());
-        let rejections = config
-            .extensions()
-            .sources
-            .oidc
-            .iter()
-            .filter_map(|source| rejected_logins(&node, &source.domain));
-        AddedTopic::SSO.set(&node, "logins", rejections.collect());
+        conditions::set(&node, Topic::Sso, conditions.collect());
+        let rejections =
+            config.sources.oidc.iter().filter_map(|source| rejected_logins(&node, &source.domain));
+        conditions::set_part(&node, Topic::Sso, "logins", rejections.collect());
         let suspended: usize = watches.values().map(|watch| watch.borrow().suspended).sum();
         node.metrics.sources.suspended.set(i64::try_from(suspended).unwrap_or(i64::MAX));
         results.into_iter().collect::<Result<(), _>>()?;
@@ -86,7 +80,7 @@ fn rejected_logins(node: &NodeContext, domain: &str) -> Option<Condition> {
     let summary =
         format!("Single sign-on for {domain} is failing, so nobody can log in with a browser: {}", step.text);
     let fix = format!("{} Then run `althing reload` and `althing check sso`.", step.cure);
-    Some(AddedTopic::SSO.condition(Severity::Warning, summary, fix).about(domain))
+    Some(Condition::new(Topic::Sso, Severity::Warning, summary, fix).about(domain))
 }
 
 /// One pass over the bound accounts of a domain.
@@ -107,7 +101,7 @@ impl Round<'_> {
             issuer: &self.provider.config().issuer,
             refresh_after: self.period() * (ROUNDS_PER_INTERVAL - 2),
             login_days: self.provider.config().login_days,
-            revocation_codes: &self.config.extensions().sources.revocation_codes,
+            revocation_codes: &self.config.sources.revocation_codes,
             now: self.node.now(),
             expiry_time: self.node.expiry_time(),
             is_provider_down: self.watch.borrow().is_down(),

@@ -8,7 +8,7 @@ use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_storage::{ListAccounts, ListBoundAccounts, ListDisabled, ListProvisioned, StorageError};
 
-use crate::conditions::{AddedTopic, Condition, Severity};
+use crate::conditions::{Condition, Severity, Topic};
 
 /// The condition for the enabled accounts without a binding. It is a warning if a leaver among them would keep access indefinitely.
 pub(crate) async fn find_condition(
@@ -45,5 +45,5 @@ pub(crate) async fn find_condition(
     let severity = if is_unbounded { Severity::Warning } else { Severity::Notice };
     let fix = "`althing user list --unlinked` lists them. Link them as in docs/operators/sso-rollout.md, and disable \
                those that belong to nobody. List service accounts in sources.local_accounts.";
-    Ok(Some(AddedTopic::PEOPLE.condition(severity, summary, fix).about(format!("{domain}/unlinked"))))
+    Ok(Some(Condition::new(Topic::People, severity, summary, fix).about(format!("{domain}/unlinked"))))
 }

@@ -12,7 +12,7 @@ use althing_proto::time::Timestamp;
 use althing_storage::SignOn;
 
 use super::policy::counts_for_safeguard;
-use crate::conditions::{AddedTopic, Condition, Severity};
+use crate::conditions::{Condition, Severity, Topic};
 use crate::directory::accounts::max_leavers;
 
 /// The unit of the backoff during an outage.
@@ -149,7 +149,7 @@ impl Watch {
                 outage.last_failure.text
             );
             let fix = format!("{} Then run `althing check sso`.", outage.last_failure.cure);
-            conditions.push(AddedTopic::SSO.condition(Severity::Warning, summary, fix).about(domain));
+            conditions.push(Condition::new(Topic::Sso, Severity::Warning, summary, fix).about(domain));
         }
         if let Some(example) = self.spared.first() {
             let summary = format!(
@@ -159,7 +159,7 @@ impl Watch {
             );
             let fix = "If they have left, run `althing user disable` for each; the log names them. Otherwise check the client \
                        secret and the provider's session limits, and ask them to log in again.";
-            let condition = AddedTopic::SSO.condition(Severity::Warning, summary, fix);
+            let condition = Condition::new(Topic::Sso, Severity::Warning, summary, fix);
             conditions.push(condition.about(format!("{domain}/refusals")));
         }
         conditions

@@ -168,8 +168,7 @@ fn logins(config: &Config, domain: &str) -> Rule {
         Some((name, own)) => (own == domain).then(|| name.to_owned()),
         None => Some(entry.clone()),
     };
-    let names: BTreeSet<String> =
-        config.extensions().auth.blocked_accounts.iter().filter_map(name_in_domain).collect();
+    let names: BTreeSet<String> = config.auth.blocked_accounts.iter().filter_map(name_in_domain).collect();
     if names.contains("*") { Rule::Off } else { Rule::except(names) }
 }
 

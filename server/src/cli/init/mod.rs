@@ -206,7 +206,7 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
     }
     let accounts = match backup {
         Some(mut backup) => {
-            if !args.yes && config.extensions().commands.confirm {
+            if !args.yes && config.commands.confirm {
                 backup.confirm("Restore this backup")?;
             }
             backup.restore_locally(&config, false)?;

@@ -55,7 +55,7 @@ impl Changes {
 
 /// Refuses the options that rooms cannot apply, unless the operator has accepted that.
 fn check_problems(mut problems: Vec<Problem>, config: &Config) -> Result<(), Error> {
-    let ignored = &config.extensions().compatibility.ignored_room_options;
+    let ignored = &config.compatibility.ignored_room_options;
     problems.retain(|problem| !ignored.contains(&problem.option));
     if problems.is_empty() {
         return Ok(());
@@ -78,7 +78,7 @@ pub(super) fn with_implied(
 ) -> Vec<(String, String)> {
     let implied = match name.as_str() {
         // Rooms store one flag for both options, so the site's default stands in for the room's `members_by_default`.
-        "moderated" if follows_site(config) && config.extensions().rooms.default_moderated => {
+        "moderated" if follows_site(config) && config.rooms.default_moderated => {
             Some(("members_by_default".to_owned(), false.to_string()))
         }
         "allow_private_messages" => {
@@ -101,7 +101,7 @@ fn affiliations(list: &str) -> Result<Vec<NewRoomMember>, Error> {
 }
 
 fn follows_site(config: &Config) -> bool {
-    config.extensions().compatibility.api_room_defaults
+    config.compatibility.api_room_defaults
 }
 
 /// The fields that replace the site's defaults in a new room, if the operator has asked for ejabberd's own.

@@ -86,8 +86,7 @@ fn yes_or_no(result: Result<bool, Error>) -> Answer {
 pub(super) async fn change_password(context: &Context, arguments: Arguments) -> Answer {
     let [user, host, password] = arguments.texts(["user", "host", "newpass"])?;
     let (user, password) = (address(&user, &host)?, Some(Password(Secret::new(password))));
-    let keep_sessions =
-        context.operations.node.config().extensions().compatibility.api_password_keeps_sessions;
+    let keep_sessions = context.operations.node.config().compatibility.api_password_keeps_sessions;
     change(context, PutUser { user, password, keep_sessions, ..PutUser::default() }).await
 }
 

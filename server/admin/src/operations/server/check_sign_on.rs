@@ -113,7 +113,7 @@ impl Operation for CheckSignOn {
 
 async fn start(node: &NodeContext, domain: Option<&str>) -> Result<SignOnReport, Error> {
     let config = node.config();
-    let domain = match (domain, config.extensions().sources.oidc.as_slice()) {
+    let domain = match (domain, config.sources.oidc.as_slice()) {
         (Some(domain), _) => domain,
         (None, [only]) => &only.domain,
         (None, []) => {
@@ -152,7 +152,7 @@ async fn start(node: &NodeContext, domain: Option<&str>) -> Result<SignOnReport,
 /// The path of the redirect URI. Issuers never share one, or a provider could obtain another's codes (RFC 9700 §4.4.2.2). The first
 /// keeps its path when others are added.
 pub fn callback_path(config: &Config, domain: &str) -> String {
-    match config.extensions().sources.oidc.first().zip(config.oidc(domain)) {
+    match config.sources.oidc.first().zip(config.oidc(domain)) {
         Some((first, own)) if first.issuer == own.issuer => "/sso/callback".to_owned(),
         _ => format!("/sso/callback/{}", a_label(domain)),
     }

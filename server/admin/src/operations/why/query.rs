@@ -78,7 +78,7 @@ impl Query {
         let selected: Vec<Record> = visible.filter(has_peer).collect();
         let omitted = selected.len().saturating_sub(MAX_RECORDS);
 
-        let retention_s = config.extensions().why.retention().as_secs();
+        let retention_s = config.why.retention().as_secs();
         let oldest = Timestamp::from_millis(now.as_millis().saturating_sub(retention_s.saturating_mul(1000)));
         Recollection {
             records: selected[omitted..]

@@ -62,7 +62,7 @@ fn node_with_sources() -> NodeContext {
         config.sources.http = with("http").map(|domain| source(domain, json!({ "url": "" }))).collect();
         config.sources.jwt =
             with("jwt").map(|domain| source(domain, json!({ "issuer": "", "audience": "" }))).collect();
-        config.extensions_mut().sources.oidc = with("oidc").map(provider).collect();
+        config.sources.oidc = with("oidc").map(provider).collect();
         config.sources.local_accounts = DOMAINS.map(|domain| format!("spare@{domain}")).into();
     });
     let sessions = DOMAINS.map(|domain| FullJid::new(&format!("bot@{domain}/bot")).unwrap());
@@ -102,9 +102,9 @@ async fn each_setting_that_grants_something_is_a_privilege() {
     node.configure(|config| {
         config.xmpp.admins = vec!["root@localhost".to_owned()];
         config.contact.abuse = vec!["xmpp:abuse@localhost".to_owned()];
-        config.extensions_mut().sources.oidc = vec![provider("localhost")];
+        config.sources.oidc = vec![provider("localhost")];
         let grant = json!({ "role": "auditor", "accounts": ["desk@localhost"], "groups": ["audit"] });
-        config.extensions_mut().console.roles = vec![serde_json::from_value(grant).unwrap()];
+        config.console.roles = vec![serde_json::from_value(grant).unwrap()];
     });
     node.state::<DirectoryAdmins>().set(vec![address("chief", "localhost")]);
     let of = |name: &str, group: &str| privilege_of(&node, &address(name, "localhost"), &[group.to_owned()]);

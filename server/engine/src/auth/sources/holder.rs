@@ -33,7 +33,7 @@ pub(super) async fn compare(
         return Ok(Holder::Same);
     };
     // If `sub` is the name, the issuer has no other way to tell two people apart.
-    if source.user_claim == "sub" || config.extensions().sources.unbound_issuers.contains(&source.issuer) {
+    if source.user_claim == "sub" || config.sources.unbound_issuers.contains(&source.issuer) {
         return Ok(Holder::Same);
     }
     // `sub` identifies a person only together with the issuer (RFC 7519 §4.1.2).

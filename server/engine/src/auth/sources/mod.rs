@@ -110,7 +110,7 @@ impl AccountSources {
             }));
         }
         let mut providers = Vec::new();
-        for source in &config.extensions().sources.oidc {
+        for source in &settings.oidc {
             let key = || format!("sources.oidc: \"{}\"", source.domain);
             providers.push(Arc::new(oidc::Provider::load(source, config).with_context(key)?));
         }

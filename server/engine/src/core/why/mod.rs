@@ -73,7 +73,7 @@ impl NodeContext {
         }
         write_debug_line(&event);
 
-        if event.is_routine() || self.config().extensions().why.retention().is_zero() {
+        if event.is_routine() || self.config().why.retention().is_zero() {
             return;
         }
         self.why().add(self.cause_of(&event), &event, self.now());
@@ -94,7 +94,7 @@ impl NodeContext {
 
     /// Removes the records that are older than `why.retention_s`.
     fn expire_records(&self) {
-        let retention = self.config().extensions().why.retention();
+        let retention = self.config().why.retention();
         let now = self.now();
         self.why().forget(|record| now.since(record.last) >= retention);
     }

@@ -161,8 +161,7 @@ fn contact_attempt_of(node: &NodeContext, stanza: &Stanza) -> Option<ContactAtte
     match stanza.kind() {
         Kind::Presence(PresenceType::Subscribe) => is_account().then_some(ContactAttempt::Subscription),
         Kind::Presence(PresenceType::Available) => {
-            let may_join =
-                element.has_child("x", ns::MUC) || node.config().extensions().compatibility.plain_joins;
+            let may_join = element.has_child("x", ns::MUC) || node.config().compatibility.plain_joins;
             (may_join && rooms::is_room(node, to)).then_some(ContactAttempt::Join)
         }
         Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline) if is_account() => {

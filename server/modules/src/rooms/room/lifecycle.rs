@@ -191,7 +191,7 @@ impl Room {
             return Err(StanzaError::new(StanzaCondition::NotAllowed, text));
         }
         self.begin(Some(owner.clone()))?;
-        self.settings.ends_when_unused = self.facts.config.extensions().rooms.default_persistent.is_none();
+        self.settings.ends_when_unused = self.facts.config.rooms.default_persistent.is_none();
         self.draft
             .changes
             .push(RoomChange::Created { by: owner.clone(), limit: is_limited.then_some(limit) });

@@ -142,7 +142,7 @@ impl Room {
     /// The request in the presence of a client that is not in the room. Without the MUC element, there is one only if
     /// `compatibility.plain_joins` overrides §7.2.18.
     fn join_request<'a>(&self, presence: &'a Stanza) -> Option<Cow<'a, Element>> {
-        let allows_plain = self.facts.config.extensions().compatibility.plain_joins;
+        let allows_plain = self.facts.config.compatibility.plain_joins;
         match presence.element().get_child("x", ns::MUC) {
             Some(request) => Some(Cow::Borrowed(request)),
             None => allows_plain.then(|| Cow::Owned(Element::bare("x", ns::MUC))),
@@ -228,7 +228,7 @@ impl Room {
         self.welcome(&sender.jid, Some(request), cause, false);
         // After the welcome, which tells the owner that the room is new. A client without MUC support cannot configure it.
         let is_plain = !incoming.stanza.element().has_child("x", ns::MUC);
-        if is_plain || self.facts.config.extensions().compatibility.unlocked_rooms {
+        if is_plain || self.facts.config.compatibility.unlocked_rooms {
             self.unlock();
         }
         Ok(())

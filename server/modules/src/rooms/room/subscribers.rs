@@ -239,7 +239,7 @@ impl Room {
             || users.iter().all(|user| self.has_affiliation(user));
         require(has_capacity, StanzaCondition::ResourceConstraint, "the room has too many members")?;
         let added = users.iter().filter(|user| !self.subscribers.contains(**user)).count();
-        let limit = config.extensions().rooms.subscribers;
+        let limit = config.rooms.subscribers;
         if added > 0 && self.subscribers.len() + added > limit {
             let text = format!("a room can have at most {limit} subscribers (rooms.subscribers)");
             return Err(StanzaError::new(StanzaCondition::ResourceConstraint, text));

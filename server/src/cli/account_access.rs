@@ -1,20 +1,20 @@
 //! Access to the accounts, through the running node or in the store of a single server that is not running.
 
-use anyhow::{bail, ensure};
+use anyhow::bail;
 use clap::Args;
 use serde_json::{Value, json};
 
-use althing_admin::control::protocol::{Answer, OperationInput, Request};
+use althing_admin::control::client::RequestFailed;
+use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::control::remote::RemoteServer;
-use althing_admin::control::users::UserDetails;
+use althing_admin::control::users::{UserDetails, creation, if_account_exists};
 use althing_admin::control::{AdminClient, account_address};
-use althing_admin::operations::Operation;
-use althing_admin::operations::sessions::ReachedSessions;
-use althing_admin::operations::users::{ClearedHolds, PutUser, StoredData, UserChange};
+use althing_admin::operations::users::{
+    ClearedHolds, DeleteUser, GetUsage, PurgePendingMessages, PurgedMessages, PutUser, StoredData, UserChange,
+};
 use althing_base::config::Config;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
-use althing_storage::PurgedSender;
 
 use super::accounts::Accounts;
 use super::connection::Connection;
@@ -142,7 +142,7 @@ impl AccountAccess {
 impl Connection {
     /// Creates an account. Returns `false` if it exists, and does not change it then.
     pub(super) fn add(&mut self, jid: &str, password: Secret) -> anyhow::Result<bool> {
-        self.change(Request::UserAdd { jid: jid.to_owned(), password })
+        Ok(self.run_request::<PutUser>(creation(jid, &password))?.created)
     }
 
     /// Sets the password. Returns `None` if the account does not exist.
@@ -157,55 +157,53 @@ impl Connection {
         if keep_sessions {
             input["keep_sessions"] = true.into();
         }
-        self.change_user(jid, input)
+        self.change_user(input)
     }
 
     /// Deletes the account and all its data. Returns `false` if the account does not exist.
     pub(super) fn delete(&mut self, jid: &str) -> anyhow::Result<bool> {
-        self.change(Request::UserDelete { jid: jid.to_owned() })
+        match self.run(&DeleteUser { user: jid.to_owned() }) {
+            Err(error) if error.downcast_ref().is_some_and(RequestFailed::is_timeout) => bail!(
+                "the deletion of {jid} is continuing in the background; `althing user show {jid}` shows what is left"
+            ),
+            deletion => Ok(deletion?.changed),
+        }
     }
 
     /// Disables the account and ends its sessions. Returns `false` if the account does not exist.
     pub(super) fn disable(&mut self, jid: &str) -> anyhow::Result<bool> {
-        self.change(Request::UserSetDisabled { jid: jid.to_owned(), disabled: true })
+        Ok(self.change_user(json!({"user": jid, "disabled": true, "only": "change"}))?.is_some())
     }
 
     /// Enables the account. Returns `None` if it does not exist. A node of an earlier release names no holds.
     pub(super) fn enable(&mut self, jid: &str) -> anyhow::Result<Option<ClearedHolds>> {
-        let change = self.change_user(jid, json!({"user": jid, "disabled": false, "only": "change"}))?;
+        let change = self.change_user(json!({"user": jid, "disabled": false, "only": "change"}))?;
         Ok(change.map(|change| change.holds))
     }
 
     /// Sends `input` as a [`PutUser`]. Returns `None` if the account does not exist.
-    fn change_user(&mut self, jid: &str, input: Value) -> anyhow::Result<Option<UserChange>> {
-        let request =
-            Request::Operation { name: PutUser::SPEC.name.to_owned(), input: OperationInput(input) };
-        let answer = self.ask(request);
-        // The socket's errors are only texts.
-        if answer.is_err() && self.usage(jid).is_ok_and(|data| data.is_empty()) {
-            return Ok(None);
-        }
-        expect_answer!(Answer::Operation { output } = answer?);
-        Ok(Some(serde_json::from_value(output)?))
+    fn change_user(&mut self, input: Value) -> anyhow::Result<Option<UserChange>> {
+        if_account_exists(self.run_request::<PutUser>(Request::operation::<PutUser>(input)))
     }
 
     /// Removes the pending messages of a sender from all accounts. Calls `on_step` with the totals so far, and returns them.
     pub(super) fn purge_sender(
         &mut self,
         sender: &BareJid,
-        mut on_step: impl FnMut(&PurgedSender),
-    ) -> anyhow::Result<PurgedSender> {
-        let mut all = PurgedSender::default();
+        mut on_step: impl FnMut(&PurgedMessages),
+    ) -> anyhow::Result<PurgedMessages> {
+        let mut all = PurgedMessages { messages: 0, users: 0, next: None };
         for domain in self.access.domains.clone() {
             loop {
                 let after = all.next.take();
-                let request = Request::PurgeSender { sender: sender.clone(), domain: domain.clone(), after };
-                expect_answer!(Answer::Purged { messages, accounts, next } = self.ask(request)?);
-                all = PurgedSender {
-                    messages: all.messages + messages,
-                    accounts: all.accounts + accounts,
-                    next,
-                };
+                let step = self.run(&PurgePendingMessages {
+                    domain: domain.clone(),
+                    sender: sender.to_string(),
+                    after,
+                })?;
+                all.messages += step.messages;
+                all.users += step.users;
+                all.next = step.next;
                 if all.next.is_none() {
                     break;
                 }
@@ -217,9 +215,8 @@ impl Connection {
 
     /// Returns how much data the store has for the account. Empty if the account does not exist.
     pub(super) fn usage(&mut self, jid: &str) -> anyhow::Result<Vec<StoredData>> {
-        let request = Request::UserUsage { jid: jid.to_owned() };
-        expect_answer!(Answer::UserUsage { usage } = self.ask(request)?);
-        Ok(usage)
+        let usage = if_account_exists(self.run(&GetUsage { user: jid.to_owned() }))?;
+        Ok(usage.map(|usage| usage.items).unwrap_or_default())
     }
 
     /// Describes those of the accounts that exist. There are at most as many addresses as one answer has accounts.
@@ -228,35 +225,6 @@ impl Connection {
         expect_answer!(Answer::UserDetails { users } = self.ask(request)?);
         Ok(users)
     }
-
-    /// Ends a session, or all of an account. Their clients get `reason`.
-    pub(super) fn end_sessions(
-        &mut self,
-        jid: &str,
-        reason: Option<String>,
-    ) -> anyhow::Result<ReachedSessions> {
-        let request = Request::SessionKick { jid: jid.to_owned(), reason };
-        expect_answer!(Answer::Reached(reached) = self.ask(request)?);
-        Ok(reached)
-    }
-
-    /// Calls `each` for all accounts of all domains, or only for disabled ones.
-    pub(super) fn each_user(
-        &mut self,
-        disabled: bool,
-        mut each: impl FnMut(&str) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
-        let mut after = None;
-        loop {
-            expect_answer!(Answer::Users { users, more } = self.ask(Request::UserList { after, disabled })?);
-            users.iter().try_for_each(|jid| each(jid))?;
-            if !more {
-                return Ok(());
-            }
-            after = users.into_iter().next_back();
-            ensure!(after.is_some(), "the node reported more results after an empty page");
-        }
-    }
 }
 
 #[cfg(test)]
@@ -264,6 +232,7 @@ mod tests {
     use std::sync::Arc;
 
     use althing_admin::control::{AdminSocket, NodeAdmin, status};
+    use althing_admin::operations::users::ListUsers;
 
     use super::*;
 
@@ -275,13 +244,7 @@ mod tests {
     }
 
     fn listed(access: &mut Connection) -> Vec<String> {
-        let mut listed = Vec::new();
-        let each = |jid: &str| {
-            listed.push(jid.to_owned());
-            Ok(())
-        };
-        access.each_user(false, each).unwrap();
-        listed
+        access.list(&ListUsers::default()).unwrap().into_iter().map(|item| item.user).collect()
     }
 
     #[test]
@@ -319,11 +282,16 @@ mod tests {
         drop(socket);
 
         Connection::with(Box::pin(AccountAccess::by(&config)), |access| {
+            assert_eq!(access.usage("bob@localhost").unwrap(), []);
+            assert!(!access.disable("bob@localhost").unwrap());
+            assert!(access.usage("bob@elsewhere").is_err());
             assert!(access.add("bob@localhost", Secret::new("b")).unwrap());
             assert!(access.disable("bob@localhost").unwrap());
             assert_eq!(access.enable("bob@localhost").unwrap().unwrap().cleared_holds, ["operator"]);
             assert_eq!(listed(access), ["bob@localhost"]);
             assert_eq!(access.usage("bob@localhost").unwrap()[0].data, "accounts");
+            assert!(access.delete("bob@localhost").unwrap());
+            assert!(!access.delete("bob@localhost").unwrap());
             Ok(())
         })
         .unwrap();

@@ -6,7 +6,8 @@ use anyhow::{Context, bail};
 use clap::Args;
 use serde::Serialize;
 
-use althing_admin::control::protocol::{Answer, REQUEST_BYTES, Request};
+use althing_admin::control::protocol::REQUEST_BYTES;
+use althing_admin::operations::sessions::Announce;
 use althing_base::config::decode_text;
 
 use super::CommonOptions;
@@ -38,8 +39,7 @@ pub(super) fn announce(AnnounceArgs { text, user, domain, common }: AnnounceArgs
         Some(text) => text,
         None => read_text()?,
     };
-    let request = Request::Announce { text, user, domain };
-    expect_answer!(Answer::Reached(reached) = common.open()?.ask(request)?);
+    let reached = common.open()?.run(&Announce { text, domain, user })?;
     common.format.print(&Announced { sessions: reached.sessions }, || {
         format!("sent to {}", counted(reached.sessions))
     })?;

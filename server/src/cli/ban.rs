@@ -3,9 +3,8 @@
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use althing_admin::control::bans::{BanAnswer, BanRequest};
-use althing_admin::control::protocol::{Answer, Request};
-use althing_admin::operations::server::ListedBan;
+use althing_admin::operations::server::{AddBan, AddedBan, ListBans, ListedBan, RemoveBan, RemovedBan};
+use althing_admin::operations::values::Limit;
 
 use super::backup::note;
 use super::console::Format;
@@ -53,27 +52,21 @@ pub(super) fn ban(command: BanCommand) -> anyhow::Result<()> {
     }
 }
 
-fn ask(node_options: &NodeOptions, action: BanRequest) -> anyhow::Result<BanAnswer> {
-    expect_answer!(Answer::Ban { result } = node_options.open()?.ask(Request::Ban { action })?);
-    Ok(result)
-}
-
 fn add(AddArgs { network, duration_s, reason }: AddArgs) -> anyhow::Result<()> {
-    let request = BanRequest::Add { network: network.address, duration_s, reason };
-    expect_answer!(BanAnswer::Added { ban, reached } = ask(&network.node_options, request)?);
-    let fields = json!({"network": ban.network, "until": ban.until, "sessions": reached.sessions});
+    let input = AddBan { network: network.address, duration_s, reason };
+    let AddedBan { ban, sessions, unanswered } = network.node_options.open()?.run(&input)?;
+
+    let fields = json!({"network": ban.network, "until": ban.until, "sessions": sessions});
     let until = ban.until.map(|until| format!(" until {until}")).unwrap_or_default();
-    network.format.confirm(
-        &fields,
-        format_args!("{}: banned{until}; {} ended", ban.network, counted(reached.sessions)),
-    )?;
-    note_unanswered(reached.unanswered);
+    network
+        .format
+        .confirm(&fields, format_args!("{}: banned{until}; {} ended", ban.network, counted(sessions)))?;
+    note_unanswered(unanswered);
     Ok(())
 }
 
 fn remove(NetworkArgs { address, node_options, format }: NetworkArgs) -> anyhow::Result<()> {
-    let answer = ask(&node_options, BanRequest::Remove { network: address })?;
-    expect_answer!(BanAnswer::Removed { network, unanswered } = answer);
+    let RemovedBan { network, unanswered } = node_options.open()?.run(&RemoveBan { network: address })?;
     format
         .confirm(&json!({"network": network, "result": "removed"}), format_args!("{network}: ban removed"))?;
     note_unanswered(unanswered);
@@ -89,7 +82,7 @@ fn note_unanswered(nodes: usize) {
 }
 
 fn list(CommonOptions { node_options, format }: CommonOptions) -> anyhow::Result<()> {
-    expect_answer!(BanAnswer::Bans { bans } = ask(&node_options, BanRequest::List)?);
+    let bans = node_options.open()?.list(&ListBans { after: None, limit: Limit(Limit::MAX) })?;
     let row = |ListedBan { network, since, until, reason }: ListedBan| {
         vec![network, since, until.unwrap_or_else(|| "-".to_owned()), reason.unwrap_or_default()]
     };

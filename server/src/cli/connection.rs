@@ -73,20 +73,46 @@ impl Connection {
         decode(self.run_json(O::SPEC.name, to_value(input)?)?)
     }
 
+    /// Sends a request for the operation `O`, for an input that contains a password and therefore cannot be serialized.
+    pub(super) fn run_request<O: Operation<Output: DeserializeOwned>>(
+        &mut self,
+        request: Request,
+    ) -> anyhow::Result<O::Output> {
+        decode(self.output_of(request)?)
+    }
+
     /// Returns the items of all pages.
     pub(super) fn list<O: Input<Output = Page<T>>, T: DeserializeOwned>(
         &mut self,
         input: &O,
     ) -> anyhow::Result<Vec<T>> {
-        decode(self.all_pages(O::SPEC.name, to_value(input)?)?)
+        let mut items = Vec::new();
+        self.each_page(input, |page| {
+            items.extend(page);
+            Ok(())
+        })?;
+        Ok(items)
     }
 
-    fn all_pages(&mut self, name: &str, mut input: Value) -> anyhow::Result<Value> {
-        let mut items = Vec::new();
+    /// Passes one page after the other to `each`, so that a list of any length needs memory for only one.
+    pub(super) fn each_page<O: Input<Output = Page<T>>, T: DeserializeOwned>(
+        &mut self,
+        input: &O,
+        mut each: impl FnMut(Vec<T>) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        self.each_json_page(O::SPEC.name, to_value(input)?, &mut |items| each(decode(items)?))
+    }
+
+    fn each_json_page(
+        &mut self,
+        name: &str,
+        mut input: Value,
+        each: &mut dyn FnMut(Value) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         loop {
             let page: Page<Value> = decode(self.run_json(name, input.clone())?)?;
-            items.extend(page.items);
-            let Some(next) = page.next else { return Ok(items.into()) };
+            each(page.items.into())?;
+            let Some(next) = page.next else { return Ok(()) };
             input["after"] = next.into();
         }
     }
@@ -96,7 +122,10 @@ impl Connection {
         if let Value::Object(fields) = &mut input {
             fields.retain(|_, value| !value.is_null());
         }
-        let request = Request::Operation { name: name.to_owned(), input: OperationInput(input) };
+        self.output_of(Request::Operation { name: name.to_owned(), input: OperationInput(input) })
+    }
+
+    fn output_of(&mut self, request: Request) -> anyhow::Result<Value> {
         expect_answer!(Answer::Operation { output } = self.ask(request)?);
         Ok(output)
     }

@@ -5,8 +5,8 @@ use clap::Args;
 use serde::Serialize;
 
 use althing_admin::control::protocol::{Answer, Request};
-use althing_admin::operations::users::is_device_password;
-use althing_engine::auth::devices::{ListedDevice, Revoked};
+use althing_admin::operations::users::{RevokeDevices, RevokedDevices, is_device_password};
+use althing_engine::auth::devices::ListedDevice;
 use althing_proto::sasl::DeviceId;
 
 use super::account_access::AccountQuery;
@@ -74,9 +74,8 @@ fn row(ShownDevice { mut device, device_password }: ShownDevice) -> Vec<String> 
 
 pub(super) fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
     let AccountQuery { config, jid, format } = &args.account;
-    let answer =
-        config.with(|node| node.ask(Request::RevokeDevices { jid: jid.clone(), device: args.device }))?;
-    expect_answer!(Answer::RevokedDevices(Revoked { devices, sessions, unanswered }) = answer);
+    let revoke = RevokeDevices { user: jid.clone(), device: args.device.map(|id| id.to_string()) };
+    let RevokedDevices { devices, sessions, unanswered } = config.with(|node| node.run(&revoke))?;
     ensure!(
         unanswered == 0,
         "{jid}: the tokens are revoked, but the nodes of {unanswered} sessions did not respond; rerun the \

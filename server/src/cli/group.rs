@@ -5,9 +5,11 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use althing_admin::control::groups::{GroupAnswer, GroupRequest, ListedMember};
-use althing_admin::control::protocol::{Answer, Request};
-use althing_admin::operations::groups::{GetGroupVisibility, SetGroupVisibility};
+use althing_admin::operations::groups::{
+    AddGroupMember, AddedGroupMember, CreateGroup, DeleteGroup, GetGroup, GetGroupVisibility, ListGroups,
+    ListedGroup, RemoveGroupMember, SetGroupVisibility,
+};
+use althing_admin::operations::values::Limit;
 use althing_proto::jid::DomainPart;
 use althing_storage::GroupName;
 
@@ -17,7 +19,7 @@ use super::console::{Format, print_json_lines, print_next};
 use super::destruction::{Losses, Outcome, Pass, Safeguards};
 use super::invite::AdmittingLinks;
 use super::table::{Table, table};
-use super::{CommonOptions, NodeOptions, OTHER_ANSWER};
+use super::{CommonOptions, NodeOptions};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GroupCommand {
@@ -100,6 +102,28 @@ struct ShownGroup<'a> {
     members: &'a [ListedMember],
 }
 
+/// A member in the output of `group show --json`.
+#[derive(Serialize)]
+struct ListedMember {
+    jid: String,
+    state: String,
+}
+
+/// A line of `group list --json`.
+#[derive(Serialize)]
+struct GroupSummary {
+    name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    domain: Option<String>,
+    members: u32,
+}
+
+impl From<ListedGroup> for GroupSummary {
+    fn from(ListedGroup { group, domain, members }: ListedGroup) -> Self {
+        GroupSummary { name: group, domain, members }
+    }
+}
+
 pub(super) fn group(command: GroupCommand) -> anyhow::Result<()> {
     match command {
         GroupCommand::Create(args) => create(args),
@@ -116,28 +140,26 @@ pub(super) fn group(command: GroupCommand) -> anyhow::Result<()> {
     }
 }
 
-fn ask(node: &mut Connection, action: GroupRequest) -> anyhow::Result<GroupAnswer> {
-    expect_answer!(Answer::Group { result } = node.ask(Request::Group { action })?);
-    Ok(result)
-}
-
-fn members(node: &mut Connection, group: GroupName<'_>) -> anyhow::Result<Vec<ListedMember>> {
-    expect_answer!(GroupAnswer::Members { members } = ask(node, GroupRequest::Show { group: group.key() })?);
-    Ok(members)
+fn members(node: &mut Connection, of: &GroupArgs) -> anyhow::Result<Vec<ListedMember>> {
+    let group = node.run(&GetGroup { group: of.group.clone(), domain: of.domain.clone() })?;
+    Ok(group
+        .members
+        .into_iter()
+        .map(|member| ListedMember { jid: member.user, state: member.state })
+        .collect())
 }
 
 fn create(args: GroupArgs) -> anyhow::Result<()> {
-    let (group, node_options) = (args.name(), &args.node_options);
-    let answer = ask(&mut node_options.open()?, GroupRequest::Create { group: group.key() })?;
-    expect_answer!(GroupAnswer::Done { changed } = answer);
+    let input = CreateGroup { group: args.group.clone(), domain: args.domain.clone() };
+    let changed = args.node_options.open()?.run(&input)?.changed;
     let result = if changed { "created" } else { "exists already" };
-    args.format.confirm(&args.fields(result), format_args!("{group}: {result}"))
+    args.format.confirm(&args.fields(result), format_args!("{}: {result}", args.name()))
 }
 
 fn delete(args: &GroupArgs, pass: Pass) -> anyhow::Result<Outcome<Value>> {
-    let (group, node_options) = (args.name(), &args.node_options);
-    let (mut node, mut progress) = (node_options.open()?, Progress::default());
-    let listed = members(&mut node, group)?;
+    let group = args.name();
+    let mut node = args.node_options.open()?;
+    let listed = members(&mut node, args)?;
     let mut left = listed.len();
     let mut losses = Losses::of("groups", group.to_string());
     for member in listed {
@@ -146,11 +168,12 @@ fn delete(args: &GroupArgs, pass: Pass) -> anyhow::Result<Outcome<Value>> {
     if pass == Pass::Preview {
         return Ok(Outcome { fields: args.fields("unchanged"), summary: String::new(), losses });
     }
+
     // Each request removes members for some seconds.
-    while ask(&mut node, GroupRequest::Delete { group: group.key() })?
-        != (GroupAnswer::Done { changed: true })
-    {
-        let before = std::mem::replace(&mut left, members(&mut node, group)?.len());
+    let input = DeleteGroup { group: args.group.clone(), domain: args.domain.clone() };
+    let mut progress = Progress::default();
+    while node.run(&input)?.waiting_for.is_some() {
+        let before = std::mem::replace(&mut left, members(&mut node, args)?.len());
         ensure!(left < before, "the group was not deleted, because it still has members; rerun the command");
         progress.report(|| format!("{left} members are left"));
     }
@@ -158,24 +181,41 @@ fn delete(args: &GroupArgs, pass: Pass) -> anyhow::Result<Outcome<Value>> {
     Ok(Outcome { fields: args.fields("deleted"), summary: format!("{group}: deleted"), losses })
 }
 
+/// Adds or removes one member. A removal skips nobody.
+pub(super) fn set_member(
+    node: &mut Connection,
+    name: GroupName<'_>,
+    user: String,
+    is_member: bool,
+) -> anyhow::Result<AddedGroupMember> {
+    let group = name.name.to_owned();
+    let domain = name.domain.map(str::to_owned);
+    if is_member {
+        return node.run(&AddGroupMember { group, user, domain });
+    }
+    let removed = node.run(&RemoveGroupMember { group, user, domain })?;
+    Ok(AddedGroupMember { changed: removed.changed, skipped: 0 })
+}
+
 /// Continues after a user that fails, so that one typing error does not stop a long list.
 fn set_members(args: MemberArgs, is_member: bool) -> anyhow::Result<()> {
-    let (group, node_options, users) = (args.of.name(), &args.of.node_options, &args.users);
-    let (mut node, mut failed) = (node_options.open()?, 0);
+    let MemberArgs { of, users } = &args;
+    let group = of.name();
+    let mut node = of.node_options.open()?;
     // Reports a missing group once.
-    members(&mut node, group)?;
+    members(&mut node, of)?;
     let links = (!is_member).then(|| AdmittingLinks::find(&mut node, group.name));
 
+    let mut failed = 0;
     for jid in users {
-        let request = GroupRequest::SetMember { group: group.key(), jid: jid.clone(), is_member };
-        let (changed, skipped) = match ask(&mut node, request) {
-            Ok(GroupAnswer::Member { changed, skipped }) => (changed, skipped),
-            Ok(_) => bail!(OTHER_ANSWER),
+        let AddedGroupMember { changed, skipped } = match set_member(&mut node, group, jid.clone(), is_member)
+        {
+            Ok(member) => member,
             Err(error) => {
                 note(format_args!("{jid}: {error:#}"));
                 failed += 1;
                 // After a timeout, the answer could still arrive on the old connection.
-                node = node_options.open()?;
+                node = of.node_options.open()?;
                 continue;
             }
         };
@@ -186,7 +226,7 @@ fn set_members(args: MemberArgs, is_member: bool) -> anyhow::Result<()> {
             (false, false) => "is not in",
         };
         let fields = json!({"jid": jid, "member": is_member, "changed": changed});
-        args.of.format.confirm(&fields, format_args!("{jid}: {result} {group}"))?;
+        of.format.confirm(&fields, format_args!("{jid}: {result} {group}"))?;
         if skipped > 0 {
             note(format_args!(
                 "{jid}: {skipped} members have not become contacts, because a roster is full; raise limits.roster_items \
@@ -211,30 +251,24 @@ fn list(ListArgs { domain, common }: ListArgs) -> anyhow::Result<()> {
         },
         None => None,
     };
-    let (mut node, mut table, mut after) = (common.open()?, Table::new(&["GROUP", "MEMBERS"]), None);
-    loop {
-        let answer = ask(&mut node, GroupRequest::List { after })?;
-        expect_answer!(GroupAnswer::Groups { mut groups, more } = answer);
-        after =
-            groups.last().map(|last| GroupName { domain: last.domain.as_deref(), name: &last.name }.key());
-        groups.retain(|group| only.is_none() || group.domain == only);
+
+    let input = ListGroups { domain: only, after: None, limit: Limit(Limit::MAX) };
+    let mut table = Table::new(&["GROUP", "MEMBERS"]);
+    common.open()?.each_page(&input, |page| {
+        let groups: Vec<_> = page.into_iter().map(GroupSummary::from).collect();
         if common.format.json {
-            print_json_lines(&groups)?;
-        } else {
-            let rows = groups.into_iter().map(|group| {
-                let name = GroupName { domain: group.domain.as_deref(), name: &group.name };
-                vec![name.to_string(), group.members.to_string()]
-            });
-            print_next(table.part(rows).trim_end())?;
+            return print_json_lines(&groups);
         }
-        if !more || after.is_none() {
-            return Ok(());
-        }
-    }
+        let rows = groups.iter().map(|group| {
+            let name = GroupName { domain: group.domain.as_deref(), name: &group.name };
+            vec![name.to_string(), group.members.to_string()]
+        });
+        print_next(table.part(rows).trim_end())
+    })
 }
 
 fn show(of: GroupArgs) -> anyhow::Result<()> {
-    let members = members(&mut of.node_options.open()?, of.name())?;
+    let members = members(&mut of.node_options.open()?, &of)?;
     of.format.print(&ShownGroup { name: &of.group, members: &members }, || {
         table(&["USER", "STATE"], members.iter().map(|member| vec![member.jid.clone(), member.state.clone()]))
     })

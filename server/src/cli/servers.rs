@@ -2,8 +2,7 @@
 
 use clap::Args;
 
-use althing_admin::control::protocol::{Answer, Request};
-use althing_admin::operations::server::{Link, ServersReport};
+use althing_admin::operations::server::{Link, ListServers, ServersReport};
 
 use super::CommonOptions;
 use super::table::table;
@@ -18,8 +17,7 @@ pub(super) struct ServersArgs {
 }
 
 pub(super) fn servers(args: &ServersArgs) -> anyhow::Result<()> {
-    let request = Request::Servers { domain: args.domain.clone() };
-    expect_answer!(Answer::Servers(report) = args.common.open()?.ask(request)?);
+    let report = args.common.open()?.run(&ListServers { domain: args.domain.clone() })?;
     args.common.format.print(&report, || text(&report))
 }
 

@@ -1,10 +1,13 @@
 //! `althing session`: lists and ends the sessions of all nodes.
 
+use std::collections::BTreeSet;
+
 use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use althing_admin::control::protocol::{Answer, ListedSession, Request};
+use althing_admin::operations::sessions::{EndSessions, ListSessions, Session, SessionTransport};
+use althing_admin::operations::values::Limit;
 
 use super::CommonOptions;
 use super::backup::note;
@@ -48,34 +51,78 @@ pub(super) fn session(command: SessionCommand) -> anyhow::Result<()> {
     }
 }
 
-/// Prints one page after the other, so neither side needs memory for more than one.
-fn list(args: ListArgs) -> anyhow::Result<()> {
-    let mut node = args.common.open()?;
-    let mut table = Table::new(&["SESSION", "NODE", "SINCE", "ADDRESS", "CONNECTION", "PRIORITY"]);
-    let (mut after, mut all_silent) = (None, Vec::new());
-    loop {
-        let request = Request::SessionList {
-            user: args.user.clone(),
-            domain: args.domain.clone(),
-            after: after.take(),
-        };
-        expect_answer!(Answer::Sessions { sessions, more, silent } = node.ask(request)?);
-        if args.common.format.json {
-            print_json_lines(&sessions)?;
-        } else {
-            print_next(table.part(sessions.iter().map(row)).trim_end())?;
-        }
-        all_silent.extend(silent);
-        if !more {
-            break;
-        }
-        after = sessions.into_iter().next_back().map(|session| session.jid);
-        ensure!(after.is_some(), "the node reported more results after an empty page");
+/// A line of `session list --json`.
+#[derive(Serialize)]
+struct ListedSession {
+    /// The full JID.
+    jid: String,
+    node: String,
+    /// The presence priority. `None` if the session is not available.
+    priority: Option<i8>,
+    /// `None` if its node does not respond.
+    #[serde(flatten)]
+    details: Option<ListedDetails>,
+}
+
+/// Details of a session that only its node knows.
+#[derive(Serialize)]
+struct ListedDetails {
+    /// When the session began (XEP-0082).
+    since: String,
+    /// Whether the session has lost its connection and waits to be resumed (XEP-0198).
+    detached: bool,
+    /// The IP address of the client. `None` without a connection, like the next two fields.
+    address: Option<String>,
+    transport: Option<String>,
+    tls: Option<bool>,
+}
+
+impl From<Session> for ListedSession {
+    fn from(session: Session) -> Self {
+        let transport = session.transport.map(|transport| match transport {
+            SessionTransport::Tcp => "tcp",
+            SessionTransport::Websocket => "websocket",
+            SessionTransport::Bosh => "bosh",
+        });
+        let details = session.since.zip(session.detached).map(|(since, detached)| ListedDetails {
+            since: since.0.to_xep0082(),
+            detached,
+            address: session.ip,
+            transport: transport.map(str::to_owned),
+            tls: session.tls,
+        });
+        let jid = format!("{}/{}", session.user, session.resource);
+        ListedSession { jid, node: session.node, priority: session.priority, details }
     }
-    all_silent.sort_unstable();
-    all_silent.dedup();
-    for member in all_silent {
-        note(format_args!("{member} has not reported its sessions: it is not responding"));
+}
+
+/// The nodes that have described none of their `sessions`. A single session also lacks details if it has just ended.
+fn silent_nodes(sessions: &[ListedSession]) -> BTreeSet<String> {
+    let mut nodes: BTreeSet<_> = sessions.iter().map(|session| session.node.clone()).collect();
+    for session in sessions.iter().filter(|session| session.details.is_some()) {
+        nodes.remove(&session.node);
+    }
+    nodes
+}
+
+fn list(ListArgs { user, domain, common }: ListArgs) -> anyhow::Result<()> {
+    let input = ListSessions { domain, user, after: None, limit: Limit(Limit::MAX) };
+    let mut table = Table::new(&["SESSION", "NODE", "SINCE", "ADDRESS", "CONNECTION", "PRIORITY"]);
+    let mut silent = BTreeSet::new();
+    common.open()?.each_page(&input, |page| {
+        let sessions: Vec<_> = page.into_iter().map(ListedSession::from).collect();
+        silent.extend(silent_nodes(&sessions));
+        if common.format.json {
+            print_json_lines(&sessions)
+        } else {
+            print_next(table.part(sessions.iter().map(row)).trim_end())
+        }
+    })?;
+
+    for member in silent {
+        note(format_args!(
+            "{member} has not reported its sessions: it is not responding"
+        ));
     }
     Ok(())
 }
@@ -109,7 +156,7 @@ struct Kicked<'a> {
 }
 
 fn kick(KickArgs { jid, reason, common }: KickArgs) -> anyhow::Result<()> {
-    let ended = common.open()?.end_sessions(&jid, reason)?;
+    let ended = common.open()?.run(&EndSessions::at(&jid, reason))?;
     if ended.unanswered > 0 {
         bail!(
             "{jid}: {} sessions ended, but the nodes of {} did not respond: these may have ended too",
@@ -133,8 +180,6 @@ pub(super) fn counted(sessions: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use althing_admin::control::protocol::ListedDetails;
-
     use super::*;
 
     #[test]
@@ -152,7 +197,10 @@ mod tests {
             }),
         };
         assert_eq!(row(&session)[2..], ["2026-01-01T00:00:00Z", "192.0.2.1", "websocket+tls", "5"]);
+        assert!(silent_nodes(std::slice::from_ref(&session)).is_empty());
+
         session.details = None;
+        assert_eq!(Vec::from_iter(silent_nodes(std::slice::from_ref(&session))), ["node-0"]);
         session.priority = None;
         assert_eq!(row(&session)[2..], ["?", "?", "?", "-"]);
         assert_eq!(

@@ -2,17 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::bail;
 use clap::Args;
 
-use althing_admin::control::protocol::{Answer, Request};
-use althing_admin::operations::server::{NodeStatistics, StatisticsReport};
+use althing_admin::operations::server::{GetStatistics, NodeStatistics, StatisticsReport};
 use althing_modules::FIGURES_NOT_ADDED;
 
+use super::CommonOptions;
 use super::invite::parse_seconds;
 use super::table::table;
 use super::top::top;
-use super::{CommonOptions, OTHER_ANSWER};
 
 /// Arguments of `althing stats`.
 #[derive(Debug, Args)]
@@ -35,10 +33,8 @@ pub(super) fn stats(args: &StatsArgs) -> anyhow::Result<()> {
         return top(&args.common, args.since);
     }
 
-    match args.common.open()?.ask(Request::Statistics)? {
-        Answer::Statistics(report) => args.common.format.print(&report, || text(&report, args.all)),
-        _ => bail!(OTHER_ANSWER),
-    }
+    let report = args.common.open()?.run(&GetStatistics {})?;
+    args.common.format.print(&report, || text(&report, args.all))
 }
 
 /// The rows without `--all`: the label, and the name in the statistics of a node.

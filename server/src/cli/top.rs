@@ -1,17 +1,16 @@
 //! `althing stats --top`: shows the accounts that cost most now on one node, and the busiest accounts and rooms of all nodes.
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use serde::Serialize;
 
-use althing_admin::control::protocol::{Answer, Request};
-use althing_admin::operations::server::TopAccountsReport;
 use althing_admin::operations::server::top_history::{GetTopHistory, TopCoverage, TopEntry, TopHistory};
+use althing_admin::operations::server::{ListTopAccounts, TopAccountsReport};
 use althing_admin::telemetry::Printable;
 
+use super::CommonOptions;
 use super::backup::note;
 use super::invite::minute;
 use super::table::table;
-use super::{CommonOptions, OTHER_ANSWER};
 
 /// The output with `--json`.
 #[derive(Serialize)]
@@ -23,7 +22,7 @@ struct Output {
 
 pub(super) fn top(common: &CommonOptions, since_s: Option<u64>) -> anyhow::Result<()> {
     let mut node = common.open()?;
-    let Answer::TopAccounts(current) = node.ask(Request::TopAccounts)? else { bail!(OTHER_ANSWER) };
+    let current = node.run(&ListTopAccounts {})?;
 
     // Without `--since`, the command also works with a node of an earlier release, and for a caller who may not see the history.
     let history = match node.run(&GetTopHistory { since_s }) {

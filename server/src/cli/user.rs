@@ -9,18 +9,17 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 
-use althing_admin::control::protocol::{Request, USERS};
+use althing_admin::control::protocol::USERS;
 use althing_admin::control::users::UserDetails;
-use althing_admin::operations::sessions::ReachedSessions;
+use althing_admin::operations::sessions::{EndSessions, ReachedSessions};
 use althing_admin::operations::users::{
-    BoundPerson, GetUser, LinkState, ListUsers, ListedUser, ReleaseName, StoredData, User, UserBinding,
-    UserHold,
+    BoundPerson, GetUser, LinkState, ListUsers, ListedUser, PurgedMessages, ReleaseName, RevokeDevices,
+    StoredData, User, UserBinding, UserHold,
 };
 use althing_admin::operations::values::Limit;
 use althing_base::config::decode_text;
 use althing_base::rules::passwords;
 use althing_proto::sasl::Secret as Password;
-use althing_storage::PurgedSender;
 
 use super::account_access::{AccountOptions, AccountQuery};
 use super::backup::note;
@@ -216,9 +215,9 @@ fn set_password(access: &mut Connection, args: &NewPassword) -> anyhow::Result<(
         Some(ended) => ended,
         // A node of an earlier release ends only the sessions of tokens, and does not count them.
         None if args.end_sessions || change.changed => {
-            let ended = access.end_sessions(jid, Some("the password was changed".to_owned()))?;
+            let ended = access.run(&EndSessions::at(jid, Some("the password was changed".to_owned())))?;
             // This removes all push registrations. It comes last, so that no session can register again.
-            access.ask(Request::RevokeDevices { jid: jid.clone(), device: None })?;
+            access.run(&RevokeDevices { user: jid.clone(), device: None })?;
             ended
         }
         None => ReachedSessions::default(),
@@ -254,11 +253,7 @@ fn list(access: &mut Connection, args: &UserListArgs) -> anyhow::Result<()> {
         true => print_next(serde_json::to_string(&Account { jid })?),
         false => print_next(jid),
     };
-    // Older nodes know only the request for all domains.
-    if args.domain.is_none() && !args.suspended && !args.unlinked {
-        return access.each_user(args.disabled, print);
-    }
-    access.list(&search)?.iter().try_for_each(|item| print(&item.user))
+    access.each_page(&search, |users| users.iter().try_for_each(|item| print(&item.user)))
 }
 
 fn print_details(access: &mut Connection, found: &[ListedUser], is_json: bool) -> anyhow::Result<()> {
@@ -405,8 +400,10 @@ fn purge_sent(Sender { config, sender, format, safeguards }: &Sender) -> anyhow:
     let address = address.into_bare();
     let perform = |pass: Pass| -> anyhow::Result<_> {
         let mut shown = Instant::now();
-        let show_progress = |all: &PurgedSender| {
-            if let Some(at) = all.next.as_ref().filter(|_| shown.elapsed() >= PROGRESS_INTERVAL) {
+        let show_progress = |all: &PurgedMessages| {
+            if let Some(at) = &all.next
+                && shown.elapsed() >= PROGRESS_INTERVAL
+            {
                 shown = Instant::now();
                 // A closed output must not stop the removal.
                 let _shown =
@@ -418,7 +415,7 @@ fn purge_sent(Sender { config, sender, format, safeguards }: &Sender) -> anyhow:
             losses.notes.push("They are counted only when they are removed.".to_owned());
             return Ok(Outcome { fields: json!({"sender": sender}), summary: String::new(), losses });
         }
-        let PurgedSender { messages, accounts, .. } =
+        let PurgedMessages { messages, users: accounts, .. } =
             config.with(|access| access.purge_sender(&address, show_progress))?;
         Ok(Outcome {
             fields: json!({"sender": sender, "messages": messages, "accounts": accounts}),

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "the whole file is a test")]
 
 use althing_proto::ns;
-use althing_tests::admin::ask;
+use althing_tests::admin::operate;
 use althing_tests::client::{Client, Security, stanza_error};
 use althing_tests::cluster::TestCluster;
 use althing_tests::endpoint::Endpoint;
@@ -27,8 +27,8 @@ async fn visitor(endpoint: &Endpoint) -> Result<Client> {
 
 /// Number of the node's accounts that belong to anonymous users.
 async fn visitors(node: &TestNode) -> Result<usize> {
-    let answer = ask(&node.setup().data(), &json!({"request": "user_list.1"})).await?;
-    Ok(answer.to_string().matches("anonymous-").count())
+    let page = operate(&node.setup().data(), "list_users", json!({"limit": 500})).await?;
+    Ok(page["items"].to_string().matches("anonymous-").count())
 }
 
 async fn say(from: &mut Client, to: &mut Client) -> Result<()> {

@@ -201,7 +201,7 @@ async fn a_reader_that_has_read_enough_is_no_error() {
     }
 }
 
-/// A server of the first release answers like this.
+/// A server that lacks an operation answers like this.
 #[test]
 fn an_older_server_is_named_as_such() {
     let directory = tempfile::tempdir().unwrap();
@@ -210,7 +210,7 @@ fn an_older_server_is_named_as_such() {
     std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         BufReader::new(&stream).read_line(&mut String::new()).unwrap();
-        let reason = "no request that this release knows: unknown variant `session_list.1`";
+        let reason = "no request that this release knows: list_sessions";
         writeln!(stream, "{{\"answer\":\"failed.1\",\"reason\":\"{reason}\"}}").unwrap();
     });
     let output = command(directory.path(), &["session", "list", "--socket"]).arg(&socket).output().unwrap();

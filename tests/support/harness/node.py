@@ -194,14 +194,18 @@ class Node(Endpoint):
     def add_user(self, account: Account | str = "user") -> Account:
         """Adds this account, or a unique one with this prefix."""
         account = Account.unique(account) if isinstance(account, str) else account
+        creation = {"user": account.jid, "password": account.password, "only": "create"}
         try:
-            response = self._ask("user_add.1", jid=account.jid, password=account.password)
-            assert response.get("changed"), f"{account.jid} was not added: {response}"
+            response = self._ask("operation.1", name="put_user", input=creation)
         except TimeoutError:
             raise
         except OSError:
-            # The command also works while the node is not running.
+            response = None
+        if response is None or response.get("reason", "").startswith("no request that this release knows"):
+            # The command also works on a stopped node, and in releases before 0.4.0, which have no operations.
             self.run("user", "add", account.jid, "--password-stdin", stdin=account.password)
+        else:
+            assert response.get("output", {}).get("created"), f"{account.jid} was not added: {response}"
         return account
 
     def start(self) -> None:

@@ -164,12 +164,21 @@ pub async fn route(data: &Path, jid: &str) -> Result<RouteReport> {
     Ok(serde_json::from_value(answer)?)
 }
 
+/// Performs an operation, and returns its output.
+///
+/// # Errors
+/// See [`ask`].
+pub async fn operate(data: &Path, name: &str, input: Value) -> Result<Value> {
+    let mut answer = ask(data, &json!({"request": "operation.1", "name": name, "input": input})).await?;
+    Ok(answer["output"].take())
+}
+
 /// Creates an account.
 ///
 /// # Errors
 /// See [`ask`].
 pub async fn add_user(data: &Path, jid: &str, password: &str) -> Result<()> {
-    ask(data, &json!({"request": "user_add.1", "jid": jid, "password": password})).await.map(drop)
+    operate(data, "put_user", json!({"user": jid, "password": password, "only": "create"})).await.map(drop)
 }
 
 /// Disables or enables an account. Returns whether the account exists.
@@ -177,6 +186,8 @@ pub async fn add_user(data: &Path, jid: &str, password: &str) -> Result<()> {
 /// # Errors
 /// See [`ask`].
 pub async fn set_disabled(data: &Path, jid: &str, disabled: bool) -> Result<bool> {
-    let request = json!({"request": "user_set_disabled.1", "jid": jid, "disabled": disabled});
-    Ok(ask(data, &request).await?["changed"] == true)
+    match operate(data, "put_user", json!({"user": jid, "disabled": disabled, "only": "change"})).await {
+        Err(error) if format!("{error:#}").contains("has no account") => Ok(false),
+        result => result.map(|_| true),
+    }
 }

@@ -1,21 +1,17 @@
 //! Translates each kind of request to an operation or a step of a bulk transfer.
-//!
-//! New commands use [`Request::Operation`]. The other kinds stay because older command lines send them, and older nodes know no others.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context;
 use tokio::time::timeout;
 
 use althing_check::setup;
-use althing_cluster::feature::Feature;
-use althing_engine::auth::devices::{self, Revoked};
+use althing_engine::auth::devices;
 use althing_engine::auth::sources::explain_login;
 use althing_engine::routing::background_writes;
 use althing_modules::rooms::operator as rooms;
 use althing_modules::upload::copy_restored;
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::BareJid;
 use althing_services::acme;
 use althing_services::backup::awaited;
 use althing_services::backup::last;
@@ -23,31 +19,19 @@ use althing_services::backup::settings::Settings;
 use althing_services::backup::source::read_piece;
 use althing_services::backup::space::DataDisk;
 use althing_storage::embedded::backup::LARGE_PART_BYTES;
-use althing_storage::{GroupName, Query, RestoreRows};
+use althing_storage::{Query, RestoreRows};
 use althing_transfer::ImportSettings;
 
-use super::bans::{BanAnswer, BanRequest};
 use super::gate::Gate;
-use super::groups::{GroupAnswer, GroupRequest, GroupSummary, ListedMember};
-use super::invitations::{InvitationAnswer, InvitationRequest};
-use super::protocol::{Answer, ListedDetails, ListedSession, Request, SESSIONS_IN_PAGE, USERS};
+use super::protocol::{Answer, Request};
 use super::{domain_check, moving, restore};
 use crate::operations::audit::Outcome::{Begun, Done, Pending, Step};
-use crate::operations::sessions::{
-    Announce, EndSessions, ListSessions, ReachedSessions, Session, SessionTransport,
-};
-use crate::operations::users::{self, PutUser, UserAction};
-use crate::operations::values::{Limit, Password, Progress};
-use crate::operations::{Error, groups, if_found, invitations, parse_address, server};
 use crate::telemetry::LogFilter;
 
-/// How long the answer waits for the deletion of an account. It is less than the timeout of the admin socket.
-const DELETION_TIMEOUT: Duration = Duration::from_secs(28);
-/// The same for `cluster init`, which converts all pending messages.
-const INIT_TIMEOUT: Duration = DELETION_TIMEOUT;
+/// How long the answer waits for `cluster init`, which converts all pending messages. It is less than the timeout of the admin socket.
+const INIT_TIMEOUT: Duration = Duration::from_secs(28);
 
 pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Result<Answer> {
-    let progress = |Progress { waiting_for }| Answer::Progress { waiting_for };
     let done = |()| Answer::Done { changed: true };
     Ok(match request {
         // For the test harnesses. It is not in the table of operations, so the API does not offer it.
@@ -75,76 +59,8 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
             Answer::Operation { output: serde_json::from_slice(&gate.run_named(&name, input.0).await?.json)? }
         }
 
-        // Older forms of operations.
-        Request::RemoveMember { id } => progress(gate.run(server::RemoveNode { id }).await?),
-        Request::SetReplicas { replicas } => progress(gate.run(server::SetReplicas { replicas }).await?),
-        Request::Drain => progress(gate.run(server::DrainNode {}).await?),
-        Request::Statistics => Answer::Statistics(gate.run(server::GetStatistics {}).await?),
-        Request::TopAccounts => Answer::TopAccounts(gate.run(server::ListTopAccounts {}).await?),
-        Request::Servers { domain } => Answer::Servers(gate.run(server::ListServers { domain }).await?),
-        Request::UserAdd { jid, password } => {
-            let (password, only) = (Some(Password(password)), Some(UserAction::Create));
-            let put = PutUser { user: jid, password, only, ..PutUser::default() };
-            Answer::Done { changed: gate.run(put).await?.created }
-        }
-        Request::UserSetPassword { jid, password } => {
-            let password = Some(Password(password));
-            change_user(gate, PutUser { user: jid, password, ..PutUser::default() }).await?
-        }
-        Request::UserSetDisabled { jid, disabled } => {
-            change_user(gate, PutUser { user: jid, disabled: Some(disabled), ..PutUser::default() }).await?
-        }
-        Request::UserDelete { jid } => {
-            let deleted = timeout(DELETION_TIMEOUT, delete_user(gate, jid.clone())).await;
-            deleted.ok().with_context(|| {
-                format!(
-                    "the deletion of {jid} is continuing in the background; `althing user show {jid}` shows \
-                     what is left"
-                )
-            })??
-        }
-        Request::UserList { after, disabled } => {
-            let list = users::ListAddresses {
-                only_disabled: disabled,
-                after,
-                limit: Limit(USERS),
-                ..Default::default()
-            };
-            let page = gate.run(list).await?;
-            Answer::Users { users: page.items, more: page.next.is_some() }
-        }
-        Request::UserUsage { jid } => {
-            let usage = if_found(gate.run(users::GetUsage { user: jid }).await)?;
-            Answer::UserUsage { usage: usage.map(|usage| usage.items).unwrap_or_default() }
-        }
-        Request::RevokeDevices { jid, device } => {
-            let revoke = users::RevokeDevices { user: jid, device: device.map(|id| id.to_string()) };
-            let users::RevokedDevices { devices, sessions, unanswered } = gate.run(revoke).await?;
-            Answer::RevokedDevices(Revoked { devices, sessions, unanswered })
-        }
-        Request::PurgeSender { sender, domain, after } => {
-            let (sender, after) = (sender.to_string(), after.map(|after| after.to_string()));
-            let purged = gate.run(users::PurgePendingMessages { domain, sender, after }).await?;
-            let next = purged.next.map(|next| parse_address(&next).map(Jid::into_bare)).transpose()?;
-            Answer::Purged { messages: purged.messages, accounts: purged.users, next }
-        }
-        Request::SessionList { user, domain, after } => {
-            list_sessions(gate, ListSessions { domain, user, after, limit: Limit(SESSIONS_IN_PAGE) }).await?
-        }
-        Request::SessionKick { jid, reason } => {
-            Answer::Reached(gate.run(EndSessions::at(&jid, reason)).await?)
-        }
-        Request::Announce { text, user, domain } => {
-            Answer::Reached(gate.run(Announce { text, domain, user }).await?)
-        }
-        Request::RoomChange { room, change } => gate.change_room(&room, &change).await.map(done)?,
-        Request::Invitations { invitations } => {
-            Answer::Invitations { invitations: Box::new(Box::pin(invitation(gate, invitations)).await?) }
-        }
-        Request::Group { action } => Answer::Group { result: Box::pin(group(gate, action)).await? },
-        Request::Ban { action } => Answer::Ban { result: Box::pin(ban(gate, action)).await? },
-
         // Changes that only an operator can make.
+        Request::RoomChange { room, change } => gate.change_room(&room, &change).await.map(done)?,
         Request::ClusterInit => {
             let single = "this node runs as a single server: restart it with cluster.enabled = true first";
             let members = &gate.audited("init_cluster", Done).operations.members;
@@ -298,126 +214,6 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
         }
         Request::ImportSettings => {
             Answer::ImportSettings(Box::new(ImportSettings::of_node(&gate.read_only().context)))
-        }
-    })
-}
-
-/// Changes an account. The answer says whether it exists.
-async fn change_user(gate: &Gate<'_>, put: PutUser) -> Result<Answer, Error> {
-    let put = PutUser { only: Some(UserAction::Change), ..put };
-    Ok(Answer::Done { changed: if_found(gate.run(put).await)?.is_some() })
-}
-
-/// Deletes an account, however long this takes.
-pub(super) async fn delete_user(gate: &Gate<'_>, user: String) -> anyhow::Result<Answer> {
-    Ok(Answer::Done { changed: gate.run(users::DeleteUser { user }).await?.changed })
-}
-
-/// Returns one page of the session list.
-async fn list_sessions(gate: &Gate<'_>, list: ListSessions) -> Result<Answer, Error> {
-    let page = gate.run(list).await?;
-    let sessions: Vec<_> = page.items.into_iter().map(listed).collect();
-    let nodes = |has_details: bool| -> BTreeSet<_> {
-        sessions.iter().filter(|it| it.details.is_some() == has_details).map(|it| it.node.clone()).collect()
-    };
-    // A single session has no details if it has just ended.
-    let silent = nodes(false).difference(&nodes(true)).cloned().collect();
-    Ok(Answer::Sessions { sessions, more: page.next.is_some(), silent })
-}
-
-fn listed(session: Session) -> ListedSession {
-    let transport = session.transport.map(|transport| match transport {
-        SessionTransport::Tcp => "tcp",
-        SessionTransport::Websocket => "websocket",
-        SessionTransport::Bosh => "bosh",
-    });
-    let details = session.since.zip(session.detached).map(|(since, detached)| ListedDetails {
-        since: since.0.to_xep0082(),
-        detached,
-        address: session.ip,
-        transport: transport.map(str::to_owned),
-        tls: session.tls,
-    });
-    let jid = format!("{}/{}", session.user, session.resource);
-    ListedSession { jid, node: session.node, priority: session.priority, details }
-}
-
-async fn ban(gate: &Gate<'_>, request: BanRequest) -> Result<BanAnswer, Error> {
-    Ok(match request {
-        BanRequest::Add { network, duration_s, reason } => {
-            let added = gate.run(server::AddBan { network, duration_s, reason }).await?;
-            let server::AddedBan { ban, sessions, unanswered } = added;
-            BanAnswer::Added { ban, reached: ReachedSessions { sessions, unanswered } }
-        }
-        BanRequest::Remove { network } => {
-            let server::RemovedBan { network, unanswered } = gate.run(server::RemoveBan { network }).await?;
-            BanAnswer::Removed { network, unanswered }
-        }
-        BanRequest::List => {
-            let all = server::ListBans { after: None, limit: Limit(althing_storage::MAX_BANS) };
-            BanAnswer::Bans { bans: gate.run(all).await?.items }
-        }
-    })
-}
-
-async fn group(gate: &Gate<'_>, request: GroupRequest) -> Result<GroupAnswer, Error> {
-    let split = |key: String| {
-        let group = GroupName::from_key(&key);
-        (group.name.to_owned(), group.domain.map(str::to_owned))
-    };
-    Ok(match request {
-        GroupRequest::Create { group } => {
-            let (group, domain) = split(group);
-            GroupAnswer::Done { changed: gate.run(groups::CreateGroup { group, domain }).await?.changed }
-        }
-        GroupRequest::Delete { group } => {
-            let (group, domain) = split(group);
-            let progress = gate.run(groups::DeleteGroup { group, domain }).await?;
-            GroupAnswer::Done { changed: progress.waiting_for.is_none() }
-        }
-        GroupRequest::SetMember { group, jid, is_member: true } => {
-            let (group, domain) = split(group);
-            let added = gate.run(groups::AddGroupMember { group, domain, user: jid }).await?;
-            GroupAnswer::Member { changed: added.changed, skipped: added.skipped }
-        }
-        GroupRequest::SetMember { group, jid, is_member: false } => {
-            let (group, domain) = split(group);
-            let removed = gate.run(groups::RemoveGroupMember { group, domain, user: jid }).await?;
-            GroupAnswer::Member { changed: removed.changed, skipped: 0 }
-        }
-        GroupRequest::List { after } => {
-            let page = gate.run(groups::ListGroups { domain: None, after, limit: Limit(Limit::MAX) }).await?;
-            let groups = page.items.into_iter().map(|item| GroupSummary {
-                name: item.group,
-                domain: item.domain,
-                members: item.members,
-            });
-            GroupAnswer::Groups { groups: groups.collect(), more: page.next.is_some() }
-        }
-        GroupRequest::Show { group } => {
-            let (group, domain) = split(group);
-            let members = gate.run(groups::GetGroup { group, domain }).await?.members.into_iter();
-            let members = members.map(|member| ListedMember { jid: member.user, state: member.state });
-            GroupAnswer::Members { members: members.collect() }
-        }
-    })
-}
-
-async fn invitation(gate: &Gate<'_>, request: InvitationRequest) -> Result<InvitationAnswer, Error> {
-    Ok(match request {
-        InvitationRequest::Create(create) => {
-            let create = invitations::CreateInvitation { admin_contact: Some(false), ..create };
-            InvitationAnswer::Created(gate.run(create).await?)
-        }
-        InvitationRequest::List { after } => {
-            let after = after.as_ref().map(invitations::cursor_of);
-            let list = invitations::ListInvitations { domain: None, after, limit: Limit(Limit::MAX) };
-            let page = gate.run(list).await?;
-            let next = page.next.as_deref().map(invitations::parse_cursor).transpose()?;
-            InvitationAnswer::Page { invitations: page.items, next }
-        }
-        InvitationRequest::Revoke { id } => {
-            InvitationAnswer::Revoked(gate.run(invitations::RevokeInvitation { id, domain: None }).await?)
         }
     })
 }

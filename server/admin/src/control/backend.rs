@@ -85,14 +85,7 @@ impl NodeAdmin {
     /// The request has failed.
     pub async fn answer_offline(&self, request: Request) -> anyhow::Result<Answer> {
         static NAME: tokio::sync::OnceCell<String> = tokio::sync::OnceCell::const_new();
-        let answering = async {
-            match request {
-                // Without a timeout, because nothing would go on with it.
-                Request::UserDelete { jid } => adapters::delete_user(&Gate::new(self), jid).await,
-                request => self.perform(request).await,
-            }
-        };
-        OPERATOR_NAME.scope(NAME.get_or_init(operator::own_name).await.clone(), answering).await
+        OPERATOR_NAME.scope(NAME.get_or_init(operator::own_name).await.clone(), self.perform(request)).await
     }
 
     /// Slots for test files of a domain.
@@ -182,14 +175,18 @@ impl AdminBackend for NodeAdmin {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use althing_engine::auth::check_password;
     use althing_proto::sasl::{Credentials, Secret};
     use althing_proto::stream::{AccountRestriction, PasswordVerdict};
     use althing_storage::{CreateAccount, GetAccount};
 
     use super::*;
-    use crate::control::protocol::USERS;
     use crate::control::status;
+    use crate::control::users::{creation, deletion, if_account_exists};
+    use crate::operations::users::{ListUsers, PutUser};
+    use crate::operations::values::Limit;
 
     fn admin() -> (Arc<NodeContext>, NodeAdmin) {
         let context = Arc::new(crate::testing::context());
@@ -199,52 +196,66 @@ mod tests {
     }
 
     fn add(jid: &str) -> Request {
-        Request::UserAdd { jid: jid.into(), password: Secret::new("secret") }
+        creation(jid, &Secret::new("secret"))
     }
 
-    async fn listed(admin: &NodeAdmin, after: Option<&str>) -> (Vec<String>, bool) {
-        match admin.answer(Request::UserList { after: after.map(str::to_owned), disabled: false }).await {
-            Answer::Users { users, more } => (users, more),
+    async fn output(admin: &NodeAdmin, request: Request) -> Value {
+        match admin.answer(request).await {
+            Answer::Operation { output } => output,
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Sets one field of an account. Returns whether the account exists.
+    async fn change(admin: &NodeAdmin, jid: &str, field: &str, value: Value) -> bool {
+        let request = Request::operation::<PutUser>(json!({"user": jid, field: value, "only": "change"}));
+        if_account_exists(admin.perform(request).await).unwrap().is_some()
+    }
+
+    /// The addresses on one page, and whether more follow.
+    async fn listed(admin: &NodeAdmin, input: Value) -> (Vec<String>, bool) {
+        let page = output(admin, Request::operation::<ListUsers>(input)).await;
+        let users =
+            page["items"].as_array().unwrap().iter().map(|item| item["user"].as_str().unwrap().to_owned());
+        (users.collect(), !page["next"].is_null())
     }
 
     #[tokio::test]
     async fn accounts_are_made_changed_and_deleted() {
         let (context, admin) = admin();
-        assert_eq!(admin.answer(add("Alice@localhost")).await, Answer::Done { changed: true });
-        assert_eq!(admin.answer(add("alice@localhost")).await, Answer::Done { changed: false });
-        let set = |jid: &str| Request::UserSetPassword { jid: jid.into(), password: Secret::new("new") };
-        assert_eq!(admin.answer(set("bob@localhost")).await, Answer::Done { changed: false });
-        assert_eq!(admin.answer(set("alice@localhost")).await, Answer::Done { changed: true });
+        assert_eq!(output(&admin, add("Alice@localhost")).await["created"], true);
+        assert_eq!(output(&admin, add("alice@localhost")).await["created"], false);
+
+        assert!(!change(&admin, "bob@localhost", "password", "new".into()).await);
+        assert!(change(&admin, "alice@localhost", "password", "new".into()).await);
         let alice = admin.account("alice@localhost").unwrap();
         let account = context.storage.ask(GetAccount { user: alice.clone() }).await.unwrap().unwrap();
         assert!(account.credentials.verify_password("new"));
-        assert_eq!(listed(&admin, None).await, (vec!["alice@localhost".to_owned()], false));
-        let delete = || Request::UserDelete { jid: "alice@localhost".into() };
-        assert_eq!(admin.answer(delete()).await, Answer::Done { changed: true });
-        assert_eq!(admin.answer(delete()).await, Answer::Done { changed: false });
+        assert_eq!(listed(&admin, json!({})).await, (vec!["alice@localhost".to_owned()], false));
+
+        assert_eq!(output(&admin, deletion("alice@localhost")).await["changed"], true);
+        assert_eq!(output(&admin, deletion("alice@localhost")).await["changed"], false);
     }
 
     #[actix_rt::test]
     async fn an_account_is_disabled_and_enabled() {
         let (context, admin) = admin();
-        let set = |jid: &str, disabled| Request::UserSetDisabled { jid: jid.into(), disabled };
-        assert_eq!(admin.answer(set("alice@localhost", true)).await, Answer::Done { changed: false });
+        assert!(!change(&admin, "alice@localhost", "disabled", true.into()).await);
         for jid in ["alice@localhost", "bob@localhost"] {
             admin.answer(add(jid)).await;
         }
-        assert_eq!(admin.answer(set("alice@localhost", true)).await, Answer::Done { changed: true });
-        let disabled = Request::UserList { after: None, disabled: true };
-        let expected = Answer::Users { users: vec!["alice@localhost".to_owned()], more: false };
-        assert_eq!(admin.answer(disabled).await, expected);
-        assert_eq!(listed(&admin, None).await.0.len(), 2);
+
+        assert!(change(&admin, "alice@localhost", "disabled", true.into()).await);
+        let disabled = listed(&admin, json!({"disabled": true})).await;
+        assert_eq!(disabled, (vec!["alice@localhost".to_owned()], false));
+        assert_eq!(listed(&admin, json!({})).await.0.len(), 2);
         let alice = admin.account("alice@localhost").unwrap();
         let right = check_password(&context, &alice, Secret::new("secret")).await.verdict;
         assert_eq!(right, PasswordVerdict::Barred(AccountRestriction::Disabled));
         let wrong = check_password(&context, &alice, Secret::new("x")).await.verdict;
         assert_eq!(wrong, PasswordVerdict::Wrong);
-        assert_eq!(admin.answer(set("alice@localhost", false)).await, Answer::Done { changed: true });
+
+        assert!(change(&admin, "alice@localhost", "disabled", false.into()).await);
         let right = check_password(&context, &alice, Secret::new("secret")).await.verdict;
         assert_eq!(right, PasswordVerdict::Right);
     }
@@ -263,7 +274,7 @@ mod tests {
                 other => panic!("{other:?}"),
             }
         }
-        let empty = Request::UserAdd { jid: "a@localhost".into(), password: Secret::new("") };
+        let empty = creation("a@localhost", &Secret::new(""));
         assert!(matches!(admin.answer(empty).await, Answer::Failed { .. }));
     }
 
@@ -271,16 +282,17 @@ mod tests {
     async fn pages_follow_one_another() {
         let (context, admin) = admin();
         let credentials = Credentials::derive("x", 4096, [1; 16]).unwrap();
-        let names: Vec<String> = (0..USERS + 1).map(|i| format!("user-{i:04}@localhost")).collect();
+        let size = Limit::default().0;
+        let names: Vec<String> = (0..=size).map(|i| format!("user-{i:04}@localhost")).collect();
         for name in &names {
             let account =
                 althing_storage::Account { credentials: credentials.clone(), created: context.now() };
             context.storage.run(CreateAccount { user: admin.account(name).unwrap(), account }).await.unwrap();
         }
-        let (first, more) = listed(&admin, None).await;
-        assert_eq!((first.as_slice(), more), (&names[..USERS], true));
-        let (second, more) = listed(&admin, first.last().map(String::as_str)).await;
-        assert_eq!((second.as_slice(), more), (&names[USERS..], false));
+        let (first, more) = listed(&admin, json!({})).await;
+        assert_eq!((first.as_slice(), more), (&names[..size], true));
+        let (second, more) = listed(&admin, json!({"after": first.last()})).await;
+        assert_eq!((second.as_slice(), more), (&names[size..], false));
     }
 
     #[tokio::test]

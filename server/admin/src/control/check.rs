@@ -7,11 +7,10 @@ use serde_json::json;
 use althing_check::{Account, Checklist, Part, Verdict, database_findings, has_failure};
 use althing_services::conditions::{Severity, Topic};
 
-use super::AdminClient;
 use super::client::OTHER_ANSWER;
-use super::protocol::{Answer, OperationInput, Request};
+use super::protocol::{Answer, Request};
+use super::{AdminClient, users};
 use crate::health::HealthReport;
-use crate::operations::Operation as _;
 use crate::operations::server::GetHealth;
 
 /// The future of one or several requests.
@@ -62,8 +61,8 @@ pub fn plan<'a>(list: &'a mut Checklist, node: &'a mut dyn CheckedNode) -> Askin
 
 /// `None` for a node of an older release, which rejects the request.
 async fn health(node: &mut dyn CheckedNode) -> Option<HealthReport> {
-    let (name, input) = (GetHealth::SPEC.name.to_owned(), OperationInput(json!({})));
-    let Ok(Answer::Operation { output }) = node.request(Request::Operation { name, input }).await else {
+    let Ok(Answer::Operation { output }) = node.request(Request::operation::<GetHealth>(json!({}))).await
+    else {
         return None;
     };
     serde_json::from_value(output).ok()
@@ -95,7 +94,7 @@ async fn request_inputs(list: &mut Checklist, node: &mut dyn CheckedNode) -> any
     if list.parts.iter().any(|part| matches!(part, Part::Login | Part::Upload | Part::Calls)) {
         for domain in list.setup.domains.iter().filter(|domain| !domain.is_anonymous && !domain.has_source) {
             let mut account = Account::random(&domain.name)?;
-            let request = Request::UserAdd { jid: account.jid(), password: account.password.clone() };
+            let request = users::creation(&account.jid(), &account.password);
             account.problem = node.request(request).await.err().map(|error| format!("{error:#}"));
             list.accounts.push(account);
         }

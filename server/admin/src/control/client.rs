@@ -12,10 +12,11 @@ use tokio::time::timeout;
 
 use super::line;
 use super::protocol::{
-    ANSWER_BYTES, Answer, OperationInput, ROOM_ANSWER_BYTES, Request, SOCKET, UNKNOWN_REQUEST,
+    ANSWER_BYTES, Answer, ROOM_ANSWER_BYTES, Request, SOCKET, TIMED_OUT, UNKNOWN_OPERATION,
 };
 use super::short_path::ShortPath;
 use crate::operations::Operation;
+use crate::operations::server::ListServers;
 use crate::operations::values::Page;
 
 /// Timeout for an answer. It is longer than the node's own timeout for a request.
@@ -29,7 +30,7 @@ pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::De
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug> Transport for T {}
 
-/// The node does not know a request.
+/// The node does not know an operation.
 #[derive(Debug, thiserror::Error)]
 #[error("the running server is an older release that does not support this command: restart the server")]
 pub struct OlderRelease;
@@ -38,6 +39,13 @@ pub struct OlderRelease;
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct RequestFailed(String);
+
+impl RequestFailed {
+    /// Whether the node has stopped waiting for the result. The change may still happen.
+    pub fn is_timeout(&self) -> bool {
+        self.0.starts_with(TIMED_OUT)
+    }
+}
 
 /// A connection to a running node.
 #[derive(Debug)]
@@ -95,7 +103,7 @@ impl AdminClient {
     where
         O: Operation<Output: DeserializeOwned>,
     {
-        let request = Request::Operation { name: O::SPEC.name.to_owned(), input: OperationInput(input) };
+        let request = Request::operation::<O>(input);
         let Answer::Operation { output } = self.ask(&request).await? else { bail!(OTHER_ANSWER) };
         serde_json::from_value(output).context("the node's response is from a different release")
     }
@@ -123,13 +131,10 @@ impl AdminClient {
     /// # Errors
     /// The node reports a failure, does not answer in time, or ends before it answers.
     pub async fn ask(&mut self, request: &Request) -> anyhow::Result<Answer> {
-        let limit = if matches!(
-            request,
-            Request::RoomShow { .. } | Request::StoreQuery { .. } | Request::Servers { .. }
-        ) {
-            ROOM_ANSWER_BYTES
-        } else {
-            ANSWER_BYTES
+        let limit = match request {
+            Request::RoomShow { .. } | Request::StoreQuery { .. } => ROOM_ANSWER_BYTES,
+            Request::Operation { name, .. } if name == ListServers::SPEC.name => ROOM_ANSWER_BYTES,
+            _ => ANSWER_BYTES,
         };
         self.ask_encoded(serde_json::to_vec(request)?, limit).await
     }
@@ -144,7 +149,7 @@ impl AdminClient {
             answer.await.context("the node is not responding")?.context("the node is not responding")?;
         let answer = answer.context("the node stopped before it responded")?;
         match serde_json::from_slice(&answer).context("the node's response is from a different release")? {
-            Answer::Failed { reason } if reason.starts_with(UNKNOWN_REQUEST) => Err(OlderRelease.into()),
+            Answer::Failed { reason } if reason.starts_with(UNKNOWN_OPERATION) => Err(OlderRelease.into()),
             Answer::Failed { reason } => Err(RequestFailed(reason).into()),
             answer => Ok(answer),
         }

@@ -6,7 +6,7 @@ use althing_storage::StorageError;
 
 use super::backend::NodeAdmin;
 use crate::operations::audit::{Outcome, Record};
-use crate::operations::{Caller, Error, ErrorKind, Operation, Performed, entries, rooms};
+use crate::operations::{Caller, Error, ErrorKind, Performed, entries, rooms};
 
 /// Access to the node for one request.
 pub(super) struct Gate<'a> {
@@ -21,13 +21,9 @@ impl<'a> Gate<'a> {
         Gate { admin, caller: Caller::operator(), record: Record::none(), success: Outcome::Done }
     }
 
-    /// Performs an operation, which writes its own record, like the next two methods.
-    pub(super) async fn run<O: Operation>(&self, operation: O) -> Result<O::Output, Error> {
-        self.admin.operations.run(&self.caller, operation).await
-    }
-
+    /// Performs an operation, which writes its own record, like the next method.
     pub(super) async fn run_named(&self, name: &str, input: serde_json::Value) -> Result<Performed, Error> {
-        let unknown = || Error::not_found(format!("{}: {name}", super::protocol::UNKNOWN_REQUEST));
+        let unknown = || Error::not_found(format!("{}: {name}", super::protocol::UNKNOWN_OPERATION));
         let entry = entries().find(|entry| entry.spec.name == name).ok_or_else(unknown)?;
         (entry.perform)(&self.admin.operations, &self.caller, input).await
     }

@@ -2,14 +2,11 @@
 
 mod adapters;
 pub mod backend;
-pub mod bans;
 pub mod check;
 pub mod client;
 pub mod copies;
 pub mod domain_check;
 mod gate;
-pub mod groups;
-pub mod invitations;
 pub mod line;
 pub mod members;
 pub mod moving;

@@ -1,27 +1,25 @@
 //! The protocol of the admin socket: each request and each answer is one JSON object on one line.
 //!
-//! The name of each kind contains the version of its fields. An incompatible change gets a new kind, so the command line of one
-//! release works with a node of the next.
+//! The name of each kind contains the version of its fields. An incompatible change gets a new kind, so a command line also works
+//! with a node of the previous release.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use althing_check::setup::UploadCheck;
 use althing_cluster::cluster::RecoverySurvey;
-use althing_engine::auth::devices::{DeviceList, Revoked};
+use althing_engine::auth::devices::DeviceList;
 use althing_modules::rooms::operator::{Change, RoomDetails, RoomPage};
 use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
-use althing_proto::sasl::{DeviceId, Secret};
+use althing_proto::sasl::Secret;
 use althing_services::backup::file::Head;
 use althing_services::backup::space::DataDisk;
 use althing_services::database::report::DatabaseReport;
 use althing_storage::{BackupRun, DiskFile};
 
 use super::status::ClusterStatus;
-use crate::operations::server::{ServersReport, StatisticsReport, TopAccountsReport};
-use crate::operations::sessions::ReachedSessions;
-use crate::operations::users::StoredData;
+use crate::operations::Operation;
 
 /// Name of the socket's file in `node.data_dir`.
 pub const SOCKET: &str = "admin.sock";
@@ -29,96 +27,32 @@ pub const SOCKET: &str = "admin.sock";
 pub const REQUEST_BYTES: usize = 3 * 1024 * 1024;
 /// Maximum length of an answer in bytes, including the line break. [`USERS`] and [`SESSIONS`] limit long lists.
 pub const ANSWER_BYTES: usize = 4 * 1024 * 1024;
-/// The same for [`Answer::Room`], which has all affiliations and occupants of a room, and for [`Answer::Servers`].
+/// The same for [`Answer::Room`], which has all affiliations and occupants of a room, and for the list of remote servers.
 pub const ROOM_ANSWER_BYTES: usize = 1 << 30;
-/// Maximum number of accounts in one answer.
+/// Maximum number of accounts in one [`Request::UserDetails`].
 pub const USERS: usize = 200;
 /// Maximum number of sessions in one answer.
 pub const SESSIONS: usize = 100;
 
-/// Maximum number of sessions on one page of the session list. An address can have 3 KB.
-pub const SESSIONS_IN_PAGE: usize = 500;
-/// The beginning of the answer to a request that the node does not know, because it runs an older release.
-pub const UNKNOWN_REQUEST: &str = "no request that this release knows";
+/// The beginning of the answer to an operation that the node does not know, because it runs an older release.
+pub(super) const UNKNOWN_OPERATION: &str = "no request that this release knows";
+/// The beginning of the answer to a request that has timed out on the node.
+pub(super) const TIMED_OUT: &str = "not done within";
 
 /// A request to a running node.
 ///
-/// New commands use [`Request::Operation`], which carries any operation of the table.
+/// Commands use [`Request::Operation`], which carries any operation of the table. The other kinds are for what the API does not offer.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "request")]
 pub enum Request {
     /// Returns the status of the cluster, as this node sees it: [`Answer::ClusterStatus`].
     #[serde(rename = "cluster_status.1")]
     ClusterStatus,
-    /// Removes a member of the cluster: [`Answer::Progress`].
-    #[serde(rename = "remove_member.1")]
-    RemoveMember {
-        /// Its id, as in the status.
-        id: String,
-    },
-    /// Sets the number of replicas: [`Answer::Progress`].
-    #[serde(rename = "set_replicas.1")]
-    SetReplicas {
-        /// 3 or 5.
-        replicas: u8,
-    },
-    /// Drains the node as soon as the cluster can spare it: [`Answer::Progress`].
-    #[serde(rename = "drain.1")]
-    Drain,
     /// Returns the location of the sessions of a full or bare JID: [`Answer::Route`].
     #[serde(rename = "route.1")]
     Route {
         /// The address.
         jid: String,
-    },
-    /// Creates an account: [`Answer::Done`], with `changed: false` if it exists.
-    #[serde(rename = "user_add.1")]
-    UserAdd {
-        /// `user@domain`.
-        jid: String,
-        /// The password.
-        #[serde(with = "secret")]
-        password: Secret,
-    },
-    /// Sets a password: [`Answer::Done`], with `changed: false` if the account does not exist.
-    #[serde(rename = "user_set_password.1")]
-    UserSetPassword {
-        /// `user@domain`.
-        jid: String,
-        /// The new password.
-        #[serde(with = "secret")]
-        password: Secret,
-    },
-    /// Deletes an account and ends its sessions: [`Answer::Done`], with `changed: false` if the account does not exist.
-    #[serde(rename = "user_delete.1")]
-    UserDelete {
-        /// `user@domain`.
-        jid: String,
-    },
-    /// Disables an account and ends its sessions, or enables it again: [`Answer::Done`], with `changed: false` if the account
-    /// does not exist.
-    #[serde(rename = "user_set_disabled.1")]
-    UserSetDisabled {
-        /// `user@domain`.
-        jid: String,
-        /// Whether the account is to be disabled.
-        disabled: bool,
-    },
-    /// Returns how much data the store has for an account: [`Answer::UserUsage`].
-    #[serde(rename = "user_usage.1")]
-    UserUsage {
-        /// `user@domain`.
-        jid: String,
-    },
-    /// Removes the pending messages of a sender from some accounts of a domain: [`Answer::Purged`].
-    #[serde(rename = "purge_sender.1")]
-    PurgeSender {
-        /// An address, or a domain for all its addresses.
-        sender: BareJid,
-        /// The domain of the receivers.
-        domain: String,
-        /// The value of `next` in the previous answer.
-        after: Option<BareJid>,
     },
     /// Founds a cluster from the data of a single server: [`Answer::Done`].
     #[serde(rename = "cluster_init.1")]
@@ -218,33 +152,6 @@ pub enum Request {
         /// The number of the restore.
         id: u64,
     },
-    /// Returns accounts of all domains, at most [`USERS`]: [`Answer::Users`].
-    #[serde(rename = "user_list.1")]
-    UserList {
-        /// The last account of the previous page.
-        after: Option<String>,
-        /// Whether to return disabled accounts only.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        disabled: bool,
-    },
-    /// Returns sessions of all nodes, at most [`SESSIONS_IN_PAGE`]: [`Answer::Sessions`].
-    #[serde(rename = "session_list.1")]
-    SessionList {
-        /// Only sessions of this account.
-        user: Option<String>,
-        /// Only sessions of this domain.
-        domain: Option<String>,
-        /// The last session of the previous page.
-        after: Option<String>,
-    },
-    /// Ends the session of a full JID, or all sessions of a bare JID, on all nodes: [`Answer::Reached`].
-    #[serde(rename = "session_kick.1")]
-    SessionKick {
-        /// The address.
-        jid: String,
-        /// The text that the client receives.
-        reason: Option<String>,
-    },
     /// Returns a page of the list of rooms: [`Answer::Rooms`].
     #[serde(rename = "room_list.1")]
     RoomList {
@@ -257,29 +164,13 @@ pub enum Request {
         /// The room.
         room: BareJid,
     },
-    /// Creates, changes or destroys a room: [`Answer::Done`].
+    /// Creates, changes or destroys a room: [`Answer::Done`]. Unlike the operations, it covers hats and the whole configuration form.
     #[serde(rename = "room_change.1")]
     RoomChange {
         /// The room.
         room: BareJid,
         /// The change.
         change: Change,
-    },
-    /// Sends a message to the sessions of all domains, of one, or of one account: [`Answer::Reached`].
-    #[serde(rename = "announce.1")]
-    Announce {
-        /// The message.
-        text: String,
-        /// Only to this account.
-        user: Option<String>,
-        /// Only to this domain.
-        domain: Option<String>,
-    },
-    /// Creates, lists or revokes invitations: [`Answer::Invitations`].
-    #[serde(rename = "invitations.1")]
-    Invitations {
-        /// The action.
-        invitations: super::invitations::InvitationRequest,
     },
     /// Describes accounts, at most [`USERS`]: [`Answer::UserDetails`].
     #[serde(rename = "user_details.1")]
@@ -292,38 +183,6 @@ pub enum Request {
     UserDevices {
         /// `user@domain`.
         jid: String,
-    },
-    /// Revokes the tokens of devices and ends their sessions: [`Answer::RevokedDevices`].
-    #[serde(rename = "revoke_devices.1")]
-    RevokeDevices {
-        /// `user@domain`.
-        jid: String,
-        /// The device; `None` for all.
-        device: Option<DeviceId>,
-    },
-    /// Changes or describes shared roster groups: [`Answer::Group`].
-    #[serde(rename = "group.1")]
-    Group {
-        /// The action.
-        action: super::groups::GroupRequest,
-    },
-    /// Changes or lists bans: [`Answer::Ban`].
-    #[serde(rename = "ban.1")]
-    Ban {
-        /// The action.
-        action: super::bans::BanRequest,
-    },
-    /// Returns the statistics of all nodes: [`Answer::Statistics`].
-    #[serde(rename = "statistics.1")]
-    Statistics,
-    /// Returns the accounts that cost most on this node: [`Answer::TopAccounts`].
-    #[serde(rename = "top_accounts.1")]
-    TopAccounts,
-    /// Returns the streams and queues for other servers: [`Answer::Servers`].
-    #[serde(rename = "servers.1")]
-    Servers {
-        /// Only this domain of another server, and its subdomains.
-        domain: Option<String>,
     },
     /// Returns the settings that `althing check` tests: [`Answer::Setup`].
     #[serde(rename = "setup.1")]
@@ -398,6 +257,13 @@ pub enum Request {
     },
 }
 
+impl Request {
+    /// A request for the operation `O`. `input` is an object with its fields.
+    pub fn operation<O: Operation>(input: serde_json::Value) -> Self {
+        Request::Operation { name: O::SPEC.name.to_owned(), input: OperationInput(input) }
+    }
+}
+
 /// The input of an operation. It is never shown, because it can have a password.
 #[derive(Serialize, Deserialize)]
 pub struct OperationInput(pub serde_json::Value);
@@ -430,30 +296,6 @@ pub enum Answer {
     /// To [`Request::Route`].
     #[serde(rename = "route.1")]
     Route(RouteReport),
-    /// To [`Request::UserList`].
-    #[serde(rename = "users.1")]
-    Users {
-        /// The accounts, by domain in the order of `xmpp.domains`, then by name.
-        users: Vec<String>,
-        /// Whether more may follow.
-        more: bool,
-    },
-    /// To [`Request::UserUsage`].
-    #[serde(rename = "user_usage.1")]
-    UserUsage {
-        /// One entry for each kind of data. Empty if the account does not exist.
-        usage: Vec<StoredData>,
-    },
-    /// To [`Request::PurgeSender`].
-    #[serde(rename = "purged.1")]
-    Purged {
-        /// Number of removed messages.
-        messages: u64,
-        /// Number of accounts that had some.
-        accounts: u64,
-        /// The account after which the next request continues, if there are more.
-        next: Option<BareJid>,
-    },
     /// To [`Request::Reload`].
     #[serde(rename = "reloaded.1")]
     Reloaded(ReloadReport),
@@ -492,31 +334,12 @@ pub enum Answer {
         /// The reason.
         absence: Absence,
     },
-    /// To [`Request::SessionList`].
-    #[serde(rename = "sessions.1")]
-    Sessions {
-        /// The sessions, in the order of their addresses.
-        sessions: Vec<ListedSession>,
-        /// Whether more follow.
-        more: bool,
-        /// The names of nodes that have not described their sessions.
-        silent: Vec<String>,
-    },
-    /// To [`Request::SessionKick`] and [`Request::Announce`].
-    #[serde(rename = "reached.1")]
-    Reached(ReachedSessions),
     /// To [`Request::RoomList`].
     #[serde(rename = "rooms.1")]
     Rooms(RoomPage),
     /// To [`Request::RoomShow`].
     #[serde(rename = "room.1")]
     Room(Box<RoomDetails>),
-    /// To [`Request::Invitations`].
-    #[serde(rename = "invitations.1")]
-    Invitations {
-        /// The result.
-        invitations: Box<super::invitations::InvitationAnswer>,
-    },
     /// To [`Request::UserDetails`].
     #[serde(rename = "user_details.1")]
     UserDetails {
@@ -529,30 +352,6 @@ pub enum Answer {
         /// The devices. `None` if the account does not exist.
         list: Option<DeviceList>,
     },
-    /// To [`Request::RevokeDevices`].
-    #[serde(rename = "revoked_devices.1")]
-    RevokedDevices(Revoked),
-    /// To [`Request::Group`].
-    #[serde(rename = "group.1")]
-    Group {
-        /// The result.
-        result: super::groups::GroupAnswer,
-    },
-    /// To [`Request::Ban`].
-    #[serde(rename = "ban.1")]
-    Ban {
-        /// The result.
-        result: super::bans::BanAnswer,
-    },
-    /// To [`Request::Statistics`].
-    #[serde(rename = "statistics.1")]
-    Statistics(StatisticsReport),
-    /// To [`Request::TopAccounts`].
-    #[serde(rename = "top_accounts.1")]
-    TopAccounts(TopAccountsReport),
-    /// To [`Request::Servers`].
-    #[serde(rename = "servers.1")]
-    Servers(ServersReport),
     /// To [`Request::DomainCheck`].
     #[serde(rename = "domain_check.1")]
     DomainCheck {
@@ -672,35 +471,6 @@ pub struct SessionReport {
     pub resumable_until: Option<u64>,
 }
 
-/// A session in the session list.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListedSession {
-    /// The full JID.
-    pub jid: String,
-    /// Name of the session's node, or its id if the name is not known.
-    pub node: String,
-    /// The presence priority. `None` if the session is not available.
-    pub priority: Option<i8>,
-    /// Details that only this node knows. `None` if it does not answer.
-    #[serde(flatten)]
-    pub details: Option<ListedDetails>,
-}
-
-/// Details of a session that only its node knows.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListedDetails {
-    /// When the session began (XEP-0082).
-    pub since: String,
-    /// Whether the session has lost its connection and waits to be resumed (XEP-0198).
-    pub detached: bool,
-    /// The IP address of the client. `None` without a connection, like the next two fields.
-    pub address: Option<String>,
-    /// `tcp`, `websocket` or `bosh`.
-    pub transport: Option<String>,
-    /// Whether the connection uses TLS.
-    pub tls: Option<bool>,
-}
-
 /// Encodes bytes as Base64 in JSON.
 mod base64 {
     use base64::Engine as _;
@@ -719,7 +489,7 @@ mod base64 {
     }
 }
 
-/// Encodes a password in JSON. No other code converts it to text.
+/// Encodes a password in JSON.
 mod secret {
     use serde::{Deserialize, Deserializer, Serializer};
 
@@ -740,12 +510,16 @@ mod tests {
 
     #[test]
     fn kinds_bear_their_version_and_passwords_are_not_shown() {
-        let request = Request::UserAdd { jid: "a@b".into(), password: Secret::new("hidden") };
+        let request = Request::CheckLogin { jid: "a@b".into(), password: Secret::new("hidden") };
         let text = serde_json::to_string(&request).unwrap();
-        assert_eq!(text, r#"{"request":"user_add.1","jid":"a@b","password":"hidden"}"#);
+        assert_eq!(text, r#"{"request":"check_login.1","jid":"a@b","password":"hidden"}"#);
         assert!(!format!("{request:?}").contains("hidden"));
         let again: Request = serde_json::from_str(&text).unwrap();
-        assert!(matches!(again, Request::UserAdd { password, .. } if password.expose() == "hidden"));
+        assert!(matches!(again, Request::CheckLogin { password, .. } if password.expose() == "hidden"));
+
+        let creation = crate::control::users::creation("a@b", &Secret::new("hidden"));
+        assert!(!format!("{creation:?}").contains("hidden"));
+
         let status: Request = serde_json::from_str(r#"{"request":"cluster_status.1"}"#).unwrap();
         assert!(matches!(status, Request::ClusterStatus));
         assert!(serde_json::from_str::<Request>(r#"{"request":"cluster_status.2"}"#).is_err());

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use serde::Deserialize;
 use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::io::BufReader;
 use tokio::net::UnixListener;
@@ -25,7 +26,7 @@ use althing_cluster::supervisor::Supervisor;
 
 use super::backend::AdminBackend;
 use super::client::Transport;
-use super::protocol::{Answer, REQUEST_BYTES, Request, SOCKET, UNKNOWN_REQUEST};
+use super::protocol::{Answer, REQUEST_BYTES, Request, SOCKET, TIMED_OUT};
 use super::short_path::ShortPath;
 use super::{line, operator};
 use crate::operations::OPERATOR_NAME;
@@ -167,14 +168,9 @@ pub(super) async fn serve_connection(
                 if let Request::BackupBegin { id } = request {
                     left.backup = Some(id);
                 }
-                timeout(REQUEST_TIMEOUT, backend.answer(request)).await.unwrap_or_else(|_| {
-                failed(format!(
-                    "not done within {} s; it may still happen. `althing cluster status` says what is missing",
-                    REQUEST_TIMEOUT.as_secs()
-                ))
-            })
+                timeout(REQUEST_TIMEOUT, backend.answer(request)).await.unwrap_or_else(|_| timed_out())
             }
-            Err(error) => failed(format!("{UNKNOWN_REQUEST}: {error}")),
+            Err(_) => not_understood(&request),
         };
         timeout(IDLE_TIMEOUT, line::write(&mut stream, encode(&answer)?)).await.map_err(silent)??;
     }
@@ -198,6 +194,30 @@ fn failed(reason: String) -> Answer {
     Answer::Failed { reason }
 }
 
+fn timed_out() -> Answer {
+    let seconds = REQUEST_TIMEOUT.as_secs();
+    failed(format!(
+        "{TIMED_OUT} {seconds} s; it may still happen. `althing cluster status` says what is missing"
+    ))
+}
+
+/// The answer to a line that is not a [`Request`]. Later releases add operations, not kinds of requests, so the command is the
+/// older side.
+fn not_understood(line: &[u8]) -> Answer {
+    #[derive(Deserialize)]
+    struct Kind {
+        request: String,
+    }
+
+    failed(match serde_json::from_slice(line) {
+        Ok(Kind { request }) => format!(
+            "the node does not understand the request {request}: upgrade this command to the node's release, {}",
+            env!("CARGO_PKG_VERSION")
+        ),
+        Err(error) => format!("the request is malformed: {error}"),
+    })
+}
+
 fn encode(answer: &Answer) -> std::io::Result<Vec<u8>> {
     serde_json::to_vec(answer).map_err(Error::from)
 }
@@ -219,7 +239,7 @@ mod tests {
     impl AdminBackend for Echo {
         async fn answer(&self, request: Request) -> Answer {
             match request {
-                Request::UserDelete { jid } => failed(jid),
+                Request::Route { jid } => failed(jid),
                 _ => Answer::Done { changed: false },
             }
         }
@@ -246,7 +266,7 @@ mod tests {
             let mut two = AdminClient::connect(&dir).await.unwrap().unwrap();
             for turn in 0..3 {
                 let client = if turn == 1 { &mut two } else { &mut one };
-                let error = client.ask(&Request::UserDelete { jid: "a@b".into() }).await.unwrap_err();
+                let error = client.ask(&Request::Route { jid: "a@b".into() }).await.unwrap_err();
                 assert_eq!(error.to_string(), "a@b");
                 let answer = client.ask(&Request::ClusterStatus).await.unwrap();
                 assert_eq!(answer, Answer::Done { changed: false });
@@ -277,13 +297,28 @@ mod tests {
     }
 
     #[test]
+    fn the_client_recognizes_a_timeout() {
+        let Answer::Failed { reason } = timed_out() else { panic!("a timeout is a failure") };
+        // Nodes of 0.9.0 send the same words.
+        assert!(reason.starts_with("not done within 30 s") && reason.starts_with(TIMED_OUT), "{reason}");
+    }
+
+    #[test]
     fn nonsense_is_answered_and_a_long_line_ends_the_connection() {
         with_socket(|_, socket| async move {
             let mut stream = BufReader::new(UnixStream::connect(socket.path()).await.unwrap());
             let mut answer = String::new();
             stream.write_all(b"{\"request\":\"dance.1\"}\n").await.unwrap();
             stream.read_line(&mut answer).await.unwrap();
-            assert!(answer.contains("no request that this release knows"), "{answer}");
+            assert!(answer.contains("dance.1: upgrade this command"), "{answer}");
+            // The command line would replace this text with the advice to restart the server.
+            assert!(!answer.contains(crate::control::protocol::UNKNOWN_OPERATION), "{answer}");
+
+            answer.clear();
+            stream.write_all(b"dance\n").await.unwrap();
+            stream.read_line(&mut answer).await.unwrap();
+            assert!(answer.contains("the request is malformed"), "{answer}");
+
             // Send no more bytes than the node reads, otherwise the kernel resets the connection.
             stream.write_all(&vec![b'x'; REQUEST_BYTES]).await.unwrap();
             answer.clear();

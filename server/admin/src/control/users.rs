@@ -1,10 +1,36 @@
-//! Describes accounts for the command line.
+//! Requests and descriptions of accounts for the command line.
 
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use althing_proto::jid::BareJid;
+use althing_proto::sasl::Secret;
 use althing_proto::time::Timestamp;
 use althing_storage::{Storage, StorageError, SummarizeAccounts};
+
+use super::protocol::Request;
+use crate::operations::users::{DeleteUser, NO_ACCOUNT, PutUser};
+
+/// The request that creates an account, and leaves an existing one unchanged.
+pub fn creation(jid: &str, password: &Secret) -> Request {
+    Request::operation::<PutUser>(json!({"user": jid, "password": password.expose(), "only": "create"}))
+}
+
+/// The request that deletes an account, if it exists.
+pub fn deletion(jid: &str) -> Request {
+    Request::operation::<DeleteUser>(json!({"user": jid}))
+}
+
+/// `None` in place of an operation's error that the account does not exist. The socket carries only the text of an error.
+///
+/// # Errors
+/// Any other error.
+pub fn if_account_exists<T>(result: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
+    match result {
+        Err(error) if error.to_string().ends_with(NO_ACCOUNT) => Ok(None),
+        other => other.map(Some),
+    }
+}
 
 /// The state of an account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

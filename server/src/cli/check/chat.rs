@@ -9,6 +9,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::control::users::{creation, deletion};
 use althing_base::config::Config;
 use althing_check::{Chat, Finding};
 
@@ -116,8 +117,7 @@ impl Check<'_> {
             self.chat.trust(report)?;
         }
         self.may_have_account = true;
-        let request =
-            Request::UserAdd { jid: self.chat.account.jid(), password: self.chat.account.password.clone() };
+        let request = creation(&self.chat.account.jid(), &self.chat.account.password);
         node.ask(&request).await.context("the account cannot be created")?;
         self.lines.show("account", &format!("{} created", self.chat.account.jid()))?;
         Ok(host)
@@ -126,7 +126,7 @@ impl Check<'_> {
     async fn delete_account(&mut self) -> anyhow::Result<()> {
         let (jid, began) = (self.chat.account.jid(), Instant::now());
         while self.may_have_account {
-            let request = Request::UserDelete { jid: jid.clone() };
+            let request = deletion(&jid);
             match async { self.args.node_options.connect().await?.ask(&request).await }.await {
                 Ok(_) => {
                     self.may_have_account = false;

@@ -8,6 +8,7 @@ use tokio::runtime::Builder;
 
 use althing_admin::control::check::{plan, prepare};
 use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::control::users::deletion;
 use althing_base::config::Config;
 use althing_base::runtime::http_client::HttpClient;
 use althing_check::{
@@ -76,7 +77,7 @@ pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result
     let outcome = outcome.await;
     for account in &list.accounts {
         // After a timeout, a response could still arrive on the old connection.
-        let request = Request::UserDelete { jid: account.jid() };
+        let request = deletion(&account.jid());
         if let Err(error) = async { node_options.connect().await?.ask(&request).await }.await {
             note(format_args!("{}: {error:#}", account.leftover_text()));
         }

@@ -9,10 +9,12 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::control::status::{ClusterStatus, MemberStatus, Role};
+use althing_admin::operations::server::{DrainNode, RemoveNode, SetReplicas};
+use althing_admin::operations::values::Progress;
 use althing_cluster::members::seats::REPLICAS;
 
 use super::status::{read, read_copies, summary};
-use crate::cli::connection::Connection;
+use crate::cli::connection::{Connection, Input};
 use crate::cli::console::Format;
 use crate::cli::{NodeOptions, block_on};
 
@@ -73,24 +75,23 @@ fn replica_count(text: &str) -> anyhow::Result<u8> {
 }
 
 impl Waiting {
-    /// Repeats `request` until it is done, and prints what it waits for.
-    fn until_done(&self, node: &mut Connection, request: &dyn Fn() -> Request) -> anyhow::Result<()> {
-        self.until_done_or_stalled(node, request, Duration::ZERO)
+    /// Repeats an operation until it is done, and prints what it waits for.
+    fn until_done(&self, node: &mut Connection, input: &impl Input<Output = Progress>) -> anyhow::Result<()> {
+        self.until_done_or_stalled(node, input, Duration::ZERO)
     }
 
     /// As [`until_done`](Self::until_done). Within `copy_timeout`, the timeout starts again whenever a replica makes progress.
     fn until_done_or_stalled(
         &self,
         node: &mut Connection,
-        request: &dyn Fn() -> Request,
+        input: &impl Input<Output = Progress>,
         copy_timeout: Duration,
     ) -> anyhow::Result<()> {
         let began = Instant::now();
         let mut extension = Duration::ZERO;
         let (mut shown, mut shown_at) = (String::new(), began);
         loop {
-            expect_answer!(Answer::Progress { waiting_for } = node.ask(request())?);
-            let Some(mut what) = waiting_for else { return Ok(()) };
+            let Some(mut what) = node.run(input)?.waiting_for else { return Ok(()) };
             for copy in read_copies(node).iter().filter(|copy| copy.is_incomplete()) {
                 what = format!("{what}; {} is {}", copy.name, copy.summary);
                 if copy.is_progressing() {
@@ -115,7 +116,7 @@ impl Waiting {
 pub(super) fn replicas(args: &ReplicasArgs) -> anyhow::Result<()> {
     let mut node = args.waiting.node_options.open()?;
     if let Some(replicas) = args.number {
-        args.waiting.until_done(&mut node, &|| Request::SetReplicas { replicas })?;
+        args.waiting.until_done(&mut node, &SetReplicas { replicas })?;
     }
     let status = read(&mut node)?;
     ensure!(!status.groups.is_empty(), "this node is a single server: cluster.enabled is false");
@@ -147,7 +148,7 @@ pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
     let before = read(&mut node)?;
     // By its id, since a node of the same name may join while this command waits.
     let id = find(&before, &args.name)?.id.clone();
-    args.waiting.until_done(&mut node, &|| Request::RemoveMember { id: id.clone() })?;
+    args.waiting.until_done(&mut node, &RemoveNode { id: id.clone() })?;
     let (format, fields) = (args.waiting.format, json!({"id": id, "name": args.name, "result": "removed"}));
     format.confirm(
         &fields,
@@ -207,11 +208,7 @@ pub(in crate::cli) fn drain(args: &DrainArgs) -> anyhow::Result<()> {
         block_on(wait_for_load_balancer(args))?;
     }
     let mut node = args.waiting.node_options.open_one()?;
-    args.waiting.until_done_or_stalled(
-        &mut node,
-        &|| Request::Drain,
-        Duration::from_secs(args.copy_timeout),
-    )?;
+    args.waiting.until_done_or_stalled(&mut node, &DrainNode {}, Duration::from_secs(args.copy_timeout))?;
     let text = "the node is drained and can be stopped; restart it to return it to service";
     args.waiting.format.confirm(&json!({"result": "drained"}), text)
 }

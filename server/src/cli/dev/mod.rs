@@ -17,6 +17,7 @@ use clap::Args;
 
 use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, Request};
+use althing_admin::control::users::creation;
 use althing_admin::operations::console::CreateConsoleLink;
 use althing_admin::telemetry;
 use althing_base::config::{Hidden, LogFormat};
@@ -317,7 +318,7 @@ async fn make_demo_accounts(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Resu
     let made = async {
         for user in DEMO_USERS {
             let jid = format!("{user}@{}", args.domain);
-            access.ask(Request::UserAdd { jid, password: Secret::new(DEMO_PASSWORD) }).await?;
+            access.ask(creation(&jid, &Secret::new(DEMO_PASSWORD))).await?;
         }
         Ok(())
     }

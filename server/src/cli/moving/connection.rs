@@ -2,26 +2,27 @@
 
 use anyhow::bail;
 use bytes::Bytes;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use althing_admin::control::groups::{GroupAnswer, GroupRequest};
-use althing_admin::control::protocol::{Answer, OperationInput, Request};
-use althing_admin::operations::Operation;
+use althing_admin::control::client::OlderRelease;
+use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::operations::contacts::PutContact;
 use althing_admin::operations::domains::{GetDomainSettings, PutDomain, PutDomainSettings};
-use althing_admin::operations::groups::SetGroupVisibility;
+use althing_admin::operations::groups::{CreateGroup, SetGroupVisibility};
 use althing_admin::operations::rooms::subscribers::{AddRoomSubscribers, RoomSubscriber};
+use althing_admin::operations::sessions::EndSessions;
 use althing_base::config::OwnSettings;
 use althing_modules::rooms::subscriptions::Subscriber;
 use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
-use althing_storage::{self as storage, Command, DiskFile, Imported, Query};
+use althing_storage::{self as storage, Command, DiskFile, FindPerson, GroupName, Imported, Person, Query};
 use althing_transfer::{Action, ImportSettings, Observer, Server, Store};
 
 use crate::cli::OTHER_ANSWER;
 use crate::cli::account_access::AccountSource;
 use crate::cli::backup::{Progress, note};
 use crate::cli::connection::Connection;
+use crate::cli::group::set_member;
 
 /// Prints the notes and the progress of a transfer.
 pub(super) const STANDARD_ERROR: Observer = Observer {
@@ -35,10 +36,6 @@ pub(super) const STANDARD_ERROR: Observer = Observer {
 /// The store that `connection` gives access to.
 pub(super) fn open(connection: Connection) -> anyhow::Result<Store> {
     Store::new(Box::new(connection), STANDARD_ERROR)
-}
-
-fn operation<O: Operation>(input: Value) -> Request {
-    Request::Operation { name: O::SPEC.name.to_owned(), input: OperationInput(input) }
 }
 
 impl Server for Connection {
@@ -96,7 +93,7 @@ impl Server for Connection {
         let is_replication = matches!(action, Action::ReplicateFile(_));
         let request = match action {
             Action::BeginExport { targets } => Request::ExportBegin { targets },
-            Action::AddDomain { name, host } => operation::<PutDomain>(json!({
+            Action::AddDomain { name, host } => Request::operation::<PutDomain>(json!({
                 "domain": name,
                 "rooms": host.rooms,
                 "pubsub": host.pubsub,
@@ -107,30 +104,35 @@ impl Server for Connection {
             })),
             Action::SetOwnSettings { domain, values } => {
                 let change = PutDomainSettings::from_text(domain, values, Vec::new())?;
-                operation::<PutDomainSettings>(serde_json::to_value(change)?)
+                Request::operation::<PutDomainSettings>(serde_json::to_value(change)?)
             }
-            Action::SetSubscription { user, contact, to, is_one_sided } => operation::<PutContact>(json!({
-                "user": user.as_str(),
-                "contact": contact.as_str(),
-                "subscription": to.as_str(),
-                "one_sided": is_one_sided,
-            })),
+            Action::SetSubscription { user, contact, to, is_one_sided } => {
+                Request::operation::<PutContact>(json!({
+                    "user": user.as_str(),
+                    "contact": contact.as_str(),
+                    "subscription": to.as_str(),
+                    "one_sided": is_one_sided,
+                }))
+            }
             Action::EndSessions { user, reason } => {
-                Request::SessionKick { jid: user.to_string(), reason: Some(reason.to_owned()) }
+                Request::operation::<EndSessions>(json!({"user": user.as_str(), "reason": reason}))
             }
-            Action::CreateGroup(key) => Request::Group { action: GroupRequest::Create { group: key.into() } },
-            Action::MakeVisible(group) => operation::<SetGroupVisibility>(
+            Action::CreateGroup(key) => {
+                let group = GroupName::from_key(key);
+                Request::operation::<CreateGroup>(json!({"group": group.name, "domain": group.domain}))
+            }
+            Action::MakeVisible(group) => Request::operation::<SetGroupVisibility>(
                 json!({ "group": group.name, "domain": group.domain, "visible": true }),
             ),
-            Action::SetMember { group, user, is_member } => Request::Group {
-                action: GroupRequest::SetMember { group: group.to_owned(), jid: user.to_string(), is_member },
-            },
+            Action::SetMember { group, user, is_member } => {
+                let member = set_member(self, GroupName::from_key(group), user.to_string(), is_member)?;
+                return Ok(member.skipped == 0);
+            }
             Action::ChangeRoom { room, change } => Request::RoomChange { room: room.clone(), change },
             Action::WriteFile { file, from, bytes } => Request::RestoreFile { file, from, bytes },
             Action::ReplicateFile(file) => Request::RestoreCopies { file },
         };
         Ok(match Connection::ask(self, request)? {
-            Answer::Group { result: GroupAnswer::Member { skipped, .. } } => skipped == 0,
             Answer::Done { changed } if is_replication => changed,
             _ => true,
         })
@@ -138,7 +140,7 @@ impl Server for Connection {
 
     fn subscribe(&mut self, room: &BareJid, subscriber: Subscriber) -> anyhow::Result<()> {
         let input = json!({ "room": room.as_str(), "subscribers": [RoomSubscriber::from(subscriber)] });
-        Connection::ask(self, operation::<AddRoomSubscribers>(input)).map(drop)
+        Connection::ask(self, Request::operation::<AddRoomSubscribers>(input)).map(drop)
     }
 
     fn close(self: Box<Self>) -> anyhow::Result<()> {

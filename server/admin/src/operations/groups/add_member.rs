@@ -9,7 +9,7 @@ use crate::operations::prelude::*;
 ///
 /// The user and the other members become contacts. A group has up to 10,000 members, and a user up to 32 groups. If a member
 /// is in `xmpp.admins`, this needs the scope `all`.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AddGroupMember {
     /// The name of the group.

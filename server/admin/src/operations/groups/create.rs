@@ -9,7 +9,7 @@ use crate::operations::prelude::*;
 ///
 /// The members of a group have each other as contacts, and see each other's presence. A group with a `domain` accepts only
 /// users of that domain, and each domain has its own group names. A server-wide group needs a key for all domains.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateGroup {
     /// The name that users see in their contact lists: up to 128 bytes, without control characters or leading or trailing spaces.

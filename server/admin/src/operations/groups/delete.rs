@@ -14,7 +14,7 @@ const WORK_PER_REQUEST: Duration = Duration::from_secs(2);
 ///
 /// The members lose the contacts that only this group has given them. A large group can need several requests: repeat the
 /// request until it is done.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteGroup {
     /// The name of the group.

@@ -6,7 +6,7 @@ use super::{find, read_members};
 use crate::operations::prelude::*;
 
 /// Get a shared group with its members
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetGroup {
     /// The name of the group.

@@ -9,7 +9,7 @@ use crate::operations::prelude::*;
 /// List the shared groups
 ///
 /// Results are sorted by domain and name, with server-wide groups last.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListGroups {
     /// Lists only the groups that belong to this domain. Without it, the key must be valid for all domains.

@@ -9,7 +9,7 @@ use crate::operations::{parse_account, parse_address};
 /// Remove a member from a shared group
 ///
 /// Contacts that users added themselves are kept. Invitations that were created before the removal no longer admit to the group.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveGroupMember {
     /// The name of the group.

@@ -85,11 +85,11 @@ fn boundary(mut last: InvitationHash, following: &InvitationHash) -> InvitationH
     last
 }
 
-pub(crate) fn cursor_of(position: &InvitationHash) -> String {
+fn cursor_of(position: &InvitationHash) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(position)
 }
 
-pub(crate) fn parse_cursor(cursor: &str) -> Result<InvitationHash, Error> {
+fn parse_cursor(cursor: &str) -> Result<InvitationHash, Error> {
     let position = BASE64_URL_SAFE_NO_PAD.decode(cursor).ok().and_then(|bytes| bytes.try_into().ok());
     position.ok_or_else(|| Error::invalid("`after` is not a `next` cursor from this list"))
 }

@@ -15,7 +15,6 @@ use crate::operations::prelude::*;
 
 pub use create::{CreateInvitation, NewInvitation};
 pub use list::ListInvitations;
-pub(crate) use list::{cursor_of, parse_cursor};
 pub use revoke::RevokeInvitation;
 
 pub(super) const TABLE: &[Entry] =

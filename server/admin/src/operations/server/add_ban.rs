@@ -10,7 +10,7 @@ use crate::operations::prelude::*;
 /// Ban an IP address or a network
 ///
 /// Its sessions end on all nodes. The ban replaces an earlier one of the same network.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AddBan {
     /// An IP address, or a network such as `192.0.2.0/24`.

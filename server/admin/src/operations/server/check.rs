@@ -16,6 +16,7 @@ pub use althing_check::{Part, Verdict};
 use crate::control::NodeAdmin;
 use crate::control::check::{Asking, CheckedNode, plan, prepare};
 use crate::control::protocol::{Answer, Request};
+use crate::control::users::deletion;
 use crate::operations::prelude::*;
 use crate::operations::{OPERATOR_NAME, Operations};
 
@@ -172,8 +173,7 @@ impl OwnNode {
         });
         let began = Instant::now();
         for account in &list.accounts {
-            while let Err(error) = runtime.block_on(self.request(Request::UserDelete { jid: account.jid() }))
-            {
+            while let Err(error) = runtime.block_on(self.request(deletion(&account.jid()))) {
                 if began.elapsed() > REQUEST_TIMEOUT {
                     tracing::warn!(jid = account.jid(), %error, "cannot delete the check's temporary account");
                     notes.push(account.leftover_text());

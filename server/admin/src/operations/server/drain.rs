@@ -22,7 +22,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// As soon as the node can stop without breaking quorum, its sessions, rooms and leadership move to the others. It serves no
 /// clients until it is started again. Send the request to the node itself, not to a load balancer, and repeat it while it
 /// waits. When the drain begins, the node also closes its API port, so you cannot poll for completion here.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DrainNode {}
 

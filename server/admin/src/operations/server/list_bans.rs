@@ -6,7 +6,7 @@ use crate::operations::prelude::*;
 /// List IP bans
 ///
 /// Expired bans are omitted.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListBans {
     /// The value of `next` in the previous page.

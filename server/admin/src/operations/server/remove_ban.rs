@@ -6,7 +6,7 @@ use crate::operations::prelude::*;
 /// Remove a ban
 ///
 /// This removes the ban of exactly this address or network, and not those that overlap with it.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveBan {
     /// An IP address, or a network such as `192.0.2.0/24`.

@@ -8,7 +8,7 @@ use crate::operations::prelude::*;
 /// Remove a node from the cluster
 ///
 /// Another node becomes a replica in its place, if one is needed. Repeat the request until it is done.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveNode {
     /// The id of the node, as in the status of the cluster.

@@ -8,7 +8,7 @@ use crate::operations::prelude::*;
 /// Set the number of replicas
 ///
 /// A replica is a node with a copy of the store. Repeat the request until it is done.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetReplicas {
     /// The number: 3 or 5.

@@ -10,7 +10,7 @@ use super::node_name;
 use crate::operations::prelude::*;
 
 /// Get the statistics of all nodes
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetStatistics {}
 

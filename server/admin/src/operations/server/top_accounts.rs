@@ -13,7 +13,7 @@ const MAX_ACCOUNTS: usize = 20;
 /// List the busiest accounts on the responding node
 ///
 /// Returns up to 20 accounts that caused the most load in the last few seconds.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListTopAccounts {}
 

@@ -8,7 +8,7 @@ use crate::operations::prelude::*;
 /// Send an announcement to online users
 ///
 /// Each session gets a headline from its domain. It is not stored, so nobody gets it later. A repeated request sends it again.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Announce {
     /// The text.

@@ -12,7 +12,7 @@ const MAX_REASON_BYTES: usize = 4_096;
 /// End one or all of a user's sessions
 ///
 /// The clients get the stream error `policy-violation`, and can log in again. To prevent that, disable the user.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EndSessions {
     /// The address: `name@domain`.

@@ -9,7 +9,7 @@ use crate::operations::prelude::*;
 /// List the sessions on all nodes
 ///
 /// Results are sorted by address.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListSessions {
     /// Only the sessions of this domain.

@@ -21,7 +21,7 @@ const API_WAIT: Duration = Duration::from_secs(10);
 /// repeat the request until `waiting_for` is null. It is not an error if the user does not exist. Rooms and pubsub nodes that
 /// others can use stay without an owner, unless you call `transfer_ownership` first. Nobody can register the name afterwards,
 /// unless you call `release_name`.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteUser {
     /// The address: `name@domain`.

@@ -8,7 +8,7 @@ use crate::operations::prelude::*;
 /// Get a user's storage usage
 ///
 /// This reads all of the user's data, so avoid calling it often.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetUsage {
     /// The address: `name@domain`.

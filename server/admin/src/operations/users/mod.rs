@@ -80,6 +80,9 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<RemoveUserMessage>(),
 ];
 
+/// The end of the error for a missing account. The command line recognizes it, also from nodes of other releases, so it must not change.
+pub(crate) const NO_ACCOUNT: &str = "has no account";
+
 fn no_account(user: &BareJid) -> Error {
-    Error::not_found(format!("{user} has no account"))
+    Error::not_found(format!("{user} {NO_ACCOUNT}"))
 }

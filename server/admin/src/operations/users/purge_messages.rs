@@ -10,7 +10,7 @@ use crate::operations::prelude::*;
 ///
 /// This is meant for spam. It also removes the sender's subscription requests, but archives keep the messages. Each request
 /// processes a batch of users: repeat it with `after` until `next` is null.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PurgePendingMessages {
     /// The domain of the recipients.

@@ -9,7 +9,7 @@ use crate::operations::prelude::*;
 ///
 /// Their tokens become invalid, and their sessions and push registrations end. Without `device`, all of the user's push
 /// registrations are removed. A device that has stored the password can log in again.
-#[derive(Debug, Deserialize, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeDevices {
     /// The address: `name@domain`.

@@ -9,7 +9,8 @@ use althing_engine::core::context::NodeContext;
 use althing_plugins::api::{Api, ApiCall, Catalog, OperationName, RequestError, camel_case};
 
 use crate::operations::messages::find_by_key;
-use crate::operations::{AnyScope, Caller, Entry, Error, ErrorKind, Operations, Role, Scope, entries};
+use crate::operations::scopes::{granted, plugin_entries};
+use crate::operations::{Caller, Entry, Error, ErrorKind, Operations, Role, Scope, entries};
 
 pub(crate) const API: Api = Api { catalog, find_sent, perform };
 
@@ -25,7 +26,7 @@ fn catalog() -> &'static Catalog {
         };
         Catalog {
             operations: entries().map(describe).collect(),
-            scopes: AnyScope::ALL.iter().map(|scope| scope.name()).collect(),
+            scopes: Scope::ALL.iter().map(|scope| scope.name()).collect(),
         }
     });
     &CATALOG
@@ -48,8 +49,8 @@ fn find_sent(
 }
 
 fn perform(node: Arc<NodeContext>, call: ApiCall) -> BoxFuture<'static, Result<String, RequestError>> {
-    let ApiCall { key_id, key_name, scopes, domains, operation, input } = call;
-    let scopes = scopes.iter().filter_map(|name| Scope::named(name)).collect();
+    let ApiCall { key_id, key_name, scopes, withheld_scopes, domains, operation, input } = call;
+    let scopes = granted(&plugin_entries(&scopes, &withheld_scopes));
     let caller =
         Caller { role: Role::Key { id: key_id }, name: key_name, scopes, domains, console_key: None };
     let work = async move {

@@ -61,8 +61,10 @@ pub struct ApiCall {
     pub key_id: u64,
     /// The name of that key.
     pub key_name: String,
-    /// Its scopes.
+    /// The scopes in its manifest.
     pub scopes: Vec<String>,
+    /// The split scopes that it does not get, although it has their base scopes.
+    pub withheld_scopes: Vec<String>,
     /// Its domains; empty for all.
     pub domains: Vec<String>,
     /// The id of the operation.

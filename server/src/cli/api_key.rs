@@ -6,7 +6,7 @@ use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use althing_admin::operations::AnyScope;
+use althing_admin::operations::Scope;
 use althing_admin::operations::keys::{CreateKey, Key, ListKeys, RevokeKey};
 use althing_admin::operations::values::{Limit, Time};
 use althing_base::runtime::clock;
@@ -67,7 +67,7 @@ pub(super) struct CreateArgs {
 }
 
 fn scopes() -> PossibleValuesParser {
-    AnyScope::ALL.iter().map(|scope| PossibleValue::new(scope.name()).help(scope.about())).into()
+    Scope::ALL.iter().map(|scope| PossibleValue::new(scope.name()).help(scope.about())).into()
 }
 
 pub(super) fn api_key(command: ApiKeyCommand) -> anyhow::Result<()> {
@@ -84,7 +84,7 @@ pub(super) fn api_key(command: ApiKeyCommand) -> anyhow::Result<()> {
 fn create(CreateArgs { key, scopes, domains, duration_s }: CreateArgs) -> anyhow::Result<()> {
     let expires = duration_s.map(|seconds| Time(clock::now().after(Duration::from_secs(seconds))));
     // The argument parser accepts only known names.
-    let scopes = scopes.iter().filter_map(|name| AnyScope::named(name)).collect();
+    let scopes = scopes.iter().filter_map(|name| Scope::named(name)).collect();
     let input = CreateKey { name: key.name, scopes, domains, expires };
     let created = key.node_options.open()?.run(&input)?;
     key.format.print(&created, || created.key.clone())

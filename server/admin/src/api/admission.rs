@@ -23,9 +23,9 @@ use althing_engine::core::context::NodeContext;
 use althing_storage::{ApiKey, GetApiKey, MAX_API_KEYS, NoteApiKeyUse};
 
 use super::syntax::credentials;
-use crate::operations::keys::scopes_of;
 use crate::operations::keys::secret::Fingerprint;
 use crate::operations::messages::SendMessage;
+use crate::operations::scopes::granted;
 use crate::operations::{Caller, Error, ErrorKind, Operation as _, Role, Scope, Spec};
 
 /// The permits of each key. See [`Cost`].
@@ -211,7 +211,7 @@ pub(super) async fn admit(
     usage.note(node, &key);
     let caller = Caller {
         role: Role::Key { id: key.id },
-        scopes: scopes_of(&key),
+        scopes: granted(&key.scopes),
         name: key.name,
         domains: key.domains,
         console_key: None,

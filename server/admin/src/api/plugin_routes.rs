@@ -12,7 +12,7 @@ use althing_plugins::routes::{self, Route};
 
 use super::admission::{self, Cost};
 use super::responses;
-use crate::operations::{AnyScope, Error, ErrorKind};
+use crate::operations::{Error, ErrorKind, Scope};
 
 pub(super) fn respond(node: Arc<NodeContext>, client: IpAddr, request: Request<Incoming>) -> ApiAnswer {
     Box::pin(async move {
@@ -36,7 +36,7 @@ async fn authorize(
 ) -> Result<Option<String>, Error> {
     let Some(scope) = route.scope() else { return Ok(None) };
     let caller = admission::admit(node, client, admission::bearer(headers)?, Cost::Message).await?.caller;
-    caller.need_scope(node, AnyScope::named(scope).unwrap_or(AnyScope::All)).await?;
+    caller.need(Scope::named(scope).unwrap_or(Scope::All))?;
     if route.domains().is_empty() && !caller.domains.is_empty() {
         return Err(Error::new(
             ErrorKind::Forbidden,

@@ -10,8 +10,7 @@ use althing_plugins::bundled;
 use althing_services::conditions::{self, Condition, Severity, Topic};
 use althing_storage::{ApiKey, ListApiKeys, StorageError};
 
-use crate::operations::AnyScope;
-use crate::operations::added_scopes::implied;
+use crate::operations::scopes;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -40,7 +39,7 @@ async fn find(node: &NodeContext) -> Result<Vec<ApiKey>, StorageError> {
         return Ok(Vec::new());
     }
     let mut keys = node.storage.ask(ListApiKeys).await?;
-    keys.retain(|key| implied(key).contains(&AnyScope::UsersProvision));
+    keys.retain(|key| scopes::implied(&key.scopes).contains(&scopes::Scope::UsersProvision));
     keys.retain(|key| key.domains.is_empty() || key.domains.iter().any(|domain| domains.contains(domain)));
     keys.retain(|key| key.expires.is_none_or(|end| end > node.now()));
     keys.sort_by(|a, b| a.name.cmp(&b.name));

@@ -2,142 +2,10 @@
 
 use std::fmt;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 use althing_plugins::api::KEY_PREFIX;
 use althing_proto::jid::BareJid;
 
-use super::{Error, ErrorKind};
-
-macro_rules! scopes {
-    (
-        frozen { $($scope:ident = $name:literal, $about:literal;)* }
-        added { $($added:ident = $added_name:literal, split from $base:ident, $added_about:literal;)* }
-        new { $($new:ident = $new_name:literal, needs $needed:ident, $new_about:literal;)* }
-    ) => {
-        /// A permission granted to an API key.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-        #[allow(missing_docs, reason = "`about` describes them, and the schema stays a plain list of words")]
-        pub enum Scope { $(#[serde(rename = $name)] $scope,)* }
-
-        impl Scope {
-            /// All scopes of release 0.7.0.
-            pub const ALL: &[Scope] = &[$(Scope::$scope),*];
-
-            /// The name in keys and errors.
-            pub fn name(self) -> &'static str {
-                AnyScope::from(self).name()
-            }
-
-            /// A description of the scope's permissions.
-            pub fn about(self) -> &'static str {
-                AnyScope::from(self).about()
-            }
-        }
-
-        // `Scope` is frozen, so this type also has the scopes that were added later. See `added_scopes.rs`.
-        /// A permission granted to an API key.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-        #[schemars(rename = "Scope")]
-        pub enum AnyScope {
-            $(#[serde(rename = $name)] $scope,)*
-            $(#[serde(rename = $added_name)] $added,)*
-            $(#[serde(rename = $new_name)] $new,)*
-        }
-
-        impl AnyScope {
-            /// All scopes.
-            pub const ALL: &[AnyScope] = &[$(AnyScope::$scope,)* $(AnyScope::$added,)* $(AnyScope::$new,)*];
-
-            /// The name in keys and errors.
-            pub fn name(self) -> &'static str {
-                match self {
-                    $(AnyScope::$scope => $name,)*
-                    $(AnyScope::$added => $added_name,)*
-                    $(AnyScope::$new => $new_name,)*
-                }
-            }
-
-            /// A description of the scope's permissions.
-            pub fn about(self) -> &'static str {
-                match self {
-                    $(AnyScope::$scope => $about,)*
-                    $(AnyScope::$added => $added_about,)*
-                    $(AnyScope::$new => $new_about,)*
-                }
-            }
-
-            /// The frozen scope that a later one needs. A frozen scope is its own base.
-            pub fn base(self) -> Scope {
-                match self {
-                    $(AnyScope::$scope => Scope::$scope,)*
-                    $(AnyScope::$added => Scope::$base,)*
-                    $(AnyScope::$new => Scope::$needed,)*
-                }
-            }
-
-            /// Whether it was split from its base, so that older keys keep it. A new permission must be granted by name.
-            pub fn is_split(self) -> bool {
-                [$(AnyScope::$added),*].contains(&self)
-            }
-        }
-
-        impl From<Scope> for AnyScope {
-            fn from(scope: Scope) -> Self {
-                match scope { $(Scope::$scope => AnyScope::$scope,)* }
-            }
-        }
-    };
-}
-
-scopes! {
-    frozen {
-        All = "all", "do everything, including managing keys, domains and plug-ins, and changing or acting as the accounts in `xmpp.admins` and those with a console role";
-        UsersRead = "users:read", "read accounts, profiles, contacts, block lists, sessions, groups and invitations";
-        UsersWrite = "users:write", "change accounts, profiles, contacts, block lists, sessions, groups and invitations";
-        UsersLogin = "users:login", "issue login tokens, and check passwords";
-        MessagesRead = "messages:read", "read archives and conversations";
-        MessagesSend = "messages:send", "send and retract messages on behalf of users and rooms, mark them as read, and upload and delete files";
-        RoomsRead = "rooms:read", "read rooms, their members and occupants";
-        RoomsWrite = "rooms:write", "create, change and destroy rooms, and change their members";
-        ReportsRead = "reports:read", "read abuse reports, including their text";
-        ReportsWrite = "reports:write", "close abuse reports";
-        EventsRead = "events:read", "read events, without message bodies";
-        ServerRead = "server:read", "read the cluster, domains, other servers, bans, statistics, and with `events:read` the audit log";
-        ServerWrite = "server:write", "change the cluster, bans and blocked servers";
-    }
-    added {
-        UsersProvision = "users:provision", split from UsersWrite, "with `users:write`, act for the identity provider: set people's groups, which fill rooms, assign ids to existing accounts, and provision or deactivate administrators";
-    }
-    new {
-        DiagnosticsRead = "diagnostics:read", needs UsersRead, "with `users:read`, read why messages, logins and sessions failed, which shows who wrote to whom, but no message bodies or IP addresses";
-    }
-}
-
-impl AnyScope {
-    /// The scope with this name.
-    pub fn named(name: &str) -> Option<AnyScope> {
-        AnyScope::ALL.iter().copied().find(|scope| scope.name() == name)
-    }
-
-    /// Whether [`Scope`] lacks it.
-    pub fn is_added(self) -> bool {
-        self != AnyScope::from(self.base())
-    }
-}
-
-impl Scope {
-    /// The scope with this name.
-    pub fn named(name: &str) -> Option<Scope> {
-        Scope::ALL.iter().copied().find(|scope| scope.name() == name)
-    }
-
-    /// Whether operations with this scope concern all domains.
-    pub fn is_for_whole_server(self) -> bool {
-        matches!(self, Scope::All | Scope::ServerRead | Scope::ServerWrite)
-    }
-}
+use super::{Error, ErrorKind, Scope};
 
 /// How a caller has reached the node. The log shows it after "by".
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -235,13 +103,23 @@ impl Caller {
         }
     }
 
-    /// Checks that the caller has `scope`.
+    /// Checks that the caller has `scope`, and the scope that it builds on.
     ///
     /// # Errors
     /// It has not, or the scope concerns all domains and the caller has only some.
     pub fn need(&self, scope: Scope) -> Result<(), Error> {
+        if let Some(base) = scope.base() {
+            self.need(base)?;
+        }
+
         let name = scope.name();
         if !self.scopes.iter().any(|own| [scope, Scope::All].contains(own)) {
+            // The installation of a plug-in checks only the scopes of the operations that it calls.
+            if scope.base().is_some() && self.is_plugin() {
+                let detail =
+                    format!("this needs the scope {name}: add it to the scopes in the plug-in's manifest");
+                return Err(Error::new(ErrorKind::Forbidden, detail));
+            }
             return Err(self.refusal(&format!("with the scope {name}")));
         }
         if scope.is_for_whole_server() && !self.domains.is_empty() {

@@ -4,7 +4,6 @@
 //! translate their requests to these types, so rights, checks and effects are the same for all of them.
 
 pub mod ad_hoc;
-pub(crate) mod added_scopes;
 mod addresses;
 pub mod archives;
 pub(crate) mod audit;
@@ -30,6 +29,7 @@ pub mod reports;
 mod roles;
 pub mod rooms;
 mod running;
+pub(crate) mod scopes;
 pub mod server;
 pub mod sessions;
 pub mod spam;
@@ -51,14 +51,14 @@ use crate::control::status::StatusSource;
 pub use addresses::{parse_account, parse_address, parse_domain};
 pub use audit::{record_own_action, record_refused_form};
 pub use call::Call;
-pub use caller::AnyScope;
 pub(crate) use caller::OPERATOR_NAME;
-pub use caller::{Caller, Role, Scope};
+pub use caller::{Caller, Role};
 pub use definition::{Entry, Method, Operation, Performed, Spec};
 pub(crate) use error::if_found;
 pub use error::{Error, ErrorKind};
 pub use roles::Roles;
 pub use running::{AnyOperation, AnyOutput};
+pub use scopes::Scope;
 
 /// The names with which every operation is declared.
 mod prelude {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use althing_admin::operations::AnyScope;
+use althing_admin::operations::Scope;
 use althing_admin::operations::keys::{CreateKey, ListKeys, RevokeKey};
 use althing_admin::operations::values::Time;
 
@@ -42,7 +42,7 @@ async fn show(visit: Visit) -> Answer {
             (ui::select("Valid for", "valid_s", &durations, ""))
             fieldset {
                 legend { "Scopes" }
-                @for scope in AnyScope::ALL { (ui::checkbox(&format!("`{}` {}", scope.name(), scope.about()), "scope", scope.name(), false)) }
+                @for scope in Scope::ALL { (ui::checkbox(&format!("`{}` {}", scope.name(), scope.about()), "scope", scope.name(), false)) }
             }
         })
         .command("althing api-key create {name} --scope {scope}")
@@ -67,7 +67,7 @@ async fn act(visit: Visit) -> Answer {
             let valid_s: Option<u32> = visit.number("valid_s")?;
             let create = CreateKey {
                 name,
-                scopes: AnyScope::ALL
+                scopes: Scope::ALL
                     .iter()
                     .copied()
                     .filter(|scope| visit.all("scope").contains(&scope.name()))

@@ -188,6 +188,7 @@ impl CallHost {
             key_id: head.id,
             key_name: format!("{KEY_PREFIX}{}", head.name),
             scopes: description.scopes().to_vec(),
+            withheld_scopes: description.withheld_scopes.clone(),
             domains: domains.clone(),
             operation: operation.id,
             input: input.into(),

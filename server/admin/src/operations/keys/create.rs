@@ -3,9 +3,8 @@
 use althing_storage::{ApiKey, CreateApiKey};
 
 use super::secret::{self, Fingerprint, KEY_BYTES};
-use crate::operations::AnyScope;
-use crate::operations::added_scopes::{check_bases, denial, omitted};
 use crate::operations::prelude::*;
+use crate::operations::scopes::{check_bases, denial, omitted};
 use crate::operations::values::check_name;
 
 /// Create a key
@@ -17,7 +16,7 @@ pub struct CreateKey {
     /// Its name: up to 64 letters, digits, `-`, `_` and `.`, beginning with a letter or digit.
     pub name: String,
     /// The key's permissions.
-    pub scopes: Vec<AnyScope>,
+    pub scopes: Vec<Scope>,
     /// The domains that the key is restricted to. If empty, it applies to all.
     #[serde(default)]
     pub domains: Vec<String>,
@@ -45,13 +44,15 @@ impl Operation for CreateKey {
         call.name_target(&self.name);
         let CreateKey { name, scopes, domains, expires } = self;
         check_name(&name)?;
-        let scopes: Vec<_> = AnyScope::ALL.iter().copied().filter(|scope| scopes.contains(scope)).collect();
+        let scopes: Vec<_> = Scope::ALL.iter().copied().filter(|scope| scopes.contains(scope)).collect();
         if scopes.is_empty() {
             return Err(Error::invalid("a key needs at least one scope"));
         }
         check_bases(&scopes)?;
-        let is_useless = |scope: &&AnyScope| scope.base().is_for_whole_server() && **scope != AnyScope::All;
-        if let Some(scope) = scopes.iter().find(is_useless).filter(|_| !domains.is_empty()) {
+        let is_useless = |scope: &&Scope| scope.is_for_whole_server() && **scope != Scope::All;
+        if !domains.is_empty()
+            && let Some(scope) = scopes.iter().find(is_useless)
+        {
             let scope = scope.name();
             return Err(Error::invalid(format!(
                 "{scope} applies to all domains: omit either this scope or the domains"

@@ -4,7 +4,7 @@ use althing_plugins::api::KEY_PREFIX;
 use althing_storage::{ApiKey, ListApiKeys};
 
 use crate::operations::prelude::*;
-use crate::operations::{AnyScope, added_scopes};
+use crate::operations::scopes;
 
 /// List the keys
 ///
@@ -25,10 +25,10 @@ pub struct Key {
     /// Its name, which the log shows for its changes.
     pub name: String,
     /// The key's permissions.
-    pub scopes: Vec<AnyScope>,
+    pub scopes: Vec<Scope>,
     /// Additional permissions that the key has because it was created before these scopes existed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub implied_scopes: Vec<AnyScope>,
+    pub implied_scopes: Vec<Scope>,
     /// The domains that the key is restricted to. Empty if it applies to all.
     pub domains: Vec<String>,
     /// When it was created.
@@ -42,8 +42,8 @@ pub struct Key {
 impl From<ApiKey> for Key {
     fn from(key: ApiKey) -> Self {
         Key {
-            scopes: added_scopes::known(&key.scopes),
-            implied_scopes: added_scopes::implied(&key),
+            scopes: scopes::known(&key.scopes),
+            implied_scopes: scopes::implied(&key.scopes),
             name: key.name,
             domains: key.domains,
             created: Time(key.created),
@@ -56,14 +56,9 @@ impl From<ApiKey> for Key {
 impl Key {
     /// The names of all its scopes, for display.
     pub fn scope_labels(&self) -> Vec<String> {
-        label_scopes(&self.scopes, &self.implied_scopes)
+        let implied = self.implied_scopes.iter().map(|scope| format!("{} (implied)", scope.name()));
+        self.scopes.iter().map(|scope| scope.name().to_owned()).chain(implied).collect()
     }
-}
-
-/// The names of a key's own and implied scopes, for display.
-pub(crate) fn label_scopes(own: &[AnyScope], implied: &[AnyScope]) -> Vec<String> {
-    let implied = implied.iter().map(|scope| format!("{} (implied)", scope.name()));
-    own.iter().map(|scope| scope.name().to_owned()).chain(implied).collect()
 }
 
 impl Operation for ListKeys {

@@ -89,7 +89,7 @@ impl People<'_> {
         }
         let groups = state_of(node, user).await?.and_then(|state| state.grant).map(|grant| grant.groups);
         match privilege_of(node, user, &groups.unwrap_or_default()) {
-            Some(_) => self.call.need_provisioning().await,
+            Some(_) => self.call.caller.need(Scope::UsersProvision),
             None => Ok(()),
         }
     }
@@ -140,7 +140,7 @@ impl People<'_> {
         // The id decides who gets the account at the first login, and whose groups the provider later sends to it.
         let is_own_id = account.person().is_some_and(|person| new == Some(&person.id));
         if origin == Origin::Existing && !is_own_id {
-            self.call.need_provisioning().await?;
+            self.call.caller.need(Scope::UsersProvision)?;
         }
         if self.has_other_id(account, new).await? {
             let user = &account.user;
@@ -260,13 +260,13 @@ impl People<'_> {
         if (has_new_name && named.as_ref() != Some(user))
             || (second.is_some() && new.logged_in_as != old.logged_in_as)
         {
-            call.need_provisioning().await?;
+            call.caller.need(Scope::UsersProvision)?;
         }
         if change.active == Some(true) && accounts.iter().any(|account| account.is_deactivated()) {
-            call.need_provisioning().await?;
+            call.caller.need(Scope::UsersProvision)?;
         }
         if let Some(groups) = &change.groups {
-            call.need_provisioning().await?;
+            call.caller.need(Scope::UsersProvision)?;
             if !GroupReport::Listed(groups.iter().cloned().collect()).fits() {
                 return Err(too_many_groups(user));
             }
@@ -283,7 +283,7 @@ impl People<'_> {
             && (!account.is_deactivated() || change.active == Some(true))
             && is_claimable(call.node, user)
             && self.is_unused(&account).await?
-            && call.may_provision().await?;
+            && call.caller.need(Scope::UsersProvision).is_ok();
         self.store_provisioning(&account, new).await?;
         if opens_binding {
             self.open_binding(user, Some(account.access.identity)).await?;

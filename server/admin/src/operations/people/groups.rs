@@ -124,7 +124,7 @@ impl Operation for ChangePeopleGroups {
 
     async fn run(self, call: &Call<'_>) -> Result<ChangedGroups, Error> {
         let people = People::of(call, &self.domain)?;
-        call.need_provisioning().await?;
+        call.caller.need(Scope::UsersProvision)?;
         if self.changes.iter().map(|change| change.people.len()).sum::<usize>() > MAX_IDS {
             return Err(Error::new(ErrorKind::TooLarge, format!("a request can have up to {MAX_IDS} ids")));
         }

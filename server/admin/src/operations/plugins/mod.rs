@@ -16,7 +16,7 @@ use althing_storage::{
     StorageError, SwapPlugin, SwitchEvents,
 };
 
-use super::added_scopes::denial;
+use super::scopes::plugin_entries;
 use super::{Call, Entry, Error, ErrorKind};
 
 pub use change::{DisablePlugin, EnablePlugin, RemovePlugin, RollBackPlugin};
@@ -75,12 +75,6 @@ impl Content {
             &self.adopted,
         ))
         .await?)
-    }
-
-    /// The scopes of the plug-in's API key, as they are stored.
-    fn key_scopes(&self) -> Vec<String> {
-        let denials = self.description.withheld_scopes.iter().map(|name| denial(name));
-        self.description.scopes().iter().cloned().chain(denials).collect()
     }
 
     /// The secret settings that a backup has omitted.
@@ -163,7 +157,7 @@ async fn commit(
         name: format!("{KEY_PREFIX}{}", head.name),
         // No secret has this hash, so only the plug-in can use the key.
         hash: random(call)?,
-        scopes: content.key_scopes(),
+        scopes: plugin_entries(content.description.scopes(), &content.description.withheld_scopes),
         domains: content.version.domains.clone(),
         created: call.node.now(),
         expires: None,

@@ -7,8 +7,8 @@ use althing_plugins::{Candidate, bundled, inspect};
 use althing_storage::{MAX_PLUGINS, PluginHead, PluginSecrets, PluginVersion};
 
 use super::{Content, PluginStatus, all, commit, list, random, subscribe};
-use crate::operations::added_scopes;
 use crate::operations::prelude::*;
+use crate::operations::scopes;
 use crate::operations::values::check_name;
 
 /// Install or update a plug-in
@@ -148,14 +148,14 @@ impl PutPlugin {
         let candidate =
             Candidate { name: &self.name, source, settings: &settings, secrets: &secrets, domains: &domains };
         let mut description = Box::pin(inspect(call.node, candidate)).await.map_err(Error::invalid)?;
-        let scopes = added_scopes::known(description.scopes());
-        added_scopes::check_bases(&scopes)?;
+        let scopes = scopes::known(description.scopes());
+        scopes::check_bases(&scopes)?;
         description.withheld_scopes = match current {
-            // Its author may not have known the added scopes. The bundled plug-ins are written for this release.
+            // Its author may not have known the split scopes. The bundled plug-ins are written for this release.
             Some(current) if current.version.source == source && self.bundled.is_none() => {
                 current.description.withheld_scopes.clone()
             }
-            _ => added_scopes::omitted(&scopes).map(|scope| scope.name().to_owned()).collect(),
+            _ => scopes::omitted(&scopes).map(|scope| scope.name().to_owned()).collect(),
         };
         let mut given = self
             .settings

@@ -15,7 +15,6 @@ use althing_engine::session::busiest::{self, MAX_ROWS, Report, Row};
 use althing_engine::session::load::Load;
 
 use crate::control::status::MemberStatus;
-use crate::operations::AnyScope;
 use crate::operations::prelude::*;
 
 const DEFAULT_PERIOD_S: u64 = 3_600;
@@ -89,7 +88,7 @@ impl Operation for GetTopHistory {
     const SPEC: Spec = Spec::get("get_top_history", "/v1/statistics/top", Scope::ServerRead);
 
     async fn run(self, call: &Call<'_>) -> Result<TopHistory, Error> {
-        call.caller.need_scope(call.node, AnyScope::DiagnosticsRead).await?;
+        call.caller.need(Scope::DiagnosticsRead)?;
 
         let since_s = self.since_s.unwrap_or(DEFAULT_PERIOD_S);
         if since_s == 0 {

@@ -144,7 +144,7 @@ pub(super) async fn enable(
 ) -> Result<ClearedHolds, Error> {
     let mut remaining = before;
     if before.is_disabling() {
-        let may_clear_all = is_administrator || call.may_provision().await?;
+        let may_clear_all = is_administrator || call.caller.need(Scope::UsersProvision).is_ok();
         let clearable: &[Hold] = if may_clear_all { &Hold::DISABLING } else { &[Hold::Operator] };
         remaining = holds::clear(call.node, user, clearable).await?.ok_or_else(|| no_account(user))?;
     }

@@ -25,7 +25,7 @@ use althing_proto::jid::{BareJid, Jid};
 use althing_storage::GetAccount;
 
 use super::prelude::*;
-use super::{AnyScope, Role, parse_address};
+use super::{Role, parse_address};
 use crate::control::status::{MemberState, MemberStatus};
 use access::Viewer;
 use query::{About, Query, Recollection};
@@ -216,7 +216,7 @@ impl Operation for Explain {
     async fn run(self, call: &Call<'_>) -> Result<Explanation, Error> {
         // A console session has no scopes at all unless one of its roles permits this operation.
         if !matches!(call.caller.role, Role::Administrator) {
-            call.caller.need_scope(call.node, AnyScope::DiagnosticsRead).await?;
+            call.caller.need(Scope::DiagnosticsRead)?;
         }
         let subject = Subject::parse(call, self.subject.as_deref())?;
         let peer = self.peer.as_deref().map(parse_address).transpose()?.map(Jid::into_bare);

@@ -280,3 +280,41 @@ def test_status_names_the_release_of_each_node(tmp_path):
         expected = {"node-0": current, "node-1": current, "node-2": released}
         eventually(read, lambda releases: releases == expected, "each release is known")
         assert re.search(rf"^node-2 .* {re.escape(released)}$", first.run("cluster", "status"), re.MULTILINE)
+
+
+@needs_release
+def test_the_commands_work_with_a_node_of_the_last_release(tmp_path):
+    with ReleasedNode(tmp_path) as old:
+        # The node keeps running the release, but the commands are the current ones.
+        old.is_upgraded = True
+        ann, nobody = f"ann@{DOMAIN}", f"nobody@{DOMAIN}"
+        old.run("user", "add", ann, "--password-stdin", stdin="a long secret")
+        assert "already exists" in old.run("user", "add", ann, "--password-stdin", stdin="another one", fails=True)
+        for verb in ("show", "disable", "delete"):
+            assert "no such account" in old.run("user", verb, nobody, fails=True)
+
+        old.run("group", "create", "Staff")
+        old.run("group", "add", "Staff", ann)
+        assert old.rows("group", "list") == [{"name": "Staff", "members": 1}]
+        assert old.rows("group", "show", "Staff") == [{"name": "Staff", "members": [{"jid": ann, "state": "member"}]}]
+        old.run("group", "delete", "Staff")
+
+        old.run("ban", "add", "192.0.2.0/24")
+        assert [ban["network"] for ban in old.rows("ban", "list")] == ["192.0.2.0/24"]
+        old.run("ban", "remove", "192.0.2.0/24")
+
+        assert old.rows("session", "list") == []
+        assert old.rows("announce", "hello") == [{"sessions": 0}]
+        old.run("stats")
+        old.run("user", "revoke", ann, "--all")
+        old.run("user", "purge-sent", "spam.example")
+        old.run("user", "disable", ann)
+        assert old.rows("user", "list", "--disabled") == [{"jid": ann}]
+        old.run("user", "delete", ann)
+        assert old.rows("user", "list") == []
+
+
+def test_a_command_with_an_unknown_request_is_told_to_upgrade(node):
+    """`session list` of 0.9.0 sends this. It prints the reason, unless that says that the node is the older side."""
+    reason = node._ask("session_list.1")["reason"]
+    assert "upgrade this command" in reason and not reason.startswith("no request that this release knows")

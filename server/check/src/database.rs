@@ -1,7 +1,6 @@
 //! The part of `althing check` for PostgreSQL: connections, TLS, rights, a commit, owner and durability.
 
-use std::net::IpAddr;
-
+use althing_base::config::is_loopback_host;
 use althing_services::database::report::{
     DatabaseReport, Failure, Host, MORE_CONNECTIONS, Ownership, Server, Step,
 };
@@ -113,11 +112,9 @@ fn role(address: &str, server: &Server) -> Finding {
 
 fn tls(address: &str, server: &Server) -> Finding {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let is_loopback =
-        host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
     if server.is_encrypted {
         Verdict::Ok.of("TLS", "")
-    } else if is_loopback || host == "localhost" || host.starts_with('/') {
+    } else if is_loopback_host(host) || host.starts_with('/') {
         Verdict::Off.of("TLS", "the database is on the same machine as the node")
     } else {
         Verdict::Warning

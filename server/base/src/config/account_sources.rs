@@ -1,17 +1,15 @@
 //! Section `[sources]`: domains whose accounts come from a directory, an issuer of tokens or a web service.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use hyper::Uri;
 use serde::{Deserialize, Serialize};
 
 use althing_proto::jid::BareJid;
 
 use super::section::{Described, Kind, section};
+use super::urls::{WEB_URL, is_exposed, is_web_url, parse_endpoint};
 use super::validate::{Finding, finding};
-use super::warnings::host_and_port;
 use super::{Config, OidcSource};
 
 section! {
@@ -284,31 +282,8 @@ impl Sources {
     }
 }
 
-/// Whether a URL leads to another machine without TLS.
-pub(super) fn is_exposed(url: &str) -> bool {
-    let (host, _) = host_and_port(url);
-    let is_local = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    (url.starts_with("ldap://") || url.starts_with("http://")) && !is_local
-}
-
 /// A mistake in a table, with the allowed values.
 pub(super) type InvalidSetting = (&'static str, &'static str);
-
-pub(super) const WEB_URL: &str = "http:// or https://, a host and a path, without a user name or password";
-
-/// Parses a URL with one of `schemes`, a host, a valid port, and no password that a log could show.
-fn parse_url(url: &str, schemes: [&str; 2]) -> Option<Uri> {
-    let uri: Uri = url.parse().ok()?;
-    let has_scheme = url.split_once("://").is_some_and(|(scheme, _)| schemes.contains(&scheme));
-    let has_port = host_and_port(url).1.is_none() || uri.port_u16().is_some_and(|port| port > 0);
-    let has_host =
-        uri.authority().is_some_and(|part| !part.host().is_empty() && !part.as_str().contains('@'));
-    (has_scheme && has_port && has_host).then_some(uri)
-}
-
-pub(super) fn is_web_url(url: &str) -> bool {
-    parse_url(url, ["http", "https"]).is_some()
-}
 
 pub(super) fn mistakes<const N: usize>(rules: [(bool, InvalidSetting); N]) -> Vec<InvalidSetting> {
     rules.into_iter().filter_map(|(is_wrong, mistake)| is_wrong.then_some(mistake)).collect()
@@ -367,8 +342,8 @@ impl LdapSync {
 impl LdapSource {
     fn mistakes(&self) -> Vec<InvalidSetting> {
         let is_server = |url: &String| {
-            parse_url(url, ["ldap", "ldaps"])
-                .is_some_and(|uri| uri.path().len() <= 1 && uri.query().is_none())
+            parse_endpoint(url, &["ldap", "ldaps"])
+                .is_some_and(|url| url.path().len() <= 1 && url.query().is_none())
         };
         let is_name = is_attribute(&self.name_attribute);
         let filter = self.filter.as_deref().unwrap_or("(objectClass=*)");

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use super::Config;
 use super::section::section;
+use super::urls::url_host;
 use super::validate::{Finding, finding};
-use super::warnings::host_and_port;
 
 /// The directory of Let's Encrypt.
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -73,7 +73,7 @@ impl Config {
                 upload
                     .chain(&self.web.websocket_url)
                     .chain(&self.web.bosh_url)
-                    .map(|url| host_and_port(url).0.to_owned()),
+                    .filter_map(|url| url_host(url)),
             );
         }
         names.extend(self.tls_site_hosts());

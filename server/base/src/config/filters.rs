@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use althing_proto::jid::{self, BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
-use super::account_sources::{WEB_URL, is_web_url};
 use super::section::{Described, Kind, section, words};
+use super::urls::{WEB_URL, is_web_url};
 use super::validate::{Finding, finding};
 
 const MAX_RULES: usize = 1_000;

@@ -1,8 +1,8 @@
 //! Section `[health]`: notifications for operators.
 
-use super::account_sources::{WEB_URL, is_web_url};
 use super::hidden::Hidden;
 use super::section::section;
+use super::urls::{WEB_URL, is_web_url};
 use super::validate::{Finding, finding};
 
 section! {

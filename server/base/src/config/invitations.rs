@@ -2,7 +2,7 @@
 
 use super::Config;
 use super::section::section;
-use super::upload::is_base;
+use super::urls::is_base;
 use super::validate::{Finding, finding};
 
 section! {
@@ -36,7 +36,7 @@ impl Config {
 
     pub(super) fn check_invitations(&self, found: &mut Vec<Finding>) {
         if let Some(url) = &self.invitations.url
-            && !is_base(url.trim_end_matches('/'))
+            && !is_base(url)
         {
             let allowed = "https://, a host and an optional port, such as \"https://chat.example.org\"";
             found.push(finding("invitations.url", format!("\"{url}\" cannot be used"), allowed));

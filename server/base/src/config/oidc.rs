@@ -9,10 +9,9 @@ use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 
 use super::Config;
-use super::account_sources::{
-    INVALID_PATTERN, InvalidSetting, is_exposed, is_mail_domain, is_pattern, is_web_url, mistakes,
-};
+use super::account_sources::{INVALID_PATTERN, InvalidSetting, is_mail_domain, is_pattern, mistakes};
 use super::section::{Described, Kind};
+use super::urls::{is_exposed, is_web_url};
 
 /// The OpenID provider of a domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::section::{Described, Kind};
+use super::urls::url_host;
 use super::validate::{Finding, finding};
-use super::warnings::host_and_port;
 use super::{Config, SECTIONS, bucket_address, dns_name};
 
 const KEY: &str = "web.sites";
@@ -45,7 +45,7 @@ impl Site {
 
     /// Whether an HTTP or WebSocket URL leads to this site's host, on any port.
     pub fn has_url(&self, url: &str) -> bool {
-        self.has_name(host_and_port(url).0)
+        url_host(url).is_some_and(|host| self.has_host(&host))
     }
 
     /// As [`has_host`](Self::has_host), for a name that may be in U-labels.

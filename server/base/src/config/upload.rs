@@ -6,6 +6,7 @@ use std::time::Duration;
 use althing_proto::time::Timestamp;
 
 use super::section::section;
+use super::urls::{is_base, is_prefix};
 use super::validate::{Finding, finding};
 use super::{Backend, Config, DomainService};
 
@@ -45,20 +46,6 @@ section! {
         /// File containing the secret access key.
         bucket_secret_file: Option<PathBuf> = None, like "\"/etc/althing/bucket.secret\"" => Secret, Reload;
     }
-}
-
-/// The scheme and the host of a URL that clients can use, without a slash at the end. Without TLS, only the own machine is allowed.
-pub(super) fn is_base(url: &str) -> bool {
-    let (authority, is_secure) = match (url.strip_prefix("https://"), url.strip_prefix("http://")) {
-        (Some(authority), _) => (authority, true),
-        (None, Some(authority)) => (authority, false),
-        (None, None) => return false,
-    };
-    let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-.:[]_".contains(c);
-    !host.is_empty()
-        && authority.chars().all(is_plain)
-        && (is_secure || host == "localhost" || host.starts_with("127."))
 }
 
 impl Upload {
@@ -147,17 +134,12 @@ impl Config {
     pub(super) fn check_upload(&self, found: &mut Vec<Finding>) {
         let upload = &self.upload;
         if let Some(url) = &upload.url
-            && !is_base(url.trim_end_matches('/'))
+            && !is_base(url)
         {
             let allowed = "https://, a host and an optional port, such as \"https://upload.example.org\"";
             found.push(finding("upload.url", format!("\"{url}\" cannot be used"), allowed));
         }
-        let is_bucket = |url: &str| {
-            let (scheme, rest) = url.split_once("://").unwrap_or_default();
-            let is_plain = |c: char| c.is_ascii_alphanumeric() || "-.:_/[]".contains(c);
-            ["http", "https"].contains(&scheme) && !rest.is_empty() && rest.chars().all(is_plain)
-        };
-        if let Some(url) = upload.bucket_url.as_deref().filter(|url| !is_bucket(url)) {
+        if let Some(url) = upload.bucket_url.as_deref().filter(|url| !is_prefix(url)) {
             let allowed = "the URL of a bucket, such as \"https://s3.example.org/uploads\"";
             found.push(finding("upload.bucket_url", format!("\"{url}\" cannot be used"), allowed));
         }
@@ -201,6 +183,9 @@ mod tests {
             ("https://a.example:8443/", true),
             ("https://[2001:db8::1]:8443", true),
             ("http://127.0.0.1:5282", true),
+            ("http://[::1]", true),
+            ("http://127.example.org", false),
+            ("https://a.example:84433", false),
             ("http://a.example", false),
             ("https://a.example/files", false),
             ("https://", false),

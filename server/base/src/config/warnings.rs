@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use super::urls::is_exposed;
 use super::validate::{Finding, finding};
 use super::{Config, ExternalService, StorageEngine};
 
@@ -143,13 +144,9 @@ impl Config {
             found.extend(obstacles);
         }
         for (key, url) in [("upload.url", &upload.url), ("upload.bucket_url", &upload.bucket_url)] {
-            let Some(url) = url else { continue };
-            let (host, port) = host_and_port(url);
-            if port.is_some_and(|port| !port.parse::<u16>().is_ok_and(|port| port > 0)) {
-                found.push(finding(key, format!("\"{url}\" has an invalid port"), "a port from 1 to 65535"));
-            }
-            let is_local = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-            if url.starts_with("http://") && !is_local {
+            if let Some(url) = url
+                && is_exposed(url)
+            {
                 // XEP-0363 §4.
                 found.push(finding(key, format!("\"{url}\" has no TLS, so clients refuse it"), "https://"));
             }
@@ -163,16 +160,6 @@ impl Config {
             ));
         }
     }
-}
-
-/// The host of a URL, without the brackets of an IPv6 address, and the text of its port.
-pub(super) fn host_and_port(url: &str) -> (&str, Option<&str>) {
-    let authority = url.split('/').nth(2).unwrap_or_default();
-    let (host, port) = match authority.rsplit_once(':') {
-        Some((host, port)) if !authority.ends_with(']') => (host, Some(port)),
-        _ => (authority, None),
-    };
-    (host.trim_matches(['[', ']']), port)
 }
 
 /// Clients skip an entry that they do not understand, and a call then fails only between certain networks.
@@ -282,7 +269,6 @@ mod tests {
         assert_one(PROXIED, "web.websocket_url is, so users cannot upload files");
         assert_one(&bucket("https://s3.example/files"), "listen.web_tls has no address");
         assert_one(&format!("{WEB}{}", bucket("http://minio:9000/files")), "has no TLS");
-        assert_one(&format!("{WEB}upload.url = 'https://a.example:84433'"), "invalid port");
         let taken = format!("{WEB}{}components.listen = ['127.0.0.1:5347']", component("upload.localhost"));
         assert_one(&taken, "upload service of this server is off for localhost");
     }

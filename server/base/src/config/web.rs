@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::section::section;
 use super::validate::{Finding, finding};
-use super::{Config, Site, network};
+use super::{Config, Site, network, urls};
 
 section! {
     /// Service for web clients at `listen.web` and `listen.web_tls`: WebSocket streams (RFC 7395) at `/xmpp-websocket`, BOSH
@@ -61,15 +61,19 @@ impl Config {
             ));
         }
         if let Some(url) = &web.websocket_url
-            && !url.strip_prefix("wss://").is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'))
+            && urls::parse(url, &["wss"]).is_none()
         {
             // XEP-0156 §2.2: clients may use no other.
-            found.push(finding("web.websocket_url", format!("\"{url}\" is none"), "a URL with wss://"));
+            found.push(finding(
+                "web.websocket_url",
+                format!("\"{url}\" cannot be used"),
+                "a URL with wss://",
+            ));
         }
         if let Some(url) = &web.bosh_url
-            && !url.strip_prefix("https://").is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'))
+            && urls::parse(url, &["https"]).is_none()
         {
-            found.push(finding("web.bosh_url", format!("\"{url}\" is none"), "a URL with https://"));
+            found.push(finding("web.bosh_url", format!("\"{url}\" cannot be used"), "a URL with https://"));
         }
         network::check("web.trusted_proxies", &web.trusted_proxies, found);
         if web.trusted_proxies.is_empty() {

@@ -12,6 +12,7 @@ use minidom::Element;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ring::{digest, hmac};
 use tokio::time::timeout;
+use url::{Position, Url};
 
 use althing_proto::hex::hex;
 use althing_proto::time::Timestamp;
@@ -157,26 +158,15 @@ pub struct Location {
 }
 
 impl Location {
-    /// PURE: normalizes a URL. `None` if it has no scheme.
+    /// PURE: normalizes a URL. `None` if it is invalid.
     pub fn parse(url: &str) -> Option<Self> {
-        let (scheme, rest) = url.split_once("://")?;
-        let mut parts = rest.trim_end_matches('/').split('/');
-        let authority = parts.next()?.to_ascii_lowercase();
-        let default_port = if scheme == "https" { 443 } else { 80 };
-        let host = match authority.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>())) {
-            Some((host, Ok(port))) if port == default_port => host.to_owned(),
-            Some((host, Ok(port))) => format!("{host}:{port}"),
-            _ => authority.trim_end_matches(':').to_owned(),
-        };
-        let mut segments = Vec::new();
-        for segment in parts {
-            match segment {
-                "." => {}
-                ".." => drop(segments.pop()),
-                _ => segments.push(format!("/{}", escape(segment))),
-            }
-        }
-        Some(Location { scheme: scheme.to_owned(), host, path: segments.concat() })
+        let url = Url::parse(url).ok()?;
+        let path = percent_decode_str(url.path().trim_end_matches('/')).decode_utf8().ok()?;
+        Some(Location {
+            scheme: url.scheme().to_owned(),
+            host: url[Position::BeforeHost..Position::AfterPort].to_owned(),
+            path: Vec::from_iter(path.split('/').map(escape)).join("/"),
+        })
     }
 
     /// Whether requests use TLS.
@@ -309,5 +299,23 @@ impl Signer {
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), step.as_bytes()).as_ref().to_vec()
         });
         format!("{scheme}://{host}{path}?{query}&X-Amz-Signature={}", hex(&signature))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_location_has_the_form_that_clients_send() {
+        for (url, host, path) in [
+            ("https://S3.Example:443/", "s3.example", ""),
+            ("http://s3.example:0443/a/./b/../c:d//", "s3.example:443", "/a/c%3Ad"),
+            ("http://[::1]:9000/ü", "[::1]:9000", "/%C3%BC"),
+            ("https://s3.example:/a", "s3.example", "/a"),
+        ] {
+            let location = Location::parse(url).unwrap();
+            assert_eq!((location.host.as_str(), location.path.as_str()), (host, path), "{url}");
+        }
     }
 }

@@ -15,14 +15,15 @@ use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use ring::digest;
 use serde_json::json;
+use url::Url;
 
-use althing_base::config::Config;
+use althing_base::config::{Config, is_loopback_host, url_host};
 use althing_base::tls::a_label;
 use althing_engine::core::mode::{Mode, Modes};
 
 use super::accept_encoding::accepts_gzip;
 use super::portal::{domain_of, has_host, public_origins};
-use super::request::{WEBSOCKET_PATH, host_of, is_named_origin, requested_host};
+use super::request::{WEBSOCKET_PATH, is_named_origin, requested_host};
 
 /// The policy of the pages, without the directives that depend on the configuration.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; worker-src 'self'; \
@@ -216,10 +217,8 @@ pub(super) fn is_local<B>(config: &Config, request: &Request<B>, peer: IpAddr) -
 /// A reverse proxy that is missing from `web.trusted_proxies` connects from loopback too, so the headers must agree.
 pub(super) fn has_local_headers<B>(request: &Request<B>) -> bool {
     let headers = request.headers();
-    let is_local_page = |origin: &HeaderValue| {
-        let parts = origin.to_str().unwrap_or_default().split_once("://");
-        parts.is_some_and(|(_, authority)| is_loopback(host_of(authority)))
-    };
+    let is_local_page =
+        |origin: &HeaderValue| origin.to_str().ok().and_then(url_host).is_some_and(|host| is_loopback(&host));
     is_loopback(requested_host(request))
         && headers.get_all(header::ORIGIN).iter().all(is_local_page)
         && !PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
@@ -227,8 +226,7 @@ pub(super) fn has_local_headers<B>(request: &Request<B>) -> bool {
 
 /// Whether a host is a loopback address, or a name that is reserved for one (RFC 6761 §6.3).
 fn is_loopback(host: &str) -> bool {
-    host.rsplit('.').next() == Some("localhost")
-        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    is_loopback_host(host) || host.ends_with(".localhost")
 }
 
 /// Whether `listen.web` is configured for browsers on this machine, and not for a proxy.
@@ -326,8 +324,7 @@ impl<'a> Settings<'a> {
 /// The origins of `urls`, each after a space. Omits any that would change the syntax of the policy or make its header invalid.
 fn sources<'a>(urls: impl Iterator<Item = &'a str>) -> String {
     urls.filter_map(|url| {
-        let (scheme, rest) = url.split_once("://")?;
-        let origin = format!("{scheme}://{}", rest.split(['/', '?']).next()?);
+        let origin = Url::parse(url).ok()?.origin().ascii_serialization();
         origin.chars().all(|c| c.is_ascii_alphanumeric() || "-._:/".contains(c)).then(|| format!(" {origin}"))
     })
     .collect()
@@ -374,7 +371,8 @@ mod tests {
         let policy = Settings::new(&config, "a.example").policy();
         let expected = "connect-src 'self' https://files.example https://s3.example wss://chat.example:8443";
         assert!(policy.ends_with(expected), "{policy}");
-        assert_eq!(sources(["wss://a;script-src *", "wss://a\n"].into_iter()), "");
+        assert_eq!(sources(["wss://a;script-src *", "wss://a;b"].into_iter()), "");
+        assert_eq!(sources(["wss://a\n"].into_iter()), " wss://a");
     }
 
     #[test]

@@ -7,12 +7,12 @@ use futures_util::future::LocalBoxFuture;
 use hyper::body::Incoming;
 use hyper::{Request, Response};
 
-use althing_base::config::Config;
+use althing_base::config::{Config, url_host};
 use althing_base::runtime::web_body::WebBody;
 use althing_base::tls::a_label;
 use althing_engine::core::context::NodeContext;
 
-use super::request::{Client, host_of, requested_domain, requested_host};
+use super::request::{Client, host_of, is_same_host, requested_domain, requested_host};
 use super::{Accepted, chat};
 
 type Handler = dyn Fn(Arc<NodeContext>, IpAddr, Request<Incoming>) -> LocalBoxFuture<'static, Response<WebBody>>
@@ -64,6 +64,7 @@ pub fn domain_of<'a, B>(config: &'a Config, request: &Request<B>) -> Option<&'a 
 /// The origins at which the users of `domain` log in. Empty if none is configured: the request's own origin then applies.
 pub fn public_origins(config: &Config, domain: &str) -> Vec<String> {
     let pages = config.invitations.url.as_deref().map(|url| url.trim_end_matches('/').to_owned());
+    // Not normalized: identity providers compare the redirect URI with the registered one as text.
     let socket =
         config.web.websocket_url.as_deref().and_then(|url| url.strip_prefix("wss://")?.split('/').next());
     // Both keys apply to the whole server, but each of several domains has the web chat under its own name.
@@ -80,5 +81,5 @@ pub fn public_origins(config: &Config, domain: &str) -> Vec<String> {
 
 /// Whether `origin` has the host of `authority`. Ports are ignored, as they are by cookies and some proxies.
 pub fn has_host(origin: &str, authority: &str) -> bool {
-    origin.split_once("://").is_some_and(|(_, own)| host_of(own).eq_ignore_ascii_case(host_of(authority)))
+    url_host(origin).is_some_and(|own| is_same_host(host_of(authority), &own))
 }

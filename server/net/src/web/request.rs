@@ -9,7 +9,7 @@ use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode, Version};
 use ring::digest;
 
-use althing_base::config::Config;
+use althing_base::config::{Config, url_host};
 use althing_base::metrics::WebAnswer;
 use althing_base::tls::a_label;
 
@@ -248,20 +248,17 @@ pub(crate) fn is_named_origin(config: &Config, origin: &str) -> bool {
     if web.allowed_origins.iter().any(|allowed| allowed.eq_ignore_ascii_case(origin)) {
         return true;
     }
-    let Some((_, authority)) = origin.split_once("://") else { return false };
-    let host = host_of(authority);
-    if config.site(host).is_some_and(|site| site.scripts) {
+    let Some(host) = url_host(origin) else { return false };
+    if config.xmpp.domains.iter().any(|domain| is_same_host(domain, &host))
+        || config.site(&host).is_some_and(|site| site.scripts)
+    {
         return true;
     }
 
     // An invitation continues in the web chat on its own host.
     let invitations = config.invitations.url.iter().filter(|_| web.chat);
     let urls = web.websocket_url.iter().chain(&web.bosh_url).chain(invitations);
-    let own = urls.filter_map(|url| url.split_once("://")).map(|(_, rest)| {
-        let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
-        host_of(authority)
-    });
-    own.chain(config.xmpp.domains.iter().map(String::as_str)).any(|own| is_same_host(own, host))
+    urls.filter_map(|url| url_host(url)).any(|own| own == host)
 }
 
 /// Whether two names mean the same host. For an internationalised domain, browsers use A-labels (RFC 5890 §2.3.2.1), and XMPP
@@ -433,6 +430,7 @@ mod tests {
             ("https://xn--bcher-kva.example", 101),
             ("https://xn--bcher-kvb.example", 403),
             ("https://localhost.evil.example", 403),
+            ("https://localhost:443@evil.example", 403),
             ("https://evil.example", 403),
             ("null", 403),
             ("\u{e9}", 403),

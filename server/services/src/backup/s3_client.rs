@@ -16,6 +16,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use althing_base::config::is_web_url;
 use althing_base::runtime::clock;
 use althing_base::runtime::http_client::{HttpClient, HttpError, full, retry_after};
 use althing_base::runtime::s3;
@@ -146,11 +147,8 @@ fn bucket_url(bucket: &str, region: &str, endpoint: Option<&str>) -> anyhow::Res
             false => format!("https://{bucket}.s3.{region}.amazonaws.com"),
         });
     };
-    let rest = endpoint.strip_prefix("https://").or_else(|| endpoint.strip_prefix("http://"));
     ensure!(
-        rest.is_some_and(|rest| !rest.is_empty()
-            && !rest.starts_with('/')
-            && !rest.contains(['@', '?', '#', ' '])),
+        is_web_url(endpoint) && !endpoint.contains(['?', '#']),
         "AWS_ENDPOINT_URL must be a URL such as https://s3.example.org:9000"
     );
     Ok(format!("{}/{bucket}", endpoint.trim_end_matches('/')))

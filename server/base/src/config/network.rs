@@ -1,7 +1,9 @@
 //! IP addresses and networks, in lists of the configuration and in bans.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
 
 use super::validate::{Finding, finding};
 
@@ -24,58 +26,59 @@ pub(super) fn check(key: &'static str, networks: &[String], found: &mut Vec<Find
 
 /// Addresses that begin with the same bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Network {
-    address: IpAddr,
-    prefix: u8,
-}
+pub struct Network(IpNet);
 
 impl Network {
     /// `192.0.2.1`, `10.0.0.0/8`, `2001:db8::/32`.
     pub fn parse(text: &str) -> Option<Network> {
-        let (address, prefix) = match text.split_once('/') {
-            Some((address, prefix)) => (address, Some(prefix.parse().ok()?)),
-            None => (text, None),
-        };
-        let address: IpAddr = address.parse().ok()?;
-        let most = if address.is_ipv4() { 32 } else { 128 };
-        let prefix = prefix.unwrap_or(most);
-        (prefix <= most).then_some(Network { address, prefix })
+        text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok().map(Network)
     }
 
     /// The same network without the bits after the prefix, and as IPv4 if it is mapped to IPv6.
     pub fn to_canonical(self) -> Network {
-        let (address, prefix) = match (self.address.to_canonical(), self.prefix.checked_sub(96)) {
-            (IpAddr::V4(mapped), Some(prefix)) => (IpAddr::V4(mapped), prefix),
-            _ => (self.address, self.prefix),
+        let prefix = self.0.prefix_len().checked_sub(96);
+        let network = match (self.0.addr().to_canonical(), prefix) {
+            (mapped @ IpAddr::V4(_), Some(prefix)) => IpNet::new_assert(mapped, prefix),
+            _ => self.0,
         };
-        let bits = u32::from(prefix);
-        let address = match address {
-            IpAddr::V4(own) => {
-                IpAddr::V4(Ipv4Addr::from(u32::from(own) & !u32::MAX.checked_shr(bits).unwrap_or(0)))
-            }
-            IpAddr::V6(own) => {
-                IpAddr::V6(Ipv6Addr::from(u128::from(own) & !u128::MAX.checked_shr(bits).unwrap_or(0)))
-            }
-        };
-        Network { address, prefix }
+        Network(network.trunc())
     }
 
     /// Whether `other` is in the network.
     pub fn has(self, other: IpAddr) -> bool {
-        let differing = match (self.address, other) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => (u32::from(own) ^ u32::from(other)).leading_zeros(),
-            (IpAddr::V6(own), IpAddr::V6(other)) => (u128::from(own) ^ u128::from(other)).leading_zeros(),
-            _ => return false,
-        };
-        differing >= u32::from(self.prefix)
+        self.0.contains(&other)
     }
 }
 
+/// A single address has no prefix length. Bans are stored under this text.
 impl fmt::Display for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.address, self.prefix) {
-            (IpAddr::V4(_), 32) | (IpAddr::V6(_), 128) => write!(f, "{}", self.address),
-            (address, prefix) => write!(f, "{address}/{prefix}"),
+        if self.0.prefix_len() == self.0.max_prefix_len() { self.0.addr().fmt(f) } else { self.0.fmt(f) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_network_has_one_canonical_text() {
+        for (text, canonical) in [
+            ("192.0.2.1/32", "192.0.2.1"),
+            ("192.0.2.77/24", "192.0.2.0/24"),
+            ("192.0.2.1/0", "0.0.0.0/0"),
+            ("::ffff:192.0.2.1", "192.0.2.1"),
+            ("::ffff:192.0.2.77/120", "192.0.2.0/24"),
+            ("::ffff:192.0.2.1/64", "::/64"),
+            ("2001:DB8:0::1/128", "2001:db8::1"),
+            ("2001:db8::1/32", "2001:db8::/32"),
+        ] {
+            assert_eq!(Network::parse(text).unwrap().to_canonical().to_string(), canonical);
         }
+    }
+
+    #[test]
+    fn an_address_that_may_be_octal_is_refused() {
+        assert_eq!(Network::parse("010.0.0.0/8"), None);
     }
 }

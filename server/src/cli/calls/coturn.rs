@@ -1,6 +1,8 @@
 //! PURE: the text of coturn's configuration file, and whether somebody has edited such a file.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::Ipv4Addr;
+
+use ipnet::IpNet;
 
 use althing_net::servers::targets::SPECIAL_V4;
 
@@ -38,13 +40,9 @@ pub(super) fn configuration(realm: &str, secret: &str, addresses: &Addresses) ->
     let nat = addresses.nat.map_or_else(String::new, |Nat { public, private }| {
         format!("# This machine is behind NAT.\nexternal-ip={public}/{private}\n")
     });
-    let special = SPECIAL_V4.iter().map(|(first, prefix)| {
-        format!("{first}-{}", Ipv4Addr::from_bits(first.to_bits() | (u32::MAX >> prefix)))
-    });
-    let neighbours = addresses
-        .ipv6_networks()
-        .into_iter()
-        .map(|first| format!("{first}-{}", Ipv6Addr::from_bits(first.to_bits() | u128::from(u64::MAX))));
+    let range = |network: IpNet| format!("{}-{}", network.network(), network.broadcast());
+    let special = SPECIAL_V4.iter().copied().map(IpNet::V4).map(range);
+    let neighbours = addresses.ipv6_networks().into_iter().map(range);
     let ranges = special.chain(DENIED_V6.map(str::to_owned)).chain(neighbours);
     let denied: String = ranges.map(|range| format!("denied-peer-ip={range}\n")).collect();
     let allowed: String = addresses.relays.iter().map(|ip| format!("allowed-peer-ip={ip}\n")).collect();

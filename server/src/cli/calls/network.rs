@@ -1,9 +1,10 @@
 //! The TURN relay's addresses: the public address that it announces behind NAT, and the local addresses that it may relay to.
 
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
 
 use anyhow::Context;
+use ipnet::IpNet;
 
 use althing_net::servers::targets::is_public;
 
@@ -71,14 +72,11 @@ impl Addresses {
         self.nat.is_some() || self.relays.iter().any(|ip| ip.is_ipv4() && is_public(*ip))
     }
 
-    /// The prefix of each /64 network that this machine is in. Other hosts there have public addresses, and often rely on
+    /// The /64 networks that this machine is in. Other hosts there have public addresses, and often rely on
     /// the router's firewall.
-    pub(super) fn ipv6_networks(&self) -> Vec<Ipv6Addr> {
-        let network = |ip: &IpAddr| match ip {
-            IpAddr::V6(ip) => Some(Ipv6Addr::from_bits(ip.to_bits() & !u128::from(u64::MAX))),
-            IpAddr::V4(_) => None,
-        };
-        let mut networks: Vec<Ipv6Addr> = self.relays.iter().filter_map(network).collect();
+    pub(super) fn ipv6_networks(&self) -> Vec<IpNet> {
+        let addresses = self.relays.iter().filter(|ip| ip.is_ipv6());
+        let mut networks = Vec::from_iter(addresses.map(|ip| IpNet::new_assert(*ip, 64).trunc()));
         networks.sort_unstable();
         networks.dedup();
         networks

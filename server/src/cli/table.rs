@@ -1,5 +1,7 @@
 //! Formats tables for a terminal.
 
+use unicode_width::UnicodeWidthStr as _;
+
 use althing_admin::telemetry::Printable;
 
 /// Formats a table. Each column is as wide as its widest cell. There are two spaces between columns, and none at the end of a
@@ -32,12 +34,14 @@ impl Table {
         for line in &lines {
             self.widths.resize(self.widths.len().max(line.len()), 0);
             for (width, cell) in self.widths.iter_mut().zip(line) {
-                *width = cell.chars().count().max(*width);
+                *width = cell.width().max(*width);
             }
         }
+
+        // `format!` would pad by the number of characters, but some take two columns or none.
+        let pad = |(cell, width): (&String, &usize)| format!("{cell}{}", " ".repeat(width - cell.width()));
         let line = |row: &Vec<String>| {
-            let cells: Vec<String> =
-                row.iter().zip(&self.widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+            let cells: Vec<String> = row.iter().zip(&self.widths).map(pad).collect();
             format!("{}\n", cells.join("  ").trim_end())
         };
         lines.iter().map(line).collect()
@@ -54,6 +58,12 @@ mod tests {
         let mut table = Table::new(&["A", "B"]);
         assert_eq!(table.part(row(["long", "x"])), "A     B\nlong  x\n");
         assert_eq!(table.part(row(["s", "y"])), "s     y\n");
+    }
+
+    #[test]
+    fn wide_and_combining_characters_keep_columns_aligned() {
+        let rows = ["会议", "e\u{301}", "abc"].map(|name| vec![name.to_owned(), "x".to_owned()]);
+        assert_eq!(table(&[], rows), "会议  x\ne\u{301}     x\nabc   x\n");
     }
 
     #[test]

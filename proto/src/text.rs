@@ -1,41 +1,45 @@
-//! Decodes the text that operators type or save. It is UTF-8; for another encoding, the error says so.
+//! Decodes the text that operators type or save. It is UTF-8, unless a byte order mark announces UTF-16.
 
 use std::io;
 
+use encoding_rs::UTF_8;
+use pem::{EncodeConfig, LineEnding};
+
 /// The byte order mark (U+FEFF), which some editors put before UTF-8.
 pub(crate) const BOM: &[u8] = b"\xEF\xBB\xBF";
-
-const PEM_BEGIN: &[u8] = b"-----BEGIN ";
 
 /// The text without its byte order mark. Nothing else changes, because the text may be a secret.
 ///
 /// # Errors
 /// [`io::ErrorKind::InvalidData`]: it is in another encoding; names the line, where it is known.
 pub fn decode_text(bytes: Vec<u8>) -> io::Result<String> {
-    String::from_utf8(without_mark(bytes)?).map_err(|error| {
-        let before = error.as_bytes().iter().take(error.utf8_error().valid_up_to());
-        let line = before.filter(|byte| **byte == b'\n').count() + 1;
-        invalid(format!("line {line} is not UTF-8: save the file as UTF-8"))
-    })
+    let (text, encoding, is_malformed) = UTF_8.decode(&bytes);
+    let problem = if is_utf16(text.as_bytes()) {
+        // This can be valid UTF-8, and would silently become another secret.
+        "it is UTF-16 without a byte order mark".to_owned()
+    } else if is_malformed {
+        let valid = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
+        format!("line {} is not {}", valid.split('\n').count(), encoding.name())
+    } else {
+        return Ok(text.into_owned());
+    };
+    Err(io::Error::new(io::ErrorKind::InvalidData, format!("{problem}: save the file as UTF-8")))
 }
 
-/// PEM in the strict form that parsers expect. Other content, such as DER or JSON, only loses its byte order mark.
+/// PEM in the strict form that rustls expects, which silently skips a block that is indented or joined to the previous one.
 ///
-/// Parsers silently skip a block whose `BEGIN` does not start a line. That happens when it is pasted with indentation, or when
-/// files are concatenated that have a byte order mark or no final line break.
-///
-/// # Errors
-/// [`io::ErrorKind::InvalidData`]: it is UTF-16.
-pub fn decode_pem(bytes: Vec<u8>) -> io::Result<Vec<u8>> {
-    let bytes = without_mark(bytes)?;
-    let has_block = bytes.windows(PEM_BEGIN.len()).any(|window| window == PEM_BEGIN);
-    if !has_block || bytes.trim_ascii_start().starts_with(b"{") {
-        return Ok(bytes);
-    }
+/// Other content is only decoded, if it is text: DER, JSON, a secret, or damaged PEM, whose fault the caller's parser reports.
+pub fn decode_pem(bytes: Vec<u8>) -> Vec<u8> {
     // Blocks are ASCII, but comments may be in any encoding. Zero bytes come from PowerShell's `>>`, which appends UTF-16.
-    let ascii: String = bytes.into_iter().filter(|byte| matches!(byte, 1..=127)).map(char::from).collect();
-    let pem: String = lines(&ascii).filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect();
-    Ok(pem.replace("----------BEGIN ", "-----\n-----BEGIN ").into_bytes())
+    let text = UTF_8.decode(&bytes).0.replace('\0', "");
+    let blocks = pem::parse_many(&text).unwrap_or_default();
+
+    // The parser ignores a truncated block, and finds one inside a JSON string.
+    let is_complete = blocks.len() == text.matches("-----BEGIN ").count();
+    if blocks.is_empty() || !is_complete || text.trim_start().starts_with('{') {
+        return decode_text(bytes.clone()).map_or(bytes, String::into_bytes);
+    }
+    pem::encode_many_config(&blocks, EncodeConfig::new().set_line_ending(LineEnding::LF)).into_bytes()
 }
 
 /// The trimmed lines of a list, which end with LF, CRLF or CR. A `#` comment becomes an empty line, to preserve line numbers.
@@ -57,20 +61,6 @@ pub fn is_utf16(start: &[u8]) -> bool {
     matches!(start, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, 1..=255, ..] | [1..=255, 0, ..])
 }
 
-fn without_mark(mut bytes: Vec<u8>) -> io::Result<Vec<u8>> {
-    if is_utf16(&bytes) {
-        return Err(invalid("it is UTF-16: save the file as UTF-8".to_owned()));
-    }
-    if bytes.starts_with(BOM) {
-        bytes.drain(..BOM.len());
-    }
-    Ok(bytes)
-}
-
-fn invalid(what: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -86,11 +76,16 @@ mod tests {
     fn another_encoding_is_named_with_the_line() {
         let error = |bytes: &[u8]| decode_text(bytes.to_vec()).unwrap_err().to_string();
         assert_eq!(error(b"[xmpp]\n# M\xfcnchen\n"), "line 2 is not UTF-8: save the file as UTF-8");
-        let utf16: Vec<u16> = "\u{feff}[xmpp]".encode_utf16().collect();
-        let little: Vec<u8> = utf16.iter().flat_map(|unit| unit.to_le_bytes()).collect();
-        let big: Vec<u8> = utf16.iter().flat_map(|unit| unit.to_be_bytes()).collect();
-        for bytes in [&little[..], &little[2..], &big, &big[2..]] {
-            assert_eq!(error(bytes), "it is UTF-16: save the file as UTF-8");
+        assert_eq!(error(b"\xff\xfea\0b"), "line 1 is not UTF-16LE: save the file as UTF-8");
+    }
+
+    #[test]
+    fn utf_16_needs_a_byte_order_mark() {
+        for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+            let bytes = Vec::from_iter("\u{feff}Köln".encode_utf16().flat_map(to_bytes));
+            let error = decode_text(bytes[2..].to_vec()).unwrap_err();
+            assert_eq!(error.to_string(), "it is UTF-16 without a byte order mark: save the file as UTF-8");
+            assert_eq!(decode_text(bytes).unwrap(), "Köln");
         }
     }
 
@@ -114,16 +109,30 @@ mod tests {
             format!("\u{feff}{block}"),
             format!("# München\n  {block}"),
             block.replace('\n', "\r"),
+            block.replace('\n', " "),
             block.trim_end().to_owned(),
         ] {
-            assert_eq!(decode_pem(saved.repeat(2).into()).unwrap(), block.repeat(2).as_bytes());
+            assert_eq!(decode_pem(saved.repeat(2).into()), [block; 2].join("\n").as_bytes(), "{saved}");
+        }
+    }
+
+    #[test]
+    fn irregular_pem_is_left_to_the_caller() {
+        let block = "-----BEGIN A-----\nMA==\n-----END A-----\n";
+        for saved in [
+            format!("{block}-----BEGIN A-----\nMA"),
+            format!("{block}# -----BEGIN A-----\n# MA==\n# -----END A-----\n"),
+            block.replace('\n', "\n\n"),
+        ] {
+            assert_eq!(decode_pem(saved.clone().into()), saved.as_bytes());
         }
     }
 
     #[test]
     fn der_and_json_are_unchanged() {
-        for bytes in [&b"\x30\x82\0\r\n#"[..], r#"{"kid": "ö", "value": "-----BEGIN A"}"#.as_bytes()] {
-            assert_eq!(decode_pem(bytes.to_vec()).unwrap(), bytes);
+        let json = r#"{"kid": "ö", "value": "-----BEGIN A-----MA==-----END A-----"}"#;
+        for bytes in [&b"\x30\x82\0\r\n#"[..], json.as_bytes()] {
+            assert_eq!(decode_pem(bytes.to_vec()), bytes);
         }
     }
 }

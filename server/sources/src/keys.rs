@@ -310,7 +310,7 @@ impl KeySet {
     async fn read(&self, time_limit: Duration) -> anyhow::Result<Arc<[Key]>> {
         match &self.location {
             KeyLocation::File { path, has_plain_secret } => {
-                let text = decode_pem(timeout(time_limit, tokio::fs::read(path)).await??)?;
+                let text = decode_pem(timeout(time_limit, tokio::fs::read(path)).await??);
                 // A failed download of public keys must not become a secret that others know.
                 ensure!(
                     *has_plain_secret || shared_secret::read_key(&text).is_none(),

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use althing_admin::control::protocol::REQUEST_BYTES;
 use althing_admin::operations::sessions::Announce;
-use althing_base::config::decode_text;
+use althing_proto::text::decode_text;
 
 use super::CommonOptions;
 use super::session::counted;

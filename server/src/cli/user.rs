@@ -17,9 +17,9 @@ use althing_admin::operations::users::{
     StoredData, User, UserBinding, UserHold,
 };
 use althing_admin::operations::values::Limit;
-use althing_base::config::decode_text;
 use althing_base::rules::passwords;
 use althing_proto::sasl::Secret as Password;
+use althing_proto::text::decode_text;
 
 use super::account_access::{AccountOptions, AccountQuery};
 use super::backup::note;

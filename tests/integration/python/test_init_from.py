@@ -364,7 +364,7 @@ def test_nothing_opens_expires_or_is_dropped_without_a_note(tmp_path, text, expe
     [
         ("a.yml", SMALL[:-5], "a.yml:2: the file is truncated"),
         ("a.yml", SMALL, "`modules` is missing: the file is truncated"),
-        ("a.yml", SMALL.encode("utf-16"), "UTF-16"),
+        ("a.yml", SMALL.encode("utf-16-le"), "UTF-16"),
         ("a.lua", OPEN[:30], "a.lua:1: the file is truncated"),
         ("a.lua", "\n-- Köln".encode("latin-1"), "line 2 is not UTF-8"),
         ("a.lua", "VirtualHost (os.getenv('DOMAIN'))", "a.lua:1: the host's name is Lua code"),

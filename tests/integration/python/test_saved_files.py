@@ -31,7 +31,7 @@ FILES: dict[str, tuple[str, str | pathlib.Path]] = {
         pathlib.Path("server.key"),
     ),
 }
-UTF_16 = "it is UTF-16: save the file as UTF-8"
+UTF_16 = "it is UTF-16 without a byte order mark: save the file as UTF-8"
 
 
 def notepad(text: str) -> bytes:
@@ -39,14 +39,21 @@ def notepad(text: str) -> bytes:
 
 
 @pytest.mark.parametrize("kind", FILES)
-def test_a_mark_is_ignored_and_utf_16_is_named(tmp_path: pathlib.Path, kind: str) -> None:
+def test_a_byte_order_mark_selects_the_encoding(tmp_path: pathlib.Path, kind: str) -> None:
     config, content = FILES[kind]
     node = Node(tmp_path, config.replace("{directory}", str(tmp_path)))
     text = content if isinstance(content, str) else (node.ca.directory / content).read_text()
     (tmp_path / "saved").write_bytes(notepad(text))
     assert node.execute("check-config").stderr == ""
     (tmp_path / "saved").write_text(text, "utf-16")
-    assert UTF_16 in node.run("check-config", fails=True)
+    assert node.execute("check-config").stderr == ""
+
+
+@pytest.mark.parametrize("kind", ["secret", "AWS credentials", "PostgreSQL password"])
+def test_utf_16_without_a_mark_is_named(tmp_path: pathlib.Path, kind: str) -> None:
+    config, text = FILES[kind]
+    (tmp_path / "saved").write_text(str(text), "utf-16-le")
+    assert UTF_16 in Node(tmp_path, config).run("check-config", fails=True)
 
 
 JOINS: dict[str, Callable[[str, str], bytes]] = {
@@ -76,7 +83,8 @@ def test_a_saved_cluster_ca_still_signs(tmp_path: pathlib.Path, name: str) -> No
     (tmp_path / name).write_bytes(notepad(text))
     issue("second").check_returncode()
     (tmp_path / name).write_text(text, "utf-16")
-    assert f"{name} cannot be read\n  because: {UTF_16}" in issue("third").stderr
+    issue("third").check_returncode()
+    assert (tmp_path / name).read_text("utf-16") == text, "the CA was replaced"
 
 
 def test_a_comment_before_a_jwk_is_named(tmp_path: pathlib.Path) -> None:
@@ -86,7 +94,7 @@ def test_a_comment_before_a_jwk_is_named(tmp_path: pathlib.Path) -> None:
 
 
 def test_an_identity_in_utf_16_is_named(tmp_path: pathlib.Path) -> None:
-    (tmp_path / "saved").write_text("# created: today\n", "utf-16")
+    (tmp_path / "saved").write_text("# created: today\n", "utf-16-le")
     assert UTF_16 in Node(tmp_path).run("restore", "-", "--identity", tmp_path / "saved", fails=True)
 
 

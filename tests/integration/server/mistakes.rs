@@ -151,8 +151,10 @@ async fn a_configuration_in_another_encoding_is_named() {
     fs::write(&file, &windows).unwrap();
     assert_eq!(althing(&node, &["reload"]).await.0, 0);
     let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(&file, &utf16).unwrap();
+    assert_eq!(althing(&node, &["reload"]).await.0, 0);
     for (bytes, why) in [
-        (utf16, "it is UTF-16: save the file as UTF-8"),
+        (utf16[2..].to_vec(), "it is UTF-16 without a byte order mark: save the file as UTF-8"),
         ([b"# one\n# M\xfcnchen\n", text.as_bytes()].concat(), "line 2 is not UTF-8: save the file as UTF-8"),
     ] {
         fs::write(&file, bytes).unwrap();

@@ -102,7 +102,7 @@ pub use rooms::Rooms;
 pub use services::{ExternalService, Services};
 pub use sites::Site;
 pub use sources::ENV_PREFIX;
-pub use text::{decode_text, read_pem, read_text};
+pub use text::{read_pem, read_text};
 pub use upload::Upload;
 pub use urls::{is_loopback_host, is_web_url, url_host};
 pub use validate::Finding;

@@ -59,7 +59,7 @@ impl SigningKey {
     /// # Errors
     /// [`JwtError::NotPem`] or [`JwtError::UnsupportedKey`].
     pub fn from_pem(pem: &str) -> Result<Self, JwtError> {
-        let pem = althing_proto::text::decode_pem(pem.into()).map_err(|_| JwtError::NotPem)?;
+        let pem = althing_proto::text::decode_pem(pem.into());
         let key = PrivatePkcs8KeyDer::from_pem_slice(&pem).map_err(|_| JwtError::NotPem)?;
         Self::from_der(key.secret_pkcs8_der())
     }

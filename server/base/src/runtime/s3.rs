@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use url::{Position, Url};
 
 use althing_proto::hex::hex;
+use althing_proto::text::strip_mark;
 use althing_proto::time::Timestamp;
 
 use super::http_client::{HttpError, read_body};
@@ -120,7 +121,7 @@ fn loggable(text: &str) -> String {
 
 /// PURE: parses a response. Servers pad slow responses with white space, and differ in their XML declarations and namespaces.
 pub fn parse_xml(body: &[u8]) -> Option<Element> {
-    let text = std::str::from_utf8(body).ok()?.trim_start_matches('\u{feff}').trim_start();
+    let text = strip_mark(std::str::from_utf8(body).ok()?).trim_start();
     let root = if text.starts_with("<?xml") { text.split_once("?>")?.1.trim_start() } else { text };
     Element::from_reader_with_prefixes(root.as_bytes(), String::new()).ok()
 }

@@ -372,14 +372,16 @@ zRJGoaJ1RME=
         let marked = [b"\xef\xbb\xbf", chain.replace('\n', "\r\n").as_bytes()].concat();
         assert_eq!(error(&marked, private.as_bytes()), "");
 
-        let wide: Vec<u8> = private.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let wide: Vec<u8> = format!("\u{feff}{private}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(error(chain.as_bytes(), &wide), "");
+
         let turned = signed(&other) + &chain;
         for (chain, private, words) in [
             (VERSION_1, private.as_bytes(), "c.pem: is an X.509 v1 certificate"),
             (&chain, other.serialize_pem().as_bytes(), "the key belongs to a different certificate"),
             (&turned, private.as_bytes(), "is not the first in the file"),
             (&chain, &own.serialize_der(), "k.pem: is a binary file"),
-            (&chain, &wide, "k.pem: cannot be read: it is UTF-16: save the file as UTF-8"),
+            (&turned[..turned.len() - 40], private.as_bytes(), DAMAGED_PEM),
             (&chain, b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nMA==\n", "k.pem: the key has a passphrase"),
             (
                 &chain,

@@ -17,7 +17,8 @@ use tempfile::NamedTempFile;
 
 use althing_admin::control::AdminClient;
 use althing_admin::control::protocol::{Answer, Request, SOCKET};
-use althing_base::config::{Config, ExternalService, Hidden, read_text};
+use althing_base::config::{Config, ExternalService, Hidden};
+use althing_proto::text::{decode_text, is_utf16};
 
 use super::backup::number;
 use super::console::Format;
@@ -302,11 +303,12 @@ fn addition(file: &Path, host: &str) -> anyhow::Result<String> {
         addition += &format!("\n[[services.external]]\n{}", toml::to_string(&service)?);
     }
     // Opening the file shows that the later write is permitted.
-    let text = OpenOptions::new().append(true).open(file).and_then(|_| read_text(file));
-    let text =
-        text.with_context(|| format!("{} cannot be changed: run the command as root", file.display()))?;
+    let bytes = OpenOptions::new().append(true).open(file).and_then(|_| fs::read(file));
+    let bytes =
+        bytes.with_context(|| format!("{} cannot be changed: run the command as root", file.display()))?;
+    ensure!(!is_utf16(&bytes), "{} is UTF-16, so nothing was changed: save it as UTF-8", file.display());
     ensure!(
-        (text + &addition).parse::<toml::Table>().is_ok(),
+        (decode_text(bytes)? + &addition).parse::<toml::Table>().is_ok(),
         "{} sets services.external in a form that cannot be extended, so nothing was changed. Remove the line \
          `external = []`, or write its entries as [[services.external]] tables",
         file.display()
@@ -333,4 +335,20 @@ fn private_draft(path: &Path, text: &str) -> io::Result<NamedTempFile> {
     draft.write_all(text.as_bytes())?;
     draft.as_file().sync_all()?;
     Ok(draft)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_appended_to_a_configuration_in_utf_16() {
+        let file = NamedTempFile::new().unwrap();
+        fs::write(&file, "\u{feff}[xmpp]\n").unwrap();
+        assert!(addition(file.path(), "example.org").is_ok());
+
+        fs::write(&file, Vec::from_iter("\u{feff}[xmpp]\n".encode_utf16().flat_map(u16::to_le_bytes)))
+            .unwrap();
+        assert!(addition(file.path(), "example.org").unwrap_err().to_string().contains("is UTF-16"));
+    }
 }

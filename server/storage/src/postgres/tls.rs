@@ -137,7 +137,7 @@ fn own_pair(certificate: &Path, key: &Path) -> Result<CertifiedKey, SetupError> 
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, FileError> {
-    std::fs::read(path).and_then(decode_pem).map_err(FileError::Unreadable)
+    std::fs::read(path).map(decode_pem).map_err(FileError::Unreadable)
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SetupError> {

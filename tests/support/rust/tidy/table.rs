@@ -225,6 +225,7 @@ pub const DIRECT_READS: &[(&str, &str, &str)] = &[
     ("server/src/cli/announce.rs", "stdin()", "decoded in the next line"),
     ("server/src/cli/calls/mod.rs", "draft.path()", "tests a permission"),
     ("server/src/cli/calls/mod.rs", "found.is_file()", "a hash that detects changes"),
+    ("server/src/cli/calls/mod.rs", "append(true)", "checks the encoding before it appends"),
     ("server/src/cli/calls/network.rs", "/proc/", "files of the operating system"),
     ("server/src/cli/dev/layout.rs", "made_with", "the node's own state"),
     ("server/src/cli/init/mod.rs", "ANSWER_BYTES", "yes or no, from a terminal"),

@@ -18,7 +18,6 @@
 //! | [`rsm`]     | pages of long lists                                      | XEP-0059          |
 //! | [`privacy`] | privacy lists and block lists                            | XEP-0016, 0191    |
 //! | [`entropy`] | unpredictable bytes, derived from a seed                 |                   |
-//! | [`hex`]     | hexadecimal text                                         | RFC 4648 §8       |
 //! | [`time`]    | timestamps and their text form                           | XEP-0082          |
 //! | [`vcard`]   | names in a vCard, and the hash of the avatar             | XEP-0054, XEP-0153 |
 //! | [`foreign`] | the files of other servers, for `althing import`         | XEP-0227          |
@@ -31,7 +30,6 @@ pub mod disco;
 pub mod entropy;
 pub mod foreign;
 pub mod form;
-pub mod hex;
 pub mod jid;
 pub mod muc;
 mod named_enum;

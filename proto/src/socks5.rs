@@ -3,6 +3,7 @@
 //! The parsers get the bytes that have arrived so far, and return how many more to read. So the caller never reads data that
 //! follows the handshake. The destination of a request is only the name of a bytestream: the proxy connects to no host.
 
+use data_encoding::HEXLOWER_PERMISSIVE;
 use ring::digest;
 
 use crate::jid::Jid;
@@ -35,12 +36,7 @@ impl StreamHash {
     }
 
     fn from_digits(digits: &[u8]) -> Option<Self> {
-        let mut hash = [0_u8; 20];
-        for (index, digit) in digits.iter().enumerate() {
-            let byte = hash.get_mut(index / 2)?;
-            *byte = (*byte << 4) | u8::try_from(char::from(*digit).to_digit(16)?).ok()?;
-        }
-        Some(StreamHash(hash))
+        HEXLOWER_PERMISSIVE.decode(digits).ok()?.try_into().ok().map(StreamHash)
     }
 }
 

@@ -2,10 +2,10 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use data_encoding::HEXLOWER;
 use minidom::Element;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-use crate::hex::hex;
 use crate::ns;
 
 /// The photo of a user.
@@ -48,7 +48,7 @@ impl Photo {
 
     /// The SHA-1 hash in hexadecimal, as in presence (XEP-0153 §3.1) and in the id of an avatar (XEP-0084 §4).
     pub fn hash(&self) -> String {
-        hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, &self.bytes).as_ref())
+        HEXLOWER.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, &self.bytes).as_ref())
     }
 
     /// The element in a vCard.

@@ -4,9 +4,9 @@
 #[path = "../../../server/sources/src/shared_secret.rs"]
 mod shared_secret;
 
-use althing_proto::hex::hex;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use data_encoding::HEXLOWER;
 use libfuzzer_sys::fuzz_target;
 use shared_secret::read_key;
 
@@ -16,7 +16,7 @@ fuzz_target!(|file: &[u8]| {
         assert!(!file.trim_ascii().iter().any(u8::is_ascii_whitespace));
     }
     if let Some(key) = file.first_chunk::<32>() {
-        for text in [hex(key), STANDARD.encode(key), URL_SAFE_NO_PAD.encode(key)] {
+        for text in [HEXLOWER.encode(key), STANDARD.encode(key), URL_SAFE_NO_PAD.encode(key)] {
             assert_eq!(read_key(text.as_bytes()), None, "{text}");
         }
     }

@@ -7,6 +7,8 @@ mod tests;
 
 use std::io::{self, BufRead, ErrorKind};
 
+use data_encoding::HEXLOWER_PERMISSIVE;
+
 use super::{Damage, RECORD_BYTES};
 
 /// Maximum size of a row, or of a statement without rows. A row can have several large values.
@@ -800,9 +802,7 @@ fn is_in_word(byte: u8) -> bool {
 }
 
 fn from_hex(digits: &[u8]) -> Option<Vec<u8>> {
-    let (pairs, []) = digits.as_chunks::<2>() else { return None };
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    pairs.iter().map(|&[high, low]| u8::try_from(digit(high)? * 16 + digit(low)?).ok()).collect()
+    HEXLOWER_PERMISSIVE.decode(digits).ok()
 }
 
 /// The value and the number of the digits that `text` begins with, up to `most`.

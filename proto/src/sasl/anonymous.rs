@@ -1,7 +1,8 @@
 //! PURE: ANONYMOUS (RFC 4505, XEP-0175). A client that logs in without an account gets a random name.
 
+use data_encoding::HEXLOWER;
+
 use crate::entropy::Entropy;
-use crate::hex::hex;
 
 /// Prefix of all these names.
 pub const PREFIX: &str = "anonymous-";
@@ -13,7 +14,7 @@ const BYTES: usize = 16;
 pub fn name(entropy: &mut Entropy) -> String {
     let mut bytes = [0; BYTES];
     entropy.fill(&mut bytes);
-    format!("{PREFIX}{}", hex(&bytes))
+    format!("{PREFIX}{}", HEXLOWER.encode(&bytes))
 }
 
 /// Whether a localpart has the form of such a name. No account can be registered with one.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use minidom::Element;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use subtle::ConstantTimeEq;
@@ -14,7 +15,6 @@ use subtle::ConstantTimeEq;
 use super::error::{StreamCondition, StreamError};
 use super::machine::MAX_WAITING_BYTES;
 use crate::entropy::Entropy;
-use crate::hex::hex;
 use crate::jid::{BareJid, DomainPart};
 use crate::ns;
 use crate::sasl::Secret;
@@ -285,7 +285,7 @@ fn is_handshake(text: &str, id: &str, secret: &Secret) -> bool {
 
 /// The handshake for this stream id and secret (§3): the SHA-1 hash of both, in lower-case hexadecimal.
 pub fn handshake(id: &str, secret: &Secret) -> String {
-    hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, [id, secret.expose()].concat().as_bytes()).as_ref())
+    HEXLOWER.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, [id, secret.expose()].concat().as_bytes()).as_ref())
 }
 
 /// The stream error, if there is one, and the end tag.

@@ -1,6 +1,7 @@
 //! Random names, passwords and nonces.
 
 use anyhow::ensure;
+use data_encoding::HEXLOWER;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 pub(super) fn random_bytes<const N: usize>() -> anyhow::Result<[u8; N]> {
@@ -11,5 +12,5 @@ pub(super) fn random_bytes<const N: usize>() -> anyhow::Result<[u8; N]> {
 
 /// 128 random bits as hexadecimal digits.
 pub(super) fn random_text() -> anyhow::Result<String> {
-    Ok(format!("{:032x}", u128::from_be_bytes(random_bytes()?)))
+    Ok(HEXLOWER.encode(&random_bytes::<16>()?))
 }

@@ -5,6 +5,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
+use data_encoding::HEXLOWER_PERMISSIVE;
 use serde_json::{Value, json};
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo, X509Certificate};
 use x509_parser::public_key::RSAPublicKey;
@@ -29,7 +30,7 @@ pub(crate) fn read_key(file: &[u8]) -> Option<Value> {
 fn is_encoded_public_key(text: &str) -> bool {
     let text = text.replace(['=', '"', '\'', ':'], "");
     let decoded = [
-        decode_hex(text.strip_prefix("0x").unwrap_or(&text)),
+        HEXLOWER_PERMISSIVE.decode(text.trim_prefix("0x").as_bytes()).ok(),
         STANDARD_NO_PAD.decode(&text).ok(),
         URL_SAFE_NO_PAD.decode(&text).ok(),
     ];
@@ -46,18 +47,12 @@ fn can_be_public_key(bytes: &[u8]) -> bool {
         || X509Certificate::from_der(bytes).is_ok()
 }
 
-fn decode_hex(text: &str) -> Option<Vec<u8>> {
-    let byte = |start: usize| u8::from_str_radix(text.get(start..start + 2)?, 16).ok();
-    (0..text.len()).step_by(2).map(byte).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use base64::engine::general_purpose::STANDARD;
+    use data_encoding::HEXLOWER;
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
-
-    use althing_proto::hex::hex;
 
     use super::*;
 
@@ -102,7 +97,7 @@ mod tests {
                 [[4_u8].as_slice(), x.as_slice(), y.as_slice()].concat(),
             ];
             for key in keys {
-                let digits = hex(&key);
+                let digits = HEXLOWER.encode(&key);
                 let prefixed = format!("0x{}", digits.to_uppercase());
                 for text in [digits, prefixed, STANDARD.encode(&key), URL_SAFE_NO_PAD.encode(&key)] {
                     for file in [format!("{text}\n"), format!("\"{text}\"")] {

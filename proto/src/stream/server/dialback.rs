@@ -1,11 +1,11 @@
 //! Server dialback (XEP-0220), with the keys of XEP-0185.
 
+use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
 use super::Pair;
-use crate::hex::hex;
 
 /// The namespace of dialback elements (XEP-0220 §2.1).
 pub const NS_DIALBACK: &str = "jabber:server:dialback";
@@ -14,9 +14,11 @@ pub const NS_DIALBACK_FEATURE: &str = "urn:xmpp:features:dialback";
 
 /// The key with which `pair.local()` proves itself to `pair.remote()` on the stream `stream_id` (XEP-0185 §2).
 pub fn key(secret: &[u8], pair: &Pair, stream_id: &str) -> String {
-    let hashed = hex(digest(&SHA256, secret).as_ref());
+    let hashed = HEXLOWER.encode(digest(&SHA256, secret).as_ref());
     let message = [pair.remote().as_str(), pair.local().as_str(), stream_id].join(" ");
-    hex(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, hashed.as_bytes()), message.as_bytes()).as_ref())
+    HEXLOWER.encode(
+        hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, hashed.as_bytes()), message.as_bytes()).as_ref(),
+    )
 }
 
 /// Whether this server has made `claimed` for that stream. The comparison takes constant time.

@@ -6,6 +6,7 @@
 use std::fmt::{self, Write as _};
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use hyper::body::Incoming;
 use hyper::{Method, Response, StatusCode};
 use minidom::Element;
@@ -14,7 +15,6 @@ use ring::{digest, hmac};
 use tokio::time::timeout;
 use url::{Position, Url};
 
-use althing_proto::hex::hex;
 use althing_proto::text::strip_mark;
 use althing_proto::time::Timestamp;
 
@@ -292,14 +292,14 @@ impl Signer {
             let _ = writeln!(headers, "{name}:{}", value.trim());
         }
         let request = format!("{method}\n{path}\n{query}\n{headers}\n{}\nUNSIGNED-PAYLOAD", names.join(";"));
-        let hash = hex(digest::digest(&digest::SHA256, request.as_bytes()).as_ref());
+        let hash = HEXLOWER.encode(digest::digest(&digest::SHA256, request.as_bytes()).as_ref());
         let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{hash}");
         let first = format!("AWS4{}", self.secret.expose()).into_bytes();
         let steps = [day, &self.region, "s3", "aws4_request", &text];
         let signature = steps.iter().fold(first, |key, step| {
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), step.as_bytes()).as_ref().to_vec()
         });
-        format!("{scheme}://{host}{path}?{query}&X-Amz-Signature={}", hex(&signature))
+        format!("{scheme}://{host}{path}?{query}&X-Amz-Signature={}", HEXLOWER.encode(&signature))
     }
 }
 

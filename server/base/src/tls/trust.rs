@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
+use data_encoding::HEXLOWER;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WantsClientCert, verify_server_cert_signed_by_trust_anchor};
 use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use althing_proto::hex::hex;
 pub use althing_storage::x509::{
     algorithms, signature_checks, verify_tls12_signature, verify_tls13_signature,
 };
@@ -43,7 +43,7 @@ pub fn verify_chain(
 
 /// The SHA-256 hash of a certificate in hexadecimal digits.
 pub fn fingerprint(certificate: &[u8]) -> String {
-    hex(ring::digest::digest(&ring::digest::SHA256, certificate).as_ref())
+    HEXLOWER.encode(ring::digest::digest(&ring::digest::SHA256, certificate).as_ref())
 }
 
 impl Trust {

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use data_encoding::HEXLOWER_PERMISSIVE;
 use parking_lot::Mutex;
 use tracing::warn;
 
@@ -114,8 +115,10 @@ impl Module for BlockListModule {
 
 /// The entry for an item id: a hash in hexadecimal digits, or a bare JID or a domain as text.
 fn entry_of(id: &str) -> Option<BlockedHash> {
-    if id.len() == 64 && id.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return u128::from_str_radix(id.get(..32)?, 16).ok().map(u128::to_be_bytes);
+    if id.len() == 64
+        && let Ok(hash) = HEXLOWER_PERMISSIVE.decode(id.as_bytes())
+    {
+        return hash.first_chunk().copied();
     }
     jid::parse(id)
         .ok()

@@ -5,12 +5,12 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 
 use althing_proto::form::{Answers, Form};
-use althing_proto::hex::hex;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::time::Timestamp;
 
@@ -105,14 +105,14 @@ impl CommandSessions {
     pub(super) fn id(&self, asker: &Jid) -> Option<String> {
         let mut nonce = [0; 8];
         self.random.fill(&mut nonce).ok()?;
-        let nonce = hex(&nonce);
+        let nonce = HEXLOWER.encode(&nonce);
         let tag = self.tag(&nonce, asker)?;
         Some(format!("{nonce}{tag}"))
     }
 
     fn tag(&self, nonce: &str, asker: &Jid) -> Option<String> {
         let tag = hmac::sign(self.key.as_ref()?, format!("{nonce} {asker}").as_bytes());
-        tag.as_ref().get(..16).map(hex)
+        tag.as_ref().get(..16).map(|tag| HEXLOWER.encode(tag))
     }
 
     /// Stores a session until the user continues with it. Returns `false` if the node has too many.

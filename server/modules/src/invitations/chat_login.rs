@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use hyper::HeaderMap;
 use hyper::header::COOKIE;
 use serde::{Deserialize, Serialize};
@@ -54,7 +55,7 @@ pub(super) struct Handover {
 
 impl Handover {
     pub(super) fn new(node: &NodeContext, login: &ChatLogin) -> Option<Self> {
-        let secret = format!("{:032x}", u128::from_be_bytes(node.random()?));
+        let secret = HEXLOWER.encode(&node.random::<16>()?);
         Some(Handover { device_id: login.device_id.clone(), secret })
     }
 
@@ -92,7 +93,7 @@ pub(super) async fn issue(
     // As in any login, this ties the token to the password that the browser knows.
     let check = check_password(node, user, password).await;
     let stamp = check.stamp.filter(|_| check.verdict == PasswordVerdict::Right)?;
-    let id = format!("{:032x}", u128::from_be_bytes(node.random()?));
+    let id = HEXLOWER.encode(&node.random::<16>()?);
     let agent = UserAgent::new(&id, "Web chat", "")?;
     let issued = tokens::issue_limited(node, user, &agent, TokenMechanism::Unbound, stamp, LIFETIME).await?;
 

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use data_encoding::HEXLOWER;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::digest;
 
@@ -62,7 +63,7 @@ impl fmt::Debug for Token {
 
 /// The name of an invitation in logs and lists. It does not reveal the token.
 pub fn id_of(hash: &InvitationHash) -> String {
-    hash.iter().take(ID_BYTES).map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&hash[..ID_BYTES])
 }
 
 /// The links of an invitation. They are as secret as its token.

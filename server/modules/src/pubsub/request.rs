@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use data_encoding::HEXLOWER;
+
 use althing_base::config::Creators;
 use althing_base::rules::delivery_rules::is_of_account;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::pipeline::{Effects, Packet, Pass, View};
 use althing_proto::form::{Form, FormError, FormKind};
-use althing_proto::hex::hex;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::pubsub::{Affiliation, Event, MAX_ITEMS, NodeConfig, SubscriptionState};
@@ -232,7 +233,7 @@ impl Request {
     /// A name for a node or an item that nobody else has.
     pub(super) fn random_name(&self) -> Result<String, Refused> {
         let random: [u8; 16] = self.node.random().ok_or(StanzaCondition::InternalServerError)?;
-        Ok(hex(&random))
+        Ok(HEXLOWER.encode(&random))
     }
 
     /// The nodes after `after`, sorted by name. There are no more if the list is empty.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use futures_util::future::BoxFuture;
 use ring::digest;
 
@@ -69,7 +70,7 @@ impl Device {
         let mut options = Vec::new();
         writer::write_element(&form.to_element(), ns::CLIENT, &mut options);
         let hash = digest::digest(&digest::SHA256, format!("{}\0{}", self.service, self.token).as_bytes());
-        let node = hash.as_ref()[..16].iter().map(|byte| format!("{byte:02x}")).collect();
+        let node = HEXLOWER.encode(&hash.as_ref()[..16]);
         let jid = BareJid::from_parts(None, account.domain()).into();
         (PushService { jid, node: Some(node) }, options)
     }

@@ -9,6 +9,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
 use ring::hmac;
 use tokio::time::sleep;
@@ -142,7 +143,7 @@ impl Store {
 
         let purpose = if was_restored { "upload directory after a restore" } else { "upload directory" };
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), purpose.as_bytes());
-        let name = tag.as_ref().iter().take(16).map(|byte| format!("{byte:02x}")).collect();
+        let name = HEXLOWER.encode(&tag.as_ref()[..16]);
         Ok(Some(Store { name, was_restored }))
     }
 }

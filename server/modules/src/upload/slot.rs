@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use data_encoding::HEXLOWER;
 use minidom::Element;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -182,7 +183,7 @@ pub(super) fn path(id: &UploadId, name: &str) -> String {
 
 /// The text form of an id.
 pub(super) fn id_text(id: &UploadId) -> String {
-    format!("{:032x}", u128::from_be_bytes(*id))
+    HEXLOWER.encode(id)
 }
 
 /// The id and the name in the path of a file. `None` if it is the path of something else.
@@ -194,8 +195,7 @@ pub(super) fn read_path(path: &str) -> Option<(UploadId, String)> {
 
 /// An id from its text form.
 pub(super) fn read_id(text: &str) -> Option<UploadId> {
-    let is_hex = text.len() == 32 && text.bytes().all(|c| matches!(c, b'0'..=b'9' | b'a'..=b'f'));
-    is_hex.then(|| u128::from_str_radix(text, 16).ok()).flatten().map(u128::to_be_bytes)
+    HEXLOWER.decode(text.as_bytes()).ok()?.try_into().ok()
 }
 
 impl Slot {

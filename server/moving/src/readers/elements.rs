@@ -8,6 +8,7 @@ use althing_proto::xml::{Element, name};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use data_encoding::HEXLOWER_PERMISSIVE;
 use minidom::Node;
 
 use super::output::Outcome;
@@ -49,7 +50,7 @@ pub(super) fn from_seconds(seconds: f64) -> Timestamp {
 }
 
 pub(super) fn from_hex(text: &str) -> Option<Vec<u8>> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
 }
 
 pub(super) fn attribute(element: &Element, name: &str) -> Outcome<String> {

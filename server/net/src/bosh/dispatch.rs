@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -201,7 +202,7 @@ pub(super) async fn exchange(
 }
 
 fn new_sid(node: &NodeContext) -> Option<String> {
-    Some(format!("{}{:032x}", node.node_id, u128::from_be_bytes(node.random::<16>()?)))
+    Some(format!("{}{}", node.node_id, HEXLOWER.encode_display(&node.random::<16>()?)))
 }
 
 fn owner_of(sid: &str) -> Option<NodeId> {

@@ -3,10 +3,10 @@
 //! The line is built from the [allow list](super::allowed), and not by removing what is known to be secret. Only JIDs and small
 //! numbers are copied from the input.
 
+use data_encoding::HEXLOWER;
 use minidom::Element;
 use ring::digest;
 
-use althing_proto::hex::hex;
 use althing_proto::jid::Jid;
 use althing_proto::ns;
 use althing_proto::stream::observer::Part;
@@ -41,7 +41,7 @@ impl HashKey {
     }
 
     fn hash(&self, id: &str) -> String {
-        format!("#{}", hex(&sha256(&self.0, id.as_bytes()).as_ref()[..HASH_BYTES]))
+        format!("#{}", HEXLOWER.encode(&sha256(&self.0, id.as_bytes()).as_ref()[..HASH_BYTES]))
     }
 }
 

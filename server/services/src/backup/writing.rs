@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 
 use althing_base::config::AgeRecipients;
 use althing_cluster::platform;
@@ -119,11 +120,7 @@ impl Written {
     }
 
     fn unreadable_text(&self) -> String {
-        let names = self
-            .unreadable
-            .iter()
-            .take(MAX_NAMED_FILES)
-            .map(|id| format!("{:032x}", u128::from_be_bytes(*id)));
+        let names = self.unreadable.iter().take(MAX_NAMED_FILES).map(|id| HEXLOWER.encode(id));
         format!(
             "{} cannot be read from any node that is up ({}; the log names all): start the nodes that are down, or \
              replace or delete damaged files in the upload directory",

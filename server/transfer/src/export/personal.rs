@@ -6,6 +6,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use data_encoding::HEXLOWER;
 
 use althing_modules::rooms::erasure::OccupantIds;
 use althing_proto::jid::BareJid;
@@ -35,7 +36,7 @@ impl UploadedFile {
     fn path(&self) -> PathBuf {
         let name = self.upload.name.replace(|c: char| c.is_control() || "/\\".contains(c), "_");
         let name = if name.chars().all(|c| c == '.') { "file" } else { &name };
-        Path::new("files").join(format!("{:032x}", u128::from_be_bytes(self.id))).join(name)
+        Path::new("files").join(HEXLOWER.encode(&self.id)).join(name)
     }
 }
 

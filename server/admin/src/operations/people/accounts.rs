@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use data_encoding::HEXLOWER;
+
 use althing_base::config::OidcSource;
 use althing_engine::auth::holds::{self, Standing};
 use althing_engine::auth::policy::{Ability, allows};
@@ -31,11 +33,7 @@ impl Account {
     /// The local part in hexadecimal, and the account's id. The plug-in `scim` relies on this prefix.
     pub(super) fn id(&self) -> String {
         let name = self.user.node().map_or("", |node| node.as_str());
-        format!(
-            "{}-{}",
-            Vec::from_iter(name.bytes().map(|byte| format!("{byte:02x}"))).concat(),
-            self.access.identity.id.0
-        )
+        format!("{}-{}", HEXLOWER.encode(name.as_bytes()), self.access.identity.id.0)
     }
 
     pub(super) fn is_deactivated(&self) -> bool {
@@ -136,8 +134,8 @@ impl<'a> People<'a> {
 
     /// The account that an id names, if it still has this id.
     pub(super) fn address_in(&self, id: &str) -> Option<BareJid> {
-        let bytes = (0..id.len()).step_by(2).map_while(|at| u8::from_str_radix(id.get(at..at + 2)?, 16).ok());
-        let address = format!("{}@{}", String::from_utf8_lossy(&Vec::from_iter(bytes)), self.source.domain);
+        let name = HEXLOWER.decode(id.split('-').next()?.as_bytes()).ok()?;
+        let address = format!("{}@{}", String::from_utf8_lossy(&name), self.source.domain);
         BareJid::new(&address).ok().filter(|user| user.domain().as_str() == self.source.domain)
     }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 use tracing::{debug, info};
@@ -12,7 +13,6 @@ use althing_base::metrics::Dropped;
 use althing_base::rules::copies::OtherReceivers;
 use althing_cluster::lease::LeaseState;
 use althing_cluster::routes::Route;
-use althing_proto::hex::hex;
 use althing_proto::stream::error::{StreamCondition, StreamError};
 
 use super::balance::Domain;
@@ -44,7 +44,7 @@ pub async fn attach(
 ) -> Result<Arc<ComponentHandle>, StreamError> {
     let internal = || StreamError::from(StreamCondition::InternalServerError);
     let domain = node.components().remember(Arc::new(Domain::new(domain).ok_or_else(internal)?));
-    let address = hex(&node.random::<ADDRESS_BYTES>().ok_or_else(internal)?);
+    let address = HEXLOWER.encode(&node.random::<ADDRESS_BYTES>().ok_or_else(internal)?);
     let jid = domain.bare().with_resource_str(&address).map_err(|_| internal())?;
     if !node.lease.holds() && !matches!(timeout(LEASE_TIMEOUT, node.lease.serving()).await, Ok(true)) {
         return Err(cut_off());

@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use data_encoding::HEXLOWER;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use crate::model::{OpenError, Position, Record, UploadedFile};
 use crate::readers::index::Entry;
 use crate::readers::output::{Outcome, Output};
 use crate::readers::{Options, entries, unreadable};
-
-use althing_proto::hex::hex;
 
 /// ejabberd stores no media type, and chooses one by the ending of the name.
 const MEDIA_TYPES: &[(&str, &str)] = &[
@@ -57,7 +56,7 @@ impl UploadFolder {
         for name in [&entry.owner, &entry.spelling.name] {
             let address = format!("{name}@{}", entry.spelling.host);
             let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, address.as_bytes());
-            let hash = hex(hash.as_ref());
+            let hash = HEXLOWER.encode(hash.as_ref());
             let local =
                 name.replace(|letter: char| !letter.is_alphanumeric() && !"_.-".contains(letter), "_");
             for folder in [hash, local] {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -35,14 +36,13 @@ impl Hash {
     }
 
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let hash = Hash(u128::from_str_radix(text, 16).ok()?.to_be_bytes());
-        (hash.to_string() == text).then_some(hash)
+        HEXLOWER.decode(text.as_bytes()).ok()?.try_into().ok().map(Hash)
     }
 }
 
 impl fmt::Display for Hash {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{:032x}", u128::from_be_bytes(self.0))
+        HEXLOWER.encode_write(&self.0, out)
     }
 }
 

@@ -1,5 +1,7 @@
 //! PURE: the refusals that belong to no account or room: API keys, invitations, domains, and banned networks and servers.
 
+use data_encoding::HEXLOWER;
+
 use super::{Points, RefusalKind, Refusals};
 use crate::concern::prelude::*;
 use crate::concerns::api_keys::{GetApiKey, ListApiKeys, RemoveApiKey, RetireApiKey};
@@ -54,7 +56,7 @@ fn revoke_invitations(points: &Points, rows: &mut Tx<'_, '_>, found: &mut Refusa
 
 /// The id that `althing invite list` shows.
 fn id_of(invitation: &Invitation) -> String {
-    invitation.hash[..5].iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&invitation.hash[..5])
 }
 
 fn has_ended(points: &Points, invitation: &Invitation) -> Result<bool, Fault> {

@@ -1,7 +1,0 @@
-//! Hexadecimal text for hashes and random names (RFC 4648 §8).
-
-/// Two lowercase digits for each byte.
-pub fn hex(bytes: &[u8]) -> String {
-    let digit = |half: u8| char::from(b"0123456789abcdef"[usize::from(half)]);
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
-}

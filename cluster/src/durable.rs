@@ -25,16 +25,21 @@ pub fn create_private(path: &Path) -> io::Result<()> {
 }
 
 /// Returns when the names in a directory are on disk.
-pub(crate) fn sync_folder(path: &Path) -> io::Result<()> {
+pub fn sync_folder(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
+}
+
+/// Turns the error for a missing file into `None`.
+pub fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// Deletes a directory with its content, if it exists.
 pub fn remove_folder(path: &Path) -> io::Result<()> {
-    match std::fs::remove_dir_all(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
+    if_exists(std::fs::remove_dir_all(path)).map(drop)
 }
 
 /// Waits until an earlier database of this process has released `file`. sled's own threads do this shortly after the

@@ -1,6 +1,8 @@
 //! Node IDs and incarnations. A restarted node has a new incarnation, so routes of the old one no longer apply to it.
 
 use std::fmt;
+use std::num::ParseIntError;
+use std::str::FromStr;
 
 /// A node ID: a random 63-bit number that is created with the data directory. It is never reused, and never derived
 /// from the ordinal of a StatefulSet (`docs/contributors/consensus.md`, "Members").
@@ -28,6 +30,14 @@ impl From<u64> for NodeId {
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
+    }
+}
+
+impl FromStr for NodeId {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, ParseIntError> {
+        u64::from_str_radix(text, 16).map(NodeId::new)
     }
 }
 

@@ -11,6 +11,9 @@ use ::time::macros::format_description;
 const DATE_TIME: &[BorrowedFormatItem<'_>] =
     format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
 
+/// The end of the year 9999. Later times are written as this one.
+const LAST_MILLIS: u64 = 253_402_300_799_999;
+
 /// The largest difference that is expected between the clocks of two nodes.
 const MAX_SKEW: Duration = Duration::from_secs(60);
 
@@ -47,10 +50,33 @@ impl Timestamp {
 
     /// The text form of XEP-0082 §3.2, in UTC with milliseconds: `2026-11-22T16:52:00.000Z`.
     pub fn to_xep0082(self) -> String {
-        OffsetDateTime::from_unix_timestamp_nanos(i128::from(self.0) * 1_000_000)
-            .ok()
-            .and_then(|moment| moment.format(DATE_TIME).ok())
-            .unwrap_or_else(|| "9999-12-31T23:59:59.999Z".to_owned())
+        self.format(DATE_TIME)
+    }
+
+    /// The date in UTC: `2026-11-22`.
+    pub fn to_date(self) -> String {
+        self.format(format_description!("[year]-[month]-[day]"))
+    }
+
+    /// The date and time in UTC, to the minute: `2026-11-22 16:52`.
+    pub fn to_minute(self) -> String {
+        self.format(format_description!("[year]-[month]-[day] [hour]:[minute]"))
+    }
+
+    /// The time of day in UTC: `16:52:00`.
+    pub fn to_time_of_day(self) -> String {
+        self.format(format_description!("[hour]:[minute]:[second]"))
+    }
+
+    /// The basic format of ISO 8601, for file names and signatures: `20261122T165200Z`.
+    pub fn to_basic(self) -> String {
+        self.format(format_description!("[year][month][day]T[hour][minute][second]Z"))
+    }
+
+    fn format(self, description: &[BorrowedFormatItem<'_>]) -> String {
+        let nanos = i128::from(self.0.min(LAST_MILLIS)) * 1_000_000;
+        let moment = OffsetDateTime::from_unix_timestamp_nanos(nanos).ok();
+        moment.and_then(|moment| moment.format(description).ok()).unwrap_or_default()
     }
 
     /// Parses the text form of XEP-0082 §3.2, with or without a fraction, in any time zone. `None` if the text is
@@ -91,5 +117,15 @@ mod tests {
         let end = Timestamp::from_millis(u64::MAX);
         assert_eq!(end.after(Duration::from_secs(1)), end);
         assert_eq!(Timestamp::from_millis(1).since(end), Duration::ZERO);
+    }
+
+    #[test]
+    fn shorter_forms_are_truncated_and_in_utc() {
+        let time = Timestamp::from_xep0082("2026-01-02T04:04:59.999+01:00").unwrap();
+        assert_eq!(time.to_date(), "2026-01-02");
+        assert_eq!(time.to_minute(), "2026-01-02 03:04");
+        assert_eq!(time.to_time_of_day(), "03:04:59");
+        assert_eq!(time.to_basic(), "20260102T030459Z");
+        assert_eq!(Timestamp::from_millis(u64::MAX).to_basic(), "99991231T235959Z");
     }
 }

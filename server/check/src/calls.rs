@@ -11,6 +11,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
 
+use althing_base::runtime::random::random_bytes;
 use althing_base::tls::a_label;
 use althing_net::servers::targets::is_public;
 use althing_proto::ns;
@@ -21,7 +22,6 @@ use super::client::{Transport, limited};
 use super::finding::{Finding, Verdict, alternatives};
 use super::login::open_session;
 use super::port::{reason, verdict_of};
-use super::random::random_bytes;
 use super::setup::DomainSetup;
 
 /// Timeout for a lookup, a connection or a request.

@@ -7,7 +7,6 @@ use althing_base::runtime::clock;
 use althing_base::tls::a_label;
 use althing_base::tls::certificate::{has_xmpp_server_name, parse, uncovered, validity};
 use althing_base::tls::trust::verify_chain;
-use althing_proto::time::Timestamp;
 use althing_services::acme::report::NameReport;
 use althing_services::certificates::expiry::expires_soon;
 
@@ -72,10 +71,6 @@ async fn served(
     findings
 }
 
-fn day(time: Timestamp) -> String {
-    time.to_xep0082().split('T').next().unwrap_or_default().to_owned()
-}
-
 /// Tests the name, the dates and the chain, in this order.
 fn judge(
     checklist: &Checklist,
@@ -103,7 +98,7 @@ fn judge(
     }
     let ((from, until), now) = (validity(&parsed), clock::now());
     if now > until {
-        return Verdict::Failed.of(step, format!("expired on {}", day(until))).with_cure(renewal);
+        return Verdict::Failed.of(step, format!("expired on {}", until.to_date())).with_cure(renewal);
     }
     if now < from {
         let finding = Verdict::Failed.of(step, format!("not valid before {}", from.to_xep0082()));
@@ -111,7 +106,7 @@ fn judge(
     }
     let issuer = parsed.issuer().iter_common_name().find_map(|name| name.as_str().ok());
     let issuer = issuer.map_or_else(|| parsed.issuer().to_string(), str::to_owned);
-    let expiry = format!("valid until {}, issued by {issuer}", day(until));
+    let expiry = format!("valid until {}, issued by {issuer}", until.to_date());
     if expires_soon(from, until, now) {
         return Verdict::Warning.of(step, format!("expires soon: {expiry}")).with_cure(renewal);
     }

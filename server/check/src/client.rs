@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use althing_base::config::Listen;
+use althing_base::runtime::random::random_text;
 use althing_base::tls::a_label;
 use althing_proto::ns;
 use althing_proto::sasl::client::{ClientBinding, ScramClient};
@@ -21,8 +22,6 @@ use althing_proto::sasl::{Mechanism, Secret};
 use althing_proto::xml::limits::Limits;
 use althing_proto::xml::reader::{StreamReader, XmlEvent};
 use althing_proto::xml::writer::write_attr_value;
-
-use super::random::random_text;
 
 /// Timeout for each step of a client.
 const STEP_TIMEOUT: Duration = Duration::from_secs(15);

@@ -13,7 +13,6 @@ mod database;
 mod finding;
 mod login;
 mod port;
-mod random;
 mod records;
 pub mod setup;
 mod upload;

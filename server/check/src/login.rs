@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 
+use althing_base::runtime::random::{random_bytes, random_text};
 use althing_base::tls::trust::Trust;
 use althing_modules::upload::CHECK_USER_PREFIX;
 use althing_proto::sasl::Secret;
@@ -12,7 +13,6 @@ use super::checklist::Checklist;
 use super::client::{Client, limited};
 use super::finding::{Finding, Verdict};
 use super::port::{Port, Protocol, reason, verdict_of};
-use super::random::{random_bytes, random_text};
 use super::setup::DomainSetup;
 
 /// An account that exists while a check runs.

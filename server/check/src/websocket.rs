@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use althing_base::runtime::http_client::{HttpClient, HttpError, empty, read_body};
+use althing_base::runtime::random::random_bytes;
 use althing_base::tls::a_label;
 use althing_proto::ns;
 use althing_proto::xml::limits::Limits;
@@ -24,7 +25,6 @@ use super::checklist::Checklist;
 use super::client::escaped;
 use super::finding::{Finding, Verdict};
 use super::port::{is_unknown_authority, reason};
-use super::random::random_bytes;
 use super::records::needs_no_record;
 use super::setup::DomainSetup;
 

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use prometheus::Registry as MetricsRegistry;
-use ring::rand::{SecureRandom, SystemRandom};
 use tracing::warn;
 
 use althing_base::config::{Backend, Config};
 use althing_base::metrics::NodeMetrics;
+use althing_base::runtime::random::random_bytes;
 use althing_base::tls::TlsContext;
 use althing_cluster::lease::Lease;
 use althing_cluster::link::Links;
@@ -48,12 +48,7 @@ impl CoreServices {
             ensure_unused(&config.node.data_dir)?;
         }
         if config.cluster.enabled {
-            let mut fresh = [0; 16];
-            anyhow::ensure!(
-                SystemRandom::new().fill(&mut fresh).is_ok(),
-                "the system's random number generator failed"
-            );
-            let fresh = ClusterId(u128::from_be_bytes(fresh));
+            let fresh = ClusterId(u128::from_be_bytes(random_bytes()?));
             let part = ClusterPart::start(config, node, fresh, registry).await?;
             let cluster = &part.cluster;
             return Ok(CoreServices {

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use anyhow::{Context, bail, ensure};
-use ring::rand::{SecureRandom, SystemRandom};
+use anyhow::{Context, bail};
 
 use althing_base::config::{Backend, Config};
+use althing_base::runtime::random::random_bytes;
 use althing_cluster::members::identity::replace;
 use althing_cluster::members::{ClusterIdentity, IdentityFile};
 
@@ -50,7 +50,7 @@ impl Identity {
     /// The file cannot be read or written, or does not contain an identity.
     pub fn load_or_create(config: &Config) -> anyhow::Result<Self> {
         if config.storage.backend == Backend::Memory {
-            return Ok(Identity::from_bytes(&random()?));
+            return Ok(Identity::from_bytes(&random_bytes::<BYTES>()?));
         }
         let path = config.node.data_dir.join(FILE);
         match fs::read(&path) {
@@ -64,7 +64,7 @@ impl Identity {
                 ),
             },
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                let bytes = random()?;
+                let bytes = random_bytes::<BYTES>()?;
                 replace(&path, &bytes).with_context(|| format!("{}: cannot be written", path.display()))?;
                 Ok(Identity::from_bytes(&bytes))
             }
@@ -77,7 +77,7 @@ impl Identity {
     /// # Errors
     /// The file cannot be read or written.
     pub fn renew(config: &Config) -> anyhow::Result<()> {
-        let (mut bytes, path) = (random()?, config.node.data_dir.join(FILE));
+        let (mut bytes, path) = (random_bytes::<BYTES>()?, config.node.data_dir.join(FILE));
         bytes[8..].copy_from_slice(&Identity::load_or_create(config)?.decoy_secret);
         replace(&path, &bytes).with_context(|| format!("{}: cannot be written", path.display()))
     }
@@ -88,12 +88,6 @@ impl Identity {
         decoy_secret.copy_from_slice(&bytes[8..]);
         Identity { node_id: u64::from_be_bytes(id), decoy_secret }
     }
-}
-
-fn random() -> anyhow::Result<[u8; BYTES]> {
-    let mut bytes = [0; BYTES];
-    ensure!(SystemRandom::new().fill(&mut bytes).is_ok(), "the system's random number generator failed");
-    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@ use althing_admin::telemetry::Printable;
 
 use super::CommonOptions;
 use super::backup::note;
-use super::invite::minute;
 use super::table::table;
 
 /// The output with `--json`.
@@ -87,7 +86,7 @@ fn entries_text(subject: &'static str, entries: &[TopEntry]) -> String {
         vec![
             entry.jid.clone(),
             entry.node.clone(),
-            minute(&entry.peak_minute.0.to_xep0082()),
+            entry.peak_minute.0.to_minute(),
             entry.peak.stanzas.to_string(),
             entry.peak.bytes.to_string(),
             entry.peak.work_ms.to_string(),

@@ -4,7 +4,6 @@ use std::fmt::Write as _;
 
 use clap::Args;
 
-use althing_admin::operations::values::Time;
 use althing_admin::operations::why::{Explain, Explanation, WhyRecord};
 use althing_admin::telemetry::Printable;
 use althing_engine::core::why::{Reason, Topic};
@@ -50,8 +49,8 @@ fn text(explanation: &Explanation, has_peer: bool) -> String {
     }
     let mut day = String::new();
     for record in &explanation.records {
-        if date(record.last) != day {
-            day = date(record.last);
+        if record.last.0.to_date() != day {
+            day = record.last.0.to_date();
             lines.push(format!("{day} (UTC)"));
         }
         lines.extend(record_lines(record));
@@ -71,9 +70,9 @@ fn text(explanation: &Explanation, has_peer: bool) -> String {
 }
 
 fn record_lines(record: &WhyRecord) -> Vec<String> {
-    let mut head = format!("  {}  {}", time_of_day(record.last), record.summary);
+    let mut head = format!("  {}  {}", record.last.0.to_time_of_day(), record.summary);
     if record.count > 1 {
-        let _ = write!(head, ", {} times since {}", record.count, time_of_day(record.first));
+        let _ = write!(head, ", {} times since {}", record.count, record.first.0.to_time_of_day());
     }
     if let Some(address) = &record.address {
         let _ = write!(head, ", {}from {address}", if record.count > 1 { "last " } else { "" });
@@ -84,14 +83,6 @@ fn record_lines(record: &WhyRecord) -> Vec<String> {
         lines.push(format!("{INDENT}{}", record.fix));
     }
     lines
-}
-
-fn date(time: Time) -> String {
-    time.0.to_xep0082().chars().take("2030-01-31".len()).collect()
-}
-
-fn time_of_day(time: Time) -> String {
-    time.0.to_xep0082().chars().skip("2030-01-31T".len()).take("12:00:00".len()).collect()
 }
 
 /// The page `docs/reference/reasons.md`.

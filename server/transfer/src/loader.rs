@@ -16,10 +16,10 @@ mod rooms;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
-use anyhow::{anyhow, bail, ensure};
-use ring::rand::{SecureRandom, SystemRandom};
+use anyhow::{anyhow, bail};
 
 use althing_base::runtime::clock;
+use althing_base::runtime::random::random_bytes;
 use althing_cluster::wire;
 use althing_moving::model::{Coverage, Origin, Record, RoomSubscription, Setting, Sink, Stopped};
 use althing_proto::jid::{BareJid, DomainPart, NodePart};
@@ -220,22 +220,12 @@ pub(super) struct Loader<'a> {
     failure: Option<anyhow::Error>,
 }
 
-pub(super) fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
-    let mut bytes = [0; N];
-    ensure!(SystemRandom::new().fill(&mut bytes).is_ok(), "the system's random number generator failed");
-    Ok(bytes)
-}
-
 fn parse_owner(name: &str, host: &str) -> Option<BareJid> {
     Some(BareJid::from_parts(Some(&NodePart::new(name).ok()?), &DomainPart::new(host).ok()?))
 }
 
 fn digest_of(jid: &BareJid) -> u64 {
     import_digest(&[jid.as_str().as_bytes()])
-}
-
-fn date(time: Timestamp) -> String {
-    time.to_xep0082().split('T').next().unwrap_or_default().to_owned()
 }
 
 impl<'a> Loader<'a> {
@@ -315,7 +305,7 @@ impl<'a> Loader<'a> {
         if let Some((time, days)) = self.first_expiry {
             self.report.warn(&format!(
                 "archive.retention_days = {days} deletes imported messages too, the oldest on {}; 0 keeps all",
-                date(time)
+                time.to_date()
             ));
         }
         let messages = self.report.total(Kind::ArchivedMessages) + self.report.total(Kind::RoomMessages);
@@ -440,7 +430,7 @@ impl<'a> Loader<'a> {
                 };
                 let context =
                     &mut Context { settings: &self.store.settings, now, origin, report: &mut self.report };
-                let mut room = Room::new(jid.clone(), config, random()?, is_named, context);
+                let mut room = Room::new(jid.clone(), config, random_bytes()?, is_named, context);
                 if let Some(row) = stored.first()
                     && !room.rows.continue_room(&row.value)?
                 {
@@ -661,7 +651,7 @@ impl<'a> Loader<'a> {
     /// Queues the collected data of an account. Removals come first, since a full PEP node takes no item.
     fn end_account(&mut self, owner: &mut Owner) -> anyhow::Result<()> {
         let Draft::Account(account) = &mut owner.draft else { return Ok(()) };
-        let (now, salt, origin) = (clock::now(), random()?, owner.origin.clone());
+        let (now, salt, origin) = (clock::now(), random_bytes()?, owner.origin.clone());
         let mut account = std::mem::replace(&mut **account, Account::new(owner.jid.clone(), now));
         account.is_linked = owner.link.is_some() || owner.bindings.is_some();
         let had_password = owner.earlier.own(&ImportPlace::Keys).is_some_and(|mark| mark.is_stored);

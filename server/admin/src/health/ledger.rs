@@ -60,20 +60,16 @@ impl Entry {
     }
 
     fn text(&self) -> String {
-        let (Condition { severity, summary, fix, .. }, since) = (&self.condition, minute(self.since));
+        let (Condition { severity, summary, fix, .. }, since) = (&self.condition, self.since.to_minute());
         match self.step {
             Step::Resolved => {
-                format!("RESOLVED ({since} to {} UTC). The problem was: {summary}", minute(self.changed))
+                format!("RESOLVED ({since} to {} UTC). The problem was: {summary}", self.changed.to_minute())
             }
             Step::Raised | Step::Lowered => {
                 format!("{} (since {since} UTC): {summary}\n{fix}", severity.name().to_uppercase())
             }
         }
     }
-}
-
-fn minute(time: Timestamp) -> String {
-    time.to_xep0082().replace('T', " ").chars().take("2030-01-31 12:00".len()).collect()
 }
 
 /// The pending changes for one recipient.

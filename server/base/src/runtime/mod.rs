@@ -6,6 +6,8 @@ pub mod http_client;
 mod http_gate;
 mod http_proxy;
 pub mod jwt;
+pub mod percent;
+pub mod random;
 pub mod rate_limit;
 pub mod s3;
 pub mod shares;

@@ -10,7 +10,7 @@ use data_encoding::HEXLOWER;
 use hyper::body::Incoming;
 use hyper::{Method, Response, StatusCode};
 use minidom::Element;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::percent_decode_str;
 use ring::{digest, hmac};
 use tokio::time::timeout;
 use url::{Position, Url};
@@ -19,6 +19,7 @@ use althing_proto::text::strip_mark;
 use althing_proto::time::Timestamp;
 
 use super::http_client::{HttpError, read_body};
+use super::percent;
 use crate::config::Hidden;
 
 /// The validity of a URL that the server uses itself. The clock of the bucket may be ahead.
@@ -32,9 +33,6 @@ const MAX_MESSAGE_CHARS: usize = 600;
 
 /// A longer word in a message is probably a token.
 const MAX_WORD_BYTES: usize = 256;
-
-/// A signed URL escapes all but the unreserved characters (RFC 3986 §2.3).
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Reads the code of the error that `answer` describes. It is empty if the description has none or cannot be read.
 ///
@@ -142,9 +140,9 @@ pub fn element_text<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
     Some(xml.split_once(&format!("<{name}>"))?.1.split_once("</")?.0)
 }
 
-/// PURE: percent-encodes a path segment or a parameter.
-pub fn escape(text: &str) -> String {
-    utf8_percent_encode(text, ESCAPED).to_string()
+/// PURE: percent-encodes each segment of a path.
+fn encode_path(path: &str) -> String {
+    Vec::from_iter(path.split('/').map(|segment| percent::encode(segment).to_string())).join("/")
 }
 
 /// The URL of a bucket in the form in which clients send it (RFC 3986 §6.2.2, §6.2.3). The signature covers host and path, so it
@@ -166,7 +164,7 @@ impl Location {
         Some(Location {
             scheme: url.scheme().to_owned(),
             host: url[Position::BeforeHost..Position::AfterPort].to_owned(),
-            path: Vec::from_iter(path.split('/').map(escape)).join("/"),
+            path: encode_path(&path),
         })
     }
 
@@ -225,7 +223,7 @@ impl Signer {
         let path = format!("{}/{key}", percent_decode_str(&self.location.path).decode_utf8_lossy());
         let path = path.trim_start_matches('/');
         let listing = |bucket: Option<&str>, prefix: &str| {
-            let root = bucket.map_or_else(|| "/".to_owned(), |name| format!("/{}/", escape(name)));
+            let root = bucket.map_or_else(|| "/".to_owned(), |name| format!("/{}/", percent::encode(name)));
             let query = vec![
                 ("delimiter", "/".to_owned()),
                 ("list-type", "2".to_owned()),
@@ -253,8 +251,7 @@ impl Signer {
         now: Timestamp,
         valid: Duration,
     ) -> String {
-        let key: Vec<String> = key.split('/').map(escape).collect();
-        self.sign_path(method, &format!("{}/{}", self.location.path, key.join("/")), signed, now, valid)
+        self.sign_path(method, &format!("{}/{}", self.location.path, encode_path(key)), signed, now, valid)
     }
 
     fn sign_path(
@@ -266,8 +263,7 @@ impl Signer {
         valid: Duration,
     ) -> String {
         let (scheme, host) = (&self.location.scheme, self.location.host.as_str());
-        let time: String =
-            now.to_xep0082().chars().take(19).filter(|c| !"-:".contains(*c)).collect::<String>() + "Z";
+        let time = now.to_basic();
         let day = &time[..8];
         let scope = format!("{day}/{}/s3/aws4_request", self.region);
         let names: Vec<&str> = signed.headers.iter().map(|(name, _)| *name).chain(["host"]).collect();
@@ -282,7 +278,7 @@ impl Signer {
         let signed_headers = ("X-Amz-SignedHeaders", names.join(";"));
         let parameters = own.iter().chain(&token).chain([&signed_headers]).chain(&signed.query);
         let query: Vec<String> =
-            parameters.map(|(name, value)| format!("{name}={}", escape(value))).collect();
+            parameters.map(|(name, value)| format!("{name}={}", percent::encode(value))).collect();
         let query = query.join("&");
         let mut headers = String::new();
         for (name, value) in

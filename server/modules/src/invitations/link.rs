@@ -3,10 +3,10 @@
 use std::fmt;
 
 use data_encoding::HEXLOWER;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::digest;
 
 use althing_base::config::Config;
+use althing_base::runtime::percent;
 use althing_proto::jid::BareJid;
 use althing_storage::{Invitation, InvitationHash, InvitationPurpose};
 
@@ -18,9 +18,6 @@ const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 
 /// Number of bytes of the hash by which logs and the operator name an invitation.
 pub const ID_BYTES: usize = 5;
-
-/// All but the unreserved characters of a URI (RFC 3986 §2.3).
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// The secret of an invitation. `Debug` does not show it.
 pub struct Token(String);
@@ -104,9 +101,9 @@ fn page_url(config: &Config, domain: &str, token: &str) -> Option<String> {
 
 /// The URI of an address (RFC 5122 §2.2). It consists of ASCII characters.
 fn uri_of(jid: &BareJid) -> String {
-    let domain = utf8_percent_encode(jid.domain().as_str(), ENCODED);
+    let domain = percent::encode(jid.domain().as_str());
     match jid.node() {
-        Some(name) => format!("xmpp:{}@{domain}", utf8_percent_encode(name.as_str(), ENCODED)),
+        Some(name) => format!("xmpp:{}@{domain}", percent::encode(name.as_str())),
         None => format!("xmpp:{domain}"),
     }
 }

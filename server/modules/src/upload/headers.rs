@@ -7,13 +7,13 @@ use hyper::header::{
     ACCEPT_RANGES, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG,
     HeaderName, HeaderValue, X_CONTENT_TYPE_OPTIONS,
 };
-use percent_encoding::utf8_percent_encode;
 
+use althing_base::runtime::percent;
 use althing_proto::time::Timestamp;
 use althing_storage::{Upload, UploadId};
 
 use super::media_type::{self, is_shown};
-use super::slot::{ESCAPED, id_text};
+use super::slot::id_text;
 
 /// Nothing in a file may run or load anything else ("Security Considerations"). Browsers can still show a picture or a film.
 const POLICY: HeaderValue = HeaderValue::from_static(
@@ -34,7 +34,7 @@ pub(super) fn etag(id: &UploadId) -> String {
 /// The header `Content-Disposition`: whether a browser shows the file, and its name (RFC 6266 §4).
 pub(super) fn disposition(file: &Upload) -> String {
     let disposition = if is_shown(&file.media_type) { "inline" } else { "attachment" };
-    format!("{disposition}; filename*=UTF-8''{}", utf8_percent_encode(&file.name, ESCAPED))
+    format!("{disposition}; filename*=UTF-8''{}", percent::encode(&file.name))
 }
 
 /// The headers of a file.

@@ -6,12 +6,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use data_encoding::HEXLOWER;
 use minidom::Element;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::percent_decode_str;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
 use althing_base::config::Upload as Settings;
+use althing_base::runtime::percent;
 use althing_cluster::wire;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
@@ -36,9 +37,6 @@ const URL_KEY_PURPOSE: &[u8] = b"upload slots in URLs 1";
 
 /// The beginning of the query parameter with a slot.
 const SLOT_PARAMETER: &str = "slot=";
-
-/// Characters that may stand in a path as they are (RFC 3986 §2.3).
-pub(super) const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Maximum length of a file's ending that stays if the name is cut off.
 const MAX_ENDING: usize = 16;
@@ -178,7 +176,7 @@ pub fn file_name(text: &str) -> String {
 
 /// The path of a file.
 pub(super) fn path(id: &UploadId, name: &str) -> String {
-    format!("{PATH}{}/{}", id_text(id), utf8_percent_encode(name, ESCAPED))
+    format!("{PATH}{}/{}", id_text(id), percent::encode(name))
 }
 
 /// The text form of an id.

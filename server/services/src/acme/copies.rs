@@ -12,7 +12,7 @@ use tracing::{info, warn};
 
 use althing_base::config::{Backend, Config};
 use althing_base::tls::sni::{Certificate, IssuedCertificates};
-use althing_cluster::durable::create_private;
+use althing_cluster::durable::{create_private, if_exists};
 use althing_cluster::incidents::{Incident, Incidents};
 use althing_cluster::members::identity;
 
@@ -114,11 +114,7 @@ impl Copies {
 
     /// Deletes the file of a name, if there is one.
     pub(super) async fn delete_file(&self, name: &str, incidents: &Incidents) {
-        self.change_file(name, incidents, |path| match fs::remove_file(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        })
-        .await;
+        self.change_file(name, incidents, |path| if_exists(fs::remove_file(path)).map(drop)).await;
     }
 
     async fn change_file(

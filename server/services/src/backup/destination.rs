@@ -28,8 +28,7 @@ pub(super) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3_600);
 
 /// PURE: the name of a backup that begins at `now`.
 pub(super) fn dated_name(now: Timestamp) -> String {
-    let time = now.to_xep0082().replace(['-', ':'], "");
-    format!("althing-{}Z.backup", time.split('.').next().unwrap_or_default())
+    format!("althing-{}.backup", now.to_basic())
 }
 
 /// PURE: whether this is the name of a backup, encrypted or not.

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use althing_base::config::read_text;
 use althing_base::runtime::http_client::{HttpClient, RequestBody, empty, full};
+use althing_base::runtime::percent;
 use althing_base::runtime::s3::{self, Signer};
 use althing_proto::text::lines;
 
@@ -112,8 +113,8 @@ impl Role {
         };
         let form = format!(
             "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleSessionName=althing&RoleArn={}&WebIdentityToken={}",
-            s3::escape(arn),
-            s3::escape(token.trim())
+            percent::encode(arn),
+            percent::encode(token.trim())
         );
         let request = Request::post(&self.url).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         Ok(request.body(full(form.into()))?)

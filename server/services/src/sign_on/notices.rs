@@ -17,7 +17,7 @@ use althing_proto::xml::{Element, name};
 
 /// Asks the user to log in before `end`. Returns `false` if it should be retried.
 pub(super) async fn remind(node: &Arc<NodeContext>, user: &BareJid, end: Timestamp) -> bool {
-    let time = end.to_xep0082().chars().take("2030-01-31T12:00".len()).collect::<String>().replace('T', " ");
+    let time = end.to_minute();
     let text =
         format!("To keep your devices connected after {time} UTC, {}", login_advice(&node.config(), user));
     send(node, user, &text).await

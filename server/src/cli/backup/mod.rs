@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
@@ -25,6 +24,7 @@ use althing_admin::control::protocol::{Answer, OperationInput, Request};
 use althing_admin::control::restore::GET_SETTINGS;
 use althing_base::config::{AgeRecipients, Config, bucket_address};
 use althing_base::runtime::clock;
+use althing_base::runtime::random::random_bytes;
 use althing_modules::upload::Absence;
 use althing_services::backup::destination::{Destination, has_credentials_in_environment};
 use althing_services::backup::failure::Failure;
@@ -280,9 +280,7 @@ pub(super) fn settings_of(node: &mut Connection) -> anyhow::Result<Option<Settin
 
 /// Returns a random number for a backup or a restore.
 pub(super) fn number() -> anyhow::Result<u64> {
-    let mut bytes = [0; 8];
-    ensure!(SystemRandom::new().fill(&mut bytes).is_ok(), "the system's random number generator failed");
-    Ok(u64::from_be_bytes(bytes))
+    random_bytes().map(u64::from_be_bytes)
 }
 
 /// The size as text.

@@ -6,13 +6,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use ring::rand::SystemRandom;
 use serde_json::json;
 use toml::{Table, Value};
 
 use althing_base::config::{Config, SECTIONS, read_text};
 use althing_base::rules::wildcard;
 use althing_base::runtime::clock;
+use althing_base::runtime::random::random_text;
 use althing_base::tls::certificate::{self, TlsError, read_chain, read_key, read_pair};
 use althing_base::tls::trust::fingerprint;
 use althing_engine::auth::sources::AccountSources;
@@ -217,13 +217,7 @@ impl Previous {
             let secret = match secret {
                 Some(secret) => secret,
                 None if path.exists() => continue,
-                None => {
-                    let bytes = ring::rand::generate::<[u8; 16]>(&SystemRandom::new());
-                    format!(
-                        "{:032x}",
-                        u128::from_le_bytes(bytes.ok().context("there are no random numbers")?.expose())
-                    )
-                }
+                None => random_text()?,
             };
             self.create(&path, &(secret + "\n"), user.as_ref())?;
         }

@@ -102,8 +102,7 @@ impl Rollback {
             return Ok(None);
         }
 
-        let time = clock::now().to_xep0082().replace(['-', ':'], "");
-        let name = format!("{}{}Z", rollback_copies::PREFIX, time.split('.').next().unwrap_or_default());
+        let name = format!("{}{}", rollback_copies::PREFIX, clock::now().to_basic());
         let mut folder = dir.join(&name);
         let mut number = 1;
         while folder.exists() {

@@ -10,13 +10,13 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
+use althing_base::runtime::random::random_bytes;
 use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_storage::{GetAccountStatus, ListDeletions, StorageError};
 
 use super::{ARCHIVE, EXTENSION, Export, PAGE_BYTES, PIE, Stage};
-use crate::loader::random;
 use crate::observer::Observer;
 use crate::server::LocalStore;
 use crate::settings::ImportSettings;
@@ -50,7 +50,7 @@ struct Cursor {
 
 impl Cursor {
     fn seal(&self, key: &LessSafeKey) -> anyhow::Result<String> {
-        let (nonce, mut bytes) = (random()?, wire::encode(self)?);
+        let (nonce, mut bytes) = (random_bytes()?, wire::encode(self)?);
         key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes)
             .map_err(anyhow::Error::msg)?;
         Ok(URL_SAFE_NO_PAD.encode([&nonce[..], &bytes].concat()))

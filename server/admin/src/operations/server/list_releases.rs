@@ -58,7 +58,7 @@ impl Operation for ListReleases {
 }
 
 async fn release_of(node: &NodeContext, member: &MemberStatus) -> Option<String> {
-    let id = NodeId::new(u64::from_str_radix(&member.id, 16).ok()?);
+    let id = member.id.parse::<NodeId>().ok()?;
     if id == node.node_id {
         return Some(env!("CARGO_PKG_VERSION").to_owned());
     }

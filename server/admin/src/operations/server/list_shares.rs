@@ -189,7 +189,7 @@ async fn read_share(node: &NodeContext, placement: &Placement, member: MemberSta
         balancing: BalancingState::Unknown,
         obstacle: None,
     };
-    let Ok(id) = u64::from_str_radix(&member.id, 16).map(NodeId::new) else { return share };
+    let Ok(id) = member.id.parse::<NodeId>() else { return share };
 
     if placement.nodes().contains(&id) {
         share.work_target = placement.work_share(id);

@@ -114,9 +114,7 @@ fn merge(mut records: Vec<WhyRecord>) -> Vec<WhyRecord> {
 
 /// A time in a sentence: `2030-01-31 12:00:00 UTC`.
 pub(super) fn describe_time(time: Timestamp) -> String {
-    let text = time.to_xep0082();
-    let whole_seconds = text.split_once('.').map_or(text.as_str(), |(seconds, _)| seconds);
-    format!("{} UTC", whole_seconds.replace('T', " "))
+    format!("{} {} UTC", time.to_date(), time.to_time_of_day())
 }
 
 fn describe_memory(name: String, recollection: &Recollection) -> WhyNode {

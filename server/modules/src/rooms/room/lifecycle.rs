@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use althing_base::runtime::percent;
 use althing_proto::form::{Field, FieldKind, Form, FormKind};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::muc::{self, Affiliation, Role, Status};
@@ -130,19 +131,10 @@ fn with_options(current: &Options, options: Vec<RoomOption>) -> Handled<Options>
     current.changed_by(&submission)
 }
 
-/// A part of an XMPP URI (RFC 5122 §2.2).
-fn percent_encoded(text: &str) -> String {
-    let encoded = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encoded).collect()
-}
-
 /// The URI that makes a client join a room (§16.7.1).
 pub(super) fn join_uri(room: &BareJid) -> String {
-    let node = room.node().map(|node| percent_encoded(node.as_str()) + "@").unwrap_or_default();
-    format!("xmpp:{node}{}?join", percent_encoded(room.domain().as_str()))
+    let node = room.node().map(|node| format!("{}@", percent::encode(node.as_str()))).unwrap_or_default();
+    format!("xmpp:{node}{}?join", percent::encode(room.domain().as_str()))
 }
 
 impl Room {

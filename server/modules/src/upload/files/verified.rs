@@ -3,7 +3,7 @@
 //! A damaged copy is renamed, and counts as missing from then on. It is deleted with its record, or when a good copy has arrived.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use althing_cluster::durable::create_private;
+use althing_cluster::durable::{create_private, if_exists};
 use althing_storage::UploadId;
 
 use super::Files;
@@ -40,17 +40,6 @@ enum Reading {
     Mismatch,
 }
 
-fn open(path: &Path) -> io::Result<Option<File>> {
-    match File::open(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        opened => opened.map(Some),
-    }
-}
-
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
-}
-
 impl Paths {
     pub(super) fn damaged(&self) -> PathBuf {
         self.content.with_extension(DAMAGED)
@@ -58,7 +47,7 @@ impl Paths {
 
     /// A file without checksums is from an earlier release or from the operator, and is read as it is.
     fn read(&self, from: u64, length: usize) -> io::Result<Reading> {
-        let Some(mut file) = open(&self.content)? else { return Ok(Reading::Missing) };
+        let Some(mut file) = if_exists(File::open(&self.content))? else { return Ok(Reading::Missing) };
         let first_block = from / BLOCK_BYTES as u64;
         let skipped = (from % BLOCK_BYTES as u64) as usize;
         let wanted = (skipped + length).next_multiple_of(BLOCK_BYTES);
@@ -66,7 +55,7 @@ impl Paths {
         file.seek(SeekFrom::Start(first_block * BLOCK_BYTES as u64))?;
         let mut blocks = Vec::with_capacity(wanted);
         file.take(wanted as u64).read_to_end(&mut blocks)?;
-        if let Some(stored) = open(&self.checksums)?
+        if let Some(stored) = if_exists(File::open(&self.checksums))?
             && !checksums::verify(&stored, first_block, &blocks)?
         {
             return Ok(Reading::Mismatch);
@@ -90,7 +79,7 @@ impl Paths {
     }
 
     pub(super) fn remove_checksums(&self) -> io::Result<()> {
-        ignore_missing(fs::remove_file(&self.checksums))
+        if_exists(fs::remove_file(&self.checksums)).map(drop)
     }
 
     /// Stores the checksums of a good copy, which makes a damaged one useless.
@@ -101,7 +90,7 @@ impl Paths {
         let encoded = checksums.encode();
         file.write_all_at(&encoded, 0)?;
         file.set_len(encoded.len() as u64)?;
-        ignore_missing(fs::remove_file(self.damaged()))
+        if_exists(fs::remove_file(self.damaged())).map(drop)
     }
 }
 
@@ -135,7 +124,7 @@ impl Files {
     pub(crate) async fn set_aside(&self, id: &UploadId) -> io::Result<()> {
         let paths = self.paths(id);
         warn!(path = %paths.content.display(), "an uploaded file is damaged, and is set aside: check this node's disk");
-        ignore_missing(tokio::fs::rename(&paths.content, paths.damaged()).await)?;
+        if_exists(tokio::fs::rename(&paths.content, paths.damaged()).await)?;
         self.damage_found.notify_one();
         Ok(())
     }

@@ -1,13 +1,13 @@
 //! The objects of a repository. Each is small enough for memory, and for a single request.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
 
-use althing_cluster::durable::create_private;
+use althing_cluster::durable::{create_private, if_exists};
 
 use super::packing::is_intact;
 use crate::backup::destination::{Destination, Entry as Object};
@@ -146,13 +146,6 @@ pub(in crate::backup) struct Repository {
     pub(in crate::backup) destination: Destination,
     /// The disk that must not be filled.
     pub(in crate::backup) data_disk: Option<DataDisk>,
-}
-
-fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 fn list_folder(folder: &Path) -> io::Result<Listing> {

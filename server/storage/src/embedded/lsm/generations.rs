@@ -13,10 +13,12 @@ use fjall::compaction::Leveled;
 use fjall::{AbstractTree as _, Database, Keyspace, SeqNo};
 use parking_lot::Mutex;
 
+use althing_cluster::durable::{if_exists, sync_folder};
+
 use super::Lsm;
 use super::journal::FlushedBatches;
 use super::tuning::row_options;
-use super::writeback::{GrowingTables, if_exists};
+use super::writeback::GrowingTables;
 use crate::embedded::fault::Fault;
 use crate::embedded::keys;
 
@@ -93,10 +95,6 @@ fn damaged_pointer() -> Fault {
     Fault::Row(format!(
         "its file `{POINTER_FILE}` is missing or damaged, or the rows that it names are missing"
     ))
-}
-
-fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
 }
 
 /// The generations of an open database.

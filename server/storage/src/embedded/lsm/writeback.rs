@@ -22,6 +22,8 @@ use fjall::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor
 use parking_lot::Mutex;
 use rustix::io::Errno;
 
+use althing_cluster::durable::if_exists;
+
 use super::{Lsm, journal};
 use crate::embedded::fault::Fault;
 
@@ -77,14 +79,6 @@ impl GrowingTables {
             }
         }
         Ok(())
-    }
-}
-
-/// fjall deletes files at any time.
-pub(super) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
     }
 }
 

@@ -9,7 +9,7 @@ use crate::lease::boot_time;
 /// The next multiple of `interval` on the boot clock. Intervals should be multiples of 250 ms, so that their ticks coincide.
 pub fn next(interval: Duration) -> Instant {
     let passed = boot_time().as_nanos() % interval.as_nanos().max(1);
-    Instant::now() + interval - Duration::from_nanos(u64::try_from(passed).unwrap_or(0))
+    Instant::now() + interval - Duration::from_nanos_u128(passed)
 }
 
 /// Sleeps until the [`next`] tick, which is at most `interval` away.

@@ -125,7 +125,7 @@ fn term(scanner: &mut Scanner<'_>, depth: usize) -> Result<Term, Damage> {
     }
     match scanner.peek() {
         Some(b'"') => scanner.take_quoted(escape).map(Term::Bytes),
-        Some(b'\'') => Ok(Term::Atom(String::from_utf8_lossy(&scanner.take_quoted(escape)?).into_owned())),
+        Some(b'\'') => Ok(Term::Atom(String::from_utf8_lossy_owned(scanner.take_quoted(escape)?))),
         Some(b'a'..=b'z') => {
             let name = scanner.take_while(255, |byte| byte.is_ascii_alphanumeric() || b"_@".contains(&byte));
             Ok(Term::Atom(String::from_utf8_lossy(name).into_owned()))

@@ -250,7 +250,7 @@ impl Client {
 pub fn escaped(value: &str) -> String {
     let mut out = Vec::new();
     write_attr_value(value, &mut out);
-    String::from_utf8_lossy(&out).into_owned()
+    String::from_utf8_lossy_owned(out)
 }
 
 /// Runs a step of a client, with a timeout.

@@ -56,7 +56,7 @@ async fn leave_mixed_groups(node: &Arc<NodeContext>) -> anyhow::Result<()> {
     for group in all.iter().filter(|group| GroupName::from_key(&group.name).domain.is_none()) {
         let members =
             node.storage.ask(GetGroupMembers { name: group.name.clone() }).await?.unwrap_or_default();
-        if !members.windows(2).any(|pair| node.separates(&pair[0].user, &pair[1].user)) {
+        if !members.array_windows().any(|[first, second]| node.separates(&first.user, &second.user)) {
             continue;
         }
         let staying = members.into_iter().filter(|member| !member.is_leaving).map(|member| member.user);

@@ -411,7 +411,7 @@ fn exit_code(is_success: bool) -> ExitCode {
 fn completion(shell: Shell) -> String {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "althing", &mut script);
-    String::from_utf8_lossy(&script).into_owned()
+    String::from_utf8_lossy_owned(script)
 }
 
 #[cfg(test)]

@@ -68,9 +68,7 @@ impl Index {
     /// Removes everything outside `entries`.
     pub(super) fn retain(&mut self, entries: Range<u64>) {
         self.truncate(entries.end);
-        while self.blocks.front().is_some_and(|first| first.entries.end <= entries.start) {
-            self.blocks.pop_front();
-        }
+        while self.blocks.pop_front_if(|first| first.entries.end <= entries.start).is_some() {}
         self.entries = entries;
     }
 

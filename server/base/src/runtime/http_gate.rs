@@ -4,7 +4,6 @@
 //! requests to one origin take turns until each has a connection, which takes no time once there is one to share.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -89,11 +88,11 @@ impl ConnectionGate {
             }
             origin.record_protocol(&connection);
             drop(turn.take());
-            pending::<Infallible>().await
+            pending::<!>().await
         };
         tokio::select! {
             biased;
-            never = end_turn => match never {},
+            never = end_turn => never,
             result = request => result,
         }
     }

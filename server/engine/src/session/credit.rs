@@ -179,9 +179,8 @@ impl Credit {
 
     /// Returns the credit of the responses up to this position of the outbox.
     pub(super) fn release_up_to(&mut self, position: u64) {
-        while let Some(response) = self.unread.front().filter(|response| response.position <= position) {
+        while let Some(response) = self.unread.pop_front_if(|response| response.position <= position) {
             self.unread_bytes -= response.bytes;
-            self.unread.pop_front();
         }
         self.unread.shrink_to(self.unread.len() * 4);
     }

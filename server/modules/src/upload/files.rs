@@ -244,7 +244,7 @@ impl Files {
     pub(super) async fn read_claim(&self) -> io::Result<Option<String>> {
         match fs::read(self.directory.join(CLAIM_FILE)).await {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            bytes => Ok(Some(String::from_utf8_lossy(&bytes?).into_owned())),
+            bytes => Ok(Some(String::from_utf8_lossy_owned(bytes?))),
         }
     }
 

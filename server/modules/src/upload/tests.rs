@@ -143,11 +143,7 @@ impl Site {
         let node = Arc::clone(&self.node);
         let service = service_fn(move |request: Request<Incoming>| {
             let node = Arc::clone(&node);
-            async move {
-                Ok::<_, std::convert::Infallible>(
-                    answer(&node, [127, 0, 0, 1].into(), &budget(), request).await,
-                )
-            }
+            async move { Ok::<_, !>(answer(&node, [127, 0, 0, 1].into(), &budget(), request).await) }
         });
         let serving = tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(server), service));
         let (mut reader, mut writer) = split(client);

@@ -146,7 +146,7 @@ pub(super) fn archive_preferences(default: &str, always: &[String], never: &[Str
 pub(super) fn privacy_list(name: &str, mut items: Vec<Element>) -> Record {
     let order = |item: &Element| item.attr("order").and_then(|order| order.parse::<u64>().ok());
     items.sort_by_key(order);
-    if items.windows(2).any(|pair| order(&pair[0]).is_some() && order(&pair[0]) == order(&pair[1])) {
+    if items.array_windows().any(|[first, second]| order(first).is_some() && order(first) == order(second)) {
         items
             .iter_mut()
             .zip(1..)

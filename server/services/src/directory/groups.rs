@@ -98,7 +98,7 @@ impl<'a> Groups<'a> {
         let dn = |user: &BareJid| people.get(user).map(|person| &person.dn);
         users.retain(|key, found| {
             !matches!(key, MemberKey::Uid(_))
-                || found.windows(2).all(|pair| pair.first().map(|it| dn(it)) == pair.last().map(|it| dn(it)))
+                || found.array_windows().all(|[first, second]| dn(first) == dn(second))
         });
         Ok(Groups { reader, base, names, users, members: HashMap::new() })
     }

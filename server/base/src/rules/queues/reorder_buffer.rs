@@ -181,8 +181,10 @@ impl<M, U> ReorderBuffer<M, U> {
     pub fn pop_unless(&mut self, is_held: impl FnOnce(&M) -> bool) -> Option<Item<M, U>> {
         loop {
             let position = self.position.unwrap_or(u64::MAX);
-            if self.unnumbered.front().is_some_and(|(after, _)| *after <= position.min(self.limit)) {
-                return self.unnumbered.pop_front().map(|(_, stanza)| Item::Unnumbered(stanza));
+            if let Some((_, stanza)) =
+                self.unnumbered.pop_front_if(|(after, _)| *after <= position.min(self.limit))
+            {
+                return Some(Item::Unnumbered(stanza));
             }
             let first = self.buffered.first_key_value().map(|(number, _)| *number);
             let complete_to = self.complete_to.min(self.limit);

@@ -1,6 +1,5 @@
 //! Resumption of a stream (XEP-0198 §5): finds the session to attach the new connection to, or moves the session to it.
 
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -173,7 +172,7 @@ pub async fn resume(
     let fetched = tokio::select! {
         biased;
         fetched = find(node, &jid, claim, outbox.opened()) => fetched,
-        never = release_if_unreachable(node, &jid, &mut permit) => match never {},
+        never = release_if_unreachable(node, &jid, &mut permit) => never,
     };
     if permit.is_none() && fetched.is_err() {
         // All clients of a dead node continue at the same moment, and each needs a commit.
@@ -206,11 +205,7 @@ pub async fn resume(
 
 /// Releases the permit once the session's node cannot be reached. The resumption then waits until that node is declared down,
 /// so a few of its clients would block all logins for seconds.
-async fn release_if_unreachable(
-    node: &NodeContext,
-    jid: &FullJid,
-    permit: &mut Option<BindPermit>,
-) -> Infallible {
+async fn release_if_unreachable(node: &NodeContext, jid: &FullJid, permit: &mut Option<BindPermit>) -> ! {
     while node
         .routes
         .locate(jid)

@@ -105,8 +105,5 @@ fn decrypt(cipher: &Blowfish, text: &str) -> Option<String> {
         plain.extend(block.iter().zip(previous).map(|(byte, mask)| byte ^ mask));
     }
     let padding = plain.last().copied().filter(|length| (1..=BLOCK_BYTES).contains(&usize::from(*length)))?;
-    let (units, []) = plain.strip_suffix(&*vec![padding; padding.into()])?.as_chunks::<2>() else {
-        return None;
-    };
-    char::decode_utf16(units.iter().copied().map(u16::from_be_bytes)).collect::<Result<_, _>>().ok()
+    String::from_utf16be(plain.strip_suffix(&*vec![padding; padding.into()])?).ok()
 }

@@ -342,10 +342,9 @@ impl StoredCount {
     /// Adds the committed messages before the first one that is not committed.
     fn count_committed(&mut self) {
         while !self.awaits_record
-            && let Some(message) = self.submitted.front().filter(|message| message.is_committed)
+            && let Some(message) = self.submitted.pop_front_if(|message| message.is_committed)
         {
             self.stored = later(self.stored, message.handled);
-            self.submitted.pop_front();
             self.first_position += 1;
         }
     }

@@ -300,7 +300,7 @@ async fn ask_other(
         return None;
     }
 
-    let id = NodeId::new(u64::from_str_radix(&member.id, 16).ok()?);
+    let id: NodeId = member.id.parse().ok()?;
     let reply = node.links.request(id, task, timeout).await.ok()?;
     serde_json::from_slice(&reply).ok()
 }

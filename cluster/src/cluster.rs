@@ -36,6 +36,7 @@ use crate::link::{LaneRuntimes, LinkTls, Links};
 use crate::machine::BoundListener;
 use crate::members::{Discovery, IdentityFile, Seed};
 use crate::node_id::NodeId;
+use crate::raft::proposer::Urgency;
 use crate::raft::state_machine::RouteEvents;
 use crate::raft::{
     AppliedRoutes, GroupHandle, GroupTimes, RaftRoutes, RouteGroup, RouteStateMachine, StoreGroup,
@@ -380,7 +381,7 @@ impl Parts {
             return;
         }
         let down = last_command::last_command(&self.links, &self.table);
-        match self.route_group.proposer.propose(down, STOP_STEP_TIMEOUT).await {
+        match self.route_group.proposer.propose(Urgency::Now, down, STOP_STEP_TIMEOUT).await {
             Ok(_) => tracing::info!("notified the other nodes that this node is stopping"),
             Err(error) => tracing::warn!(
                 %error,

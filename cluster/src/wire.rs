@@ -111,16 +111,8 @@ fn malformed(error: impl ToString) -> WireError {
 ///
 /// # Errors
 /// [`WireError`] if the bytes are truncated, damaged or too many, or claim to contain more than [`MAX_VALUE`].
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
-    decode_borrowed(bytes)
-}
-
-/// As [`decode`], for a value that refers to `bytes`.
-///
-/// # Errors
-/// As [`decode`].
-pub fn decode_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, WireError> {
-    match split_value(bytes) {
+pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, WireError> {
+    match decode_first(bytes) {
         Ok((value, [])) => Ok(value),
         Ok((_, rest)) => Err(WireError::Trailing(rest.len())),
         Err(error) => Err(error),
@@ -132,11 +124,7 @@ pub fn decode_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Wir
 ///
 /// # Errors
 /// As [`decode`].
-pub fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), WireError> {
-    split_value(bytes)
-}
-
-fn split_value<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), WireError> {
+pub fn decode_first<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), WireError> {
     if bytes.len() > MAX_VALUE {
         return Err(WireError::TooLarge(bytes.len()));
     }
@@ -209,7 +197,7 @@ mod tests {
             let _earlier = encode(&Bytes::from(vec![7; length]));
             let outer = encode_borrowed(&"outer").unwrap();
             assert_eq!(encode(&"inner").unwrap(), b"\x05inner");
-            assert_eq!(decode_borrowed::<&str>(outer.as_ref()), Ok("outer"));
+            assert_eq!(decode::<&str>(outer.as_ref()), Ok("outer"));
         }
     }
 

@@ -5,6 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use althing_cluster::disk::Gate;
 use althing_cluster::members::{Change, Group, GroupError, GroupName, GroupView};
 use althing_cluster::node_id::NodeId;
 use althing_cluster::raft::{
@@ -107,7 +108,7 @@ impl Cluster {
         let config = Arc::new(config.validate().unwrap());
         let (log, state) = (dir.path().join("log"), dir.path().join("state"));
         std::fs::create_dir_all(&state).unwrap();
-        let log = LogStore::open(&log, LogOptions::default()).unwrap();
+        let log = LogStore::open(&log, LogOptions::default(), Gate::default()).unwrap();
         let machine = RouteStateMachine::open(&state).unwrap();
         let network = Network(self.nodes.clone());
         let raft = Raft::new(id(number), config, network, log, machine).await.unwrap();

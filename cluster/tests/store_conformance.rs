@@ -5,6 +5,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use althing_cluster::disk::Gate;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::raft::{LogOptions, LogStore, RouteGroup, RouteStateMachine};
 use althing_cluster::routes::command::{Bind, NodeUp, RouteBatch};
@@ -152,7 +153,8 @@ fn a_log_that_lost_its_files_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()));
     std::fs::remove_dir_all(dir.path().join("log")).unwrap();
-    let error = LogStore::<RouteGroup>::open(dir.path(), LogOptions::default()).err().unwrap();
+    let error =
+        LogStore::<RouteGroup>::open(dir.path(), LogOptions::default(), Gate::default()).err().unwrap();
     assert_eq!(error.kind(), io::ErrorKind::InvalidData);
 }
 
@@ -278,7 +280,9 @@ async fn a_restarted_machine_begins_with_its_snapshot_and_a_newcomer_with_anothe
 
 /// The error that an operator gets when the log is opened.
 fn refusal(dir: &Path) -> String {
-    let error = LogStore::<RouteGroup>::open(dir, LogOptions::default()).err().expect("it was opened");
+    let error = LogStore::<RouteGroup>::open(dir, LogOptions::default(), Gate::default())
+        .err()
+        .expect("it was opened");
     assert_eq!(error.kind(), io::ErrorKind::InvalidData);
     let text = error.to_string();
     assert!(text.contains(dir.to_str().unwrap()) && text.contains("empty node.data_dir"), "{text}");

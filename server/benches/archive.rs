@@ -152,7 +152,7 @@ async fn back_up(storage: &Storage, file: &Path) {
     let (start, grown) = (Instant::now(), Growth::begin());
     let mut reader = storage.engine.read_rows().await.unwrap();
     let head = Head { made: Timestamp::from_millis(0).to_xep0082(), format: FORMAT, ..Head::default() };
-    let mut writer = Writer::begin(BufWriter::new(File::create(file).unwrap()), &head).unwrap();
+    let mut writer = Writer::begin(BufWriter::new(File::create(file).unwrap()), &head.into(), false).unwrap();
     while let Some(rows) = reader.next().await.unwrap() {
         writer.rows(&rows).unwrap();
     }

@@ -16,7 +16,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_storage::{
     Account, ArchiveDefault, CreateAccount, EmbeddedOptions, MessageName, MessageOwner, Storage,
-    StoreMessage, SweepRules,
+    StoreMessage, SweepPace, SweepRules,
 };
 
 /// The allocator of the program. Freeing a table in memory delays other threads much longer with that of glibc.
@@ -107,10 +107,16 @@ async fn main() {
         let expire = async |storage: &Storage| {
             let mut deleted = 0;
             storage
-                .sweep_messages(&user("juliet"), rules, |step| {
-                    deleted += u64::from(step.archive);
-                    true
-                })
+                .sweep_messages(
+                    vec![user("juliet")],
+                    rules,
+                    SweepPace::IMMEDIATE,
+                    |_| false,
+                    |step| {
+                        deleted += u64::from(step.archive);
+                        true
+                    },
+                )
                 .await
                 .unwrap();
             assert_eq!(deleted, size);

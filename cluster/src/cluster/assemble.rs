@@ -82,7 +82,7 @@ async fn open_storage(
 ) -> Result<Storage, ClusterError> {
     let (dir, gate) = (config.dir.join("routes"), votes.clone());
     let (mut route_machine, mut route_log) =
-        open(move || Ok((RouteStateMachine::open(&dir)?, LogStore::open_behind(&dir, log_options(), gate)?)))
+        open(move || Ok((RouteStateMachine::open(&dir)?, LogStore::open(&dir, log_options(), gate)?)))
             .await?;
     route_machine.set_gate(votes.clone());
     let dir = config.dir.join("store");
@@ -148,7 +148,7 @@ pub(crate) async fn assemble(
     let late = Arc::new(Deferred::<Groups>::default());
     let set = (LinkTimes::default(), LinkLimits::default());
     let links =
-        Links::start_on(runtimes, hello, config.tls.clone(), set, listener, executor, Some(late.clone()));
+        Links::start(runtimes, hello, config.tls.clone(), set, listener, executor, Some(late.clone()));
     let links = Arc::new(links);
     let (dir, peers) = (config.dir.clone(), links.clone());
     boxed::spawn(restarting("peer_versions", move || versions::remember(dir.clone(), peers.clone())));

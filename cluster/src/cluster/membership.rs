@@ -12,6 +12,7 @@ use crate::controller::{Controller, MemberReply, MemberRequest, MembershipState,
 use crate::lease::{Lease, LeaseState};
 use crate::link::hello::ClusterId;
 use crate::members::{Bootstrap, BootstrapError, Bootstrapped};
+use crate::raft::proposer::Urgency;
 use crate::routes::NodeState;
 use crate::routes::command::NodeDown;
 
@@ -69,7 +70,9 @@ impl Cluster {
         let announcing = boxed::future(async move {
             while parts.table.node(node) == Some(NodeState::Up(incarnation)) {
                 let down = NodeDown { node, incarnation }.into();
-                if let Err(error) = parts.route_group.proposer.propose(down, RESIGN_TIMEOUT).await {
+                if let Err(error) =
+                    parts.route_group.proposer.propose(Urgency::Now, down, RESIGN_TIMEOUT).await
+                {
                     tracing::debug!(%error, "cannot mark this node as down yet");
                 }
                 tokio::time::sleep(RESIGN_RETRY_DELAY).await;

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use crate::members::discovery::Removed;
 use crate::members::state::LAST_INCARNATION;
 use crate::node_id::NodeId;
+use crate::raft::proposer::Urgency;
 use crate::raft::{AppliedRoutes, Proposer, RouteGroup};
 use crate::routes::NodeState;
 use crate::routes::command::NodeDown;
@@ -38,6 +39,10 @@ impl Removed for RemovedNodes {
             return Ok(());
         }
         let down = NodeDown { node, incarnation: LAST_INCARNATION };
-        self.proposer.propose(down.into(), TIMEOUT).await.map(|_| ()).map_err(|error| error.to_string())
+        self.proposer
+            .propose(Urgency::Now, down.into(), TIMEOUT)
+            .await
+            .map(|_| ())
+            .map_err(|error| error.to_string())
     }
 }

@@ -137,7 +137,7 @@ impl ClusterStore {
         command: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, StoreLogError> {
-        self.group.proposer.propose_with(urgency, command, deadline).await.map_err(|error| match error {
+        self.group.proposer.propose(urgency, command, deadline).await.map_err(|error| match error {
             ProposeError::Unknown(_) => StoreLogError::Unknown,
             other => StoreLogError::Unavailable(other.to_string()),
         })

@@ -12,6 +12,7 @@ use crate::members::reconcile::{LeaderView, Step};
 use crate::members::state::ClusterState;
 use crate::members::{Change, Group, GroupName, GroupView, seats};
 use crate::node_id::NodeId;
+use crate::raft::proposer::Urgency;
 use crate::routes::Amend;
 
 /// Maximum time to wait for one step. A change that is half done then is completed later.
@@ -84,7 +85,7 @@ impl Controller {
         let state = self.state();
         if state.metadata.has_begun() && !view.is_joint() && state.metadata.seats != view.voters {
             let seats = Amend::Seats { at, seats: view.voters.clone() };
-            let reported = self.parts.routes.proposer.propose(seats.into(), STEP_TIMEOUT).await;
+            let reported = self.parts.routes.proposer.propose(Urgency::Now, seats.into(), STEP_TIMEOUT).await;
             return reported.err().map(|error| format!("the routes group: {error}"));
         }
         let mut next = step(&state);

@@ -24,6 +24,7 @@ use crate::link::{LinkError, Links};
 use crate::members::state::{ClusterState, LAST_INCARNATION};
 use crate::members::{Group, GroupName, quorum, seats};
 use crate::node_id::NodeId;
+use crate::raft::proposer::Urgency;
 use crate::raft::running_hash::Checkpoints;
 use crate::raft::stream::receiver::Receiver;
 use crate::raft::{
@@ -274,7 +275,8 @@ impl Controller {
             let votes = seats.contains(&own) || self.route_members.view().votes(own);
             if membership_state == MembershipState::Retired && !state.is_up(own) {
                 let removal = NodeDown { node: own, incarnation: LAST_INCARNATION };
-                if let Err(error) = self.parts.routes.proposer.propose(removal.into(), REMOVAL_TIMEOUT).await
+                if let Err(error) =
+                    self.parts.routes.proposer.propose(Urgency::Now, removal.into(), REMOVAL_TIMEOUT).await
                 {
                     tracing::debug!(%error, "the removal of this node is not recorded yet");
                 }

@@ -115,21 +115,9 @@ impl Links {
     }
 
     /// Creates the links of a cluster member. It accepts other nodes on `listener`, and connects to none yet.
-    /// `service` answers on the lanes that carry no tasks. Must be called on the runtime that is to run links and
-    /// tasks.
+    /// `service` answers on the lanes that carry no tasks. Must be called on the runtime that is to run the links; tasks and
+    /// snapshots run on `runtimes`.
     pub fn start(
-        hello: Hello,
-        tls: LinkTls,
-        (times, limits): (LinkTimes, LinkLimits),
-        listener: TcpListener,
-        executor: Arc<dyn TaskExecutor>,
-        service: Option<Arc<dyn LaneService>>,
-    ) -> Self {
-        Links::start_on(LaneRuntimes::current(), hello, tls, (times, limits), listener, executor, service)
-    }
-
-    /// As [`Links::start`], but tasks and snapshots run on their own runtimes.
-    pub(crate) fn start_on(
         runtimes: LaneRuntimes,
         hello: Hello,
         tls: LinkTls,

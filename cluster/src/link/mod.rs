@@ -114,14 +114,14 @@ impl Default for LinkLimits {
 
 /// The runtimes of the lanes whose work must not delay Raft.
 #[derive(Clone)]
-pub(crate) struct LaneRuntimes {
+pub struct LaneRuntimes {
     /// Also runs the tasks themselves, and the callbacks for their replies.
     pub(crate) tasks: Handle,
     pub(crate) snapshots: Handle,
 }
 
 impl LaneRuntimes {
-    pub(crate) fn current() -> Self {
+    pub fn current() -> Self {
         LaneRuntimes { tasks: Handle::current(), snapshots: Handle::current() }
     }
 

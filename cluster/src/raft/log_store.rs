@@ -126,19 +126,12 @@ struct Recent<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
     /// Opens or creates the log below `dir`. Blocks during recovery.
+    /// The log writes only while `gate` is open.
     ///
     /// # Errors
     /// An error of the file system. [`io::ErrorKind::InvalidData`] for a log that has another format, is damaged, or
     /// has lost data: a node that has lost its vote must not vote again under its old ID.
-    pub fn open(dir: &Path, options: LogOptions) -> io::Result<Self> {
-        LogStore::open_behind(dir, options, Gate::default())
-    }
-
-    /// As [`LogStore::open`], for a log that writes only while `gate` is open.
-    ///
-    /// # Errors
-    /// As [`LogStore::open`].
-    pub fn open_behind(dir: &Path, options: LogOptions, gate: Gate) -> io::Result<Self> {
+    pub fn open(dir: &Path, options: LogOptions, gate: Gate) -> io::Result<Self> {
         match LogStore::open_with_gap(dir, options, gate)? {
             (log, None) => Ok(log),
             (_, Some(missing)) => Err(gap(dir, missing)),

@@ -141,19 +141,11 @@ impl<C: Group> Proposer<C> {
 
     /// Proposes a command. Returns its reply when it is committed and, for `routes`, applied on this node. If the future
     /// is dropped, a command of `store` is given up unless it is part of a batch already. A command of `routes` takes
-    /// effect in any case.
+    /// effect in any case. Commands keep their order, whatever their urgency.
     ///
     /// # Errors
     /// [`ProposeError`].
-    pub async fn propose(&self, command: C::Command, deadline: Duration) -> Result<C::Reply, ProposeError> {
-        self.propose_with(Urgency::Now, command, deadline).await
-    }
-
-    /// As [`propose`](Self::propose). Commands keep their order, whatever their urgency.
-    ///
-    /// # Errors
-    /// [`ProposeError`].
-    pub async fn propose_with(
+    pub async fn propose(
         &self,
         urgency: Urgency,
         command: C::Command,

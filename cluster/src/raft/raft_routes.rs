@@ -13,6 +13,7 @@ use super::types::RouteGroup;
 use crate::link::Links;
 use crate::node_id::{Incarnation, NodeId};
 use crate::placement::{Placement, StoreType};
+use crate::raft::proposer::Urgency;
 use crate::routes::command::{Bind, Move, Priority, RouteCommand, Unbind};
 use crate::routes::{BindIndex, Bound, NodeState, Route, RouteError, RouteReply, RouteTable, Routes};
 
@@ -51,7 +52,7 @@ impl RaftRoutes {
         let mut left = ATTEMPTS;
         loop {
             left -= 1;
-            match self.proposer.propose(command.clone(), CHANGE_TIMEOUT).await {
+            match self.proposer.propose(Urgency::Now, command.clone(), CHANGE_TIMEOUT).await {
                 Ok(RouteReply::Changed) => return Ok(()),
                 Ok(_) => return Err(RouteError::Stale(index)),
                 // The command had no effect, so it can be repeated.
@@ -67,7 +68,7 @@ impl Routes for RaftRoutes {
     async fn bind(&self, jid: &FullJid) -> Result<Bound, RouteError> {
         let (node, incarnation) = (self.links.node(), self.links.incarnation());
         let bind = Bind { jid: jid.clone(), node, incarnation };
-        let reply = self.proposer.propose(bind.into(), CHANGE_TIMEOUT).await;
+        let reply = self.proposer.propose(Urgency::Now, bind.into(), CHANGE_TIMEOUT).await;
         match reply.map_err(|error| RouteError::Unavailable(error.to_string()))? {
             RouteReply::Bound { index, displaced } => Ok(Bound { index, displaced }),
             _ => Err(RouteError::Unavailable("the cluster has declared this node down".to_owned())),
@@ -94,7 +95,7 @@ impl Routes for RaftRoutes {
         (node, incarnation): (NodeId, Incarnation),
     ) -> Result<BindIndex, RouteError> {
         let command = Move { jid: jid.clone(), index, node, incarnation };
-        let reply = self.proposer.propose(command.into(), CHANGE_TIMEOUT).await;
+        let reply = self.proposer.propose(Urgency::Now, command.into(), CHANGE_TIMEOUT).await;
         match reply.map_err(|error| RouteError::Unavailable(error.to_string()))? {
             RouteReply::Moved { index, .. } => Ok(index),
             RouteReply::Fenced => Err(RouteError::Unavailable("that node is down".to_owned())),

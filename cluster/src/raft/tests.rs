@@ -33,7 +33,7 @@ use crate::disk::{Gate, SpaceLevel};
 use crate::executor::{Begun, LaneService, TaskExecutor, TaskRefusal, TaskSource};
 use crate::link::frame::Lane;
 use crate::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
-use crate::link::{LinkLimits, LinkTimes, LinkTls, Links};
+use crate::link::{LaneRuntimes, LinkLimits, LinkTimes, LinkTls, Links};
 use crate::node_id::{Incarnation, NodeId};
 use crate::routes::command::NodeUp;
 use crate::routes::{Amend, RouteBatch, RouteReply, Routes};
@@ -236,7 +236,15 @@ async fn start(number: u64, start: u64, ca: &Ca, dir: &Path, rows: Rows) -> Node
     // No connection breaks by itself, also on a busy machine.
     let times = LinkTimes { silence: TIMEOUT, connect: TIMEOUT, ..LinkTimes::default() };
     let set = (times, LinkLimits::default());
-    let links = Links::start(hello, ca.tls(&name), set, listener, Arc::new(Nothing), Some(late.clone()));
+    let links = Links::start(
+        LaneRuntimes::current(),
+        hello,
+        ca.tls(&name),
+        set,
+        listener,
+        Arc::new(Nothing),
+        Some(late.clone()),
+    );
     let links = Arc::new(links);
     let times = GroupTimes { heartbeat: Duration::from_millis(50), election: Duration::from_millis(300) };
     let dirs = ["routes", "store"].map(|name| dir.join(name));
@@ -249,7 +257,7 @@ async fn start(number: u64, start: u64, ca: &Ca, dir: &Path, rows: Rows) -> Node
         start: Incarnation(start),
         dir: dirs[0].clone(),
         times,
-        log: LogStore::open(&dirs[0], LogOptions::default()).unwrap(),
+        log: LogStore::open(&dirs[0], LogOptions::default(), Gate::default()).unwrap(),
         applied: table.watch(),
         machine,
         spool: RouteSpool,
@@ -349,7 +357,7 @@ async fn keep_leader(nodes: &[Node]) -> usize {
 
 async fn up(node: &Node, incarnation: u64) {
     let up = NodeUp { node: node.id, incarnation: Incarnation(incarnation) };
-    let reply = node.route_group.proposer.propose(up.into(), TIMEOUT).await.unwrap();
+    let reply = node.route_group.proposer.propose(Urgency::Now, up.into(), TIMEOUT).await.unwrap();
     assert_eq!(reply, RouteReply::Ended(Vec::new()));
     node.links.set_incarnation(Incarnation(incarnation));
 }
@@ -366,7 +374,7 @@ async fn a_new_leader_goes_on_and_nothing_is_done_twice() {
     let write = async |node: &Node, from: usize| {
         for number in from..from + 100 {
             let row = Bytes::from(format!("{} {number}", node.id));
-            node.store_group.proposer.propose(row, TIMEOUT).await.unwrap();
+            node.store_group.proposer.propose(Urgency::Now, row, TIMEOUT).await.unwrap();
         }
     };
     let end_leader = async {
@@ -402,7 +410,7 @@ async fn a_group_whose_disk_fails_says_so_and_one_that_is_ended_does_not() {
             why = fatal::stopped(raft(&nodes[2])) => why,
         }
     };
-    let broken = nodes[1].store_group.proposer.propose("break".into(), TIMEOUT);
+    let broken = nodes[1].store_group.proposer.propose(Urgency::Now, "break".into(), TIMEOUT);
     tokio::select! {
         why = failed => assert!(why.contains("store group") && why.contains("no disk"), "{why}"),
         why = ended => panic!("{why}"),
@@ -467,7 +475,7 @@ impl Node {
     async fn rows_of_its_group(&self) -> Vec<Bytes> {
         let members = BTreeMap::from([(self.id, self.member.clone())]);
         self.store_group.raft.initialize(members).await.unwrap();
-        self.store_group.proposer.propose("last".into(), TIMEOUT).await.unwrap();
+        self.store_group.proposer.propose(Urgency::Now, "last".into(), TIMEOUT).await.unwrap();
         self.rows.0.lock().0.clone()
     }
 }
@@ -475,7 +483,7 @@ impl Node {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_nobody_waits_for_is_not_done_later() {
     let (node, _dir) = lonely().await;
-    let propose = |number| Box::pin(node.store_group.proposer.propose(large(number), TIMEOUT));
+    let propose = |number| Box::pin(node.store_group.proposer.propose(Urgency::Now, large(number), TIMEOUT));
     let mut first = propose(1);
     assert!((&mut first).now_or_never().is_none());
     assert!(propose(2).now_or_never().is_none());
@@ -495,8 +503,8 @@ async fn what_has_stood_still_is_not_done_later() {
     let proposer = &node.store_group.proposer;
     // The second command must expire first, or the worker takes it when it gives up the first one.
     let (long, short) = (Duration::from_secs(2), Duration::from_millis(50));
-    let mut taken = Box::pin(proposer.propose(large(1), long));
-    let mut waits = Box::pin(proposer.propose(large(2), short));
+    let mut taken = Box::pin(proposer.propose(Urgency::Now, large(1), long));
+    let mut waits = Box::pin(proposer.propose(Urgency::Now, large(2), short));
     for stands in [&mut taken, &mut waits] {
         assert!(stands.now_or_never().is_none());
     }
@@ -520,7 +528,8 @@ async fn r19_what_a_node_proposes_keeps_its_order() {
     };
     let leader = agreed_leader(&nodes).await;
     let (leader, node) = (&nodes[leader], &nodes[(leader + 1) % nodes.len()]);
-    let propose = |number| Box::pin(maybe_done(node.store_group.proposer.propose(row(number), TIMEOUT)));
+    let propose =
+        |number| Box::pin(maybe_done(node.store_group.proposer.propose(Urgency::Now, row(number), TIMEOUT)));
     let mut begun: Vec<_> = (0..1_000).map(propose).collect();
     // The order of these polls is the order of the commands. If this thread is preempted, one poll can already find the reply.
     for proposal in &mut begun {
@@ -542,7 +551,7 @@ async fn r19_what_a_node_proposes_keeps_its_order() {
 async fn an_unhurried_command_waits_for_the_next_one_and_stays_before_it() {
     let (nodes, _dirs, _ca) = cluster().await;
     let proposer = &nodes[0].store_group.proposer;
-    let propose = |urgency, row| proposer.propose_with(urgency, Bytes::from_static(row), TIMEOUT);
+    let propose = |urgency, row| proposer.propose(urgency, Bytes::from_static(row), TIMEOUT);
     let began = tokio::time::Instant::now();
     propose(Urgency::Unhurried, b"alone").await.unwrap();
     assert!(began.elapsed() >= crate::store_log::UNHURRIED_WAIT);

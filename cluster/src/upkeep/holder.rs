@@ -21,6 +21,7 @@ use crate::link::Links;
 use crate::members::state::LAST_INCARNATION;
 use crate::members::{ClusterIdentity, IdentityFile};
 use crate::node_id::Incarnation;
+use crate::raft::proposer::Urgency;
 use crate::raft::{AppliedRoutes, GroupHandle, RouteGroup, RouteStateMachine, ask_member};
 use crate::routes::command::NodeUp;
 use crate::routes::{NodeState, RouteReply};
@@ -135,7 +136,12 @@ impl Holder {
     async fn come_up(&self, incarnation: Incarnation) -> bool {
         let node = self.links.node();
         loop {
-            match self.routes.proposer.propose(NodeUp { node, incarnation }.into(), NODE_UP_TIMEOUT).await {
+            match self
+                .routes
+                .proposer
+                .propose(Urgency::Now, NodeUp { node, incarnation }.into(), NODE_UP_TIMEOUT)
+                .await
+            {
                 Ok(RouteReply::Ended(_)) => break,
                 Ok(_) => return false,
                 Err(error) => {

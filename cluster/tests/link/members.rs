@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use althing_cluster::executor::{Begun, LaneService, TaskExecutor, TaskRefusal, TaskSource};
-use althing_cluster::link::Links;
 use althing_cluster::link::frame::Lane;
 use althing_cluster::link::hello::{ClusterId, Hello, VERSION_MIN};
+use althing_cluster::link::{LaneRuntimes, Links};
 use althing_cluster::members::discovery::Removed;
 use althing_cluster::members::{
     Bootstrap, BootstrapError, Bootstrapped, Change, Discovery, Group, GroupError, GroupName, GroupView,
@@ -163,7 +163,15 @@ impl Cluster {
         });
         let set = (setup.times, setup.limits);
         let service: Arc<dyn LaneService> = Arc::new(service);
-        let links = Links::start(setup.hello, setup.tls, set, listener, Arc::new(Idle), Some(service));
+        let links = Links::start(
+            LaneRuntimes::current(),
+            setup.hello,
+            setup.tls,
+            set,
+            listener,
+            Arc::new(Idle),
+            Some(service),
+        );
         let links = Arc::new(links);
         let bootstrap = Bootstrap {
             own: NodeAddress { node, name, address: address.to_owned() },

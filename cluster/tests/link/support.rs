@@ -8,7 +8,7 @@ use std::time::Duration;
 use althing_cluster::executor::{Begun, LaneService, TaskExecutor, TaskRefusal, TaskSource};
 use althing_cluster::link::frame::Lane;
 use althing_cluster::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
-use althing_cluster::link::{LaneStatus, LinkLimits, LinkTimes, LinkTls, Links, Peer};
+use althing_cluster::link::{LaneRuntimes, LaneStatus, LinkLimits, LinkTimes, LinkTls, Links, Peer};
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::task::{BroadcastLocal, ClusterTask, ReadStore, Reply, SessionFound};
 use async_trait::async_trait;
@@ -215,7 +215,15 @@ impl Setup {
         let (id, name) = (self.hello.node, self.hello.name.clone());
         let set = (self.times, self.limits);
         let service = Some(Arc::new(Echo) as Arc<dyn LaneService>);
-        let links = Links::start(self.hello, self.tls, set, listener, recorder.clone(), service);
+        let links = Links::start(
+            LaneRuntimes::current(),
+            self.hello,
+            self.tls,
+            set,
+            listener,
+            recorder.clone(),
+            service,
+        );
         Node { links, recorder, address, id, name }
     }
 }

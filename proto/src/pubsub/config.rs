@@ -16,16 +16,6 @@ pub const PUBLISH_OPTIONS: &str = "http://jabber.org/protocol/pubsub#publish-opt
 /// The number of items that means "as many as the service allows" (`max` in forms).
 pub const MAX_ITEMS: u32 = u32::MAX;
 
-/// Registered options that are the same for all nodes, each with the spellings of its value. A precondition may name them.
-const FIXED: &[(&str, &[&str])] = &[
-    ("pubsub#node_type", &["leaf"]),
-    ("pubsub#notification_type", &["headline"]),
-    ("pubsub#publish_node_full", &["discard-oldest"]),
-    ("pubsub#purge_offline", &["0", "false"]),
-    ("pubsub#subscribe", &["1", "true"]),
-    ("pubsub#tempsub", &["0", "false"]),
-];
-
 named_enum! {
     /// Who may subscribe to a node and read its items (XEP-0060 §4.5).
     #[derive(Serialize, Deserialize)]
@@ -352,19 +342,6 @@ impl NodeConfig {
     }
 }
 
-/// The first of the publish options that no node can meet: an unknown field (XEP-0060 §7.1.5), or another value for an option that is
-/// the same for all nodes.
-pub fn unsupported_precondition(options: &Form) -> Option<&str> {
-    let known = NodeConfig::default().form(FormKind::Form);
-    options.fields.iter().find_map(|field| {
-        let var = field.var.as_deref().filter(|var| *var != FORM_TYPE && known.field(var).is_none())?;
-        let is_met = FIXED.iter().any(|(name, values)| {
-            *name == var && field.values.iter().all(|value| values.contains(&value.trim()))
-        });
-        (!is_met).then_some(var)
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -417,36 +394,6 @@ mod tests {
         let config = NodeConfig::default().with(&options).unwrap();
         assert_eq!((config.access, config.max_items), (AccessModel::Whitelist, MAX_ITEMS));
         assert_eq!(config.send_last, SendLast::Never);
-        assert_eq!(unsupported_precondition(&options), Some("pubsub#unheard_of"));
-    }
-
-    /// The fields that Conversations, Converse, Dino, Gajim, Monal and Movim use, in publish options or in a configuration.
-    #[test]
-    fn the_options_of_common_clients_are_supported() {
-        let options = |var: &str, value: &str| {
-            Form::submit().typed(PUBLISH_OPTIONS).with(Field::text(format!("pubsub#{var}")).value(value))
-        };
-        for (var, value) in [
-            ("access_model", "open"),
-            ("deliver_payloads", "false"),
-            ("item_expire", "86400"),
-            ("itemreply", "publisher"),
-            ("max_items", "max"),
-            ("notify_config", "true"),
-            ("notify_delete", "true"),
-            ("notify_retract", "true"),
-            ("notify_sub", "true"),
-            ("persist_items", "true"),
-            ("publish_model", "open"),
-            ("purge_offline", "false"),
-            ("send_last_published_item", "never"),
-            ("title", "News"),
-            ("type", "urn:example"),
-        ] {
-            assert_eq!(unsupported_precondition(&options(var, value)), None);
-            assert!(NodeConfig::default().with(&options(var, value)).is_ok(), "{var}");
-        }
-        assert_eq!(unsupported_precondition(&options("purge_offline", "true")), Some("pubsub#purge_offline"));
     }
 
     #[test]

@@ -5,6 +5,6 @@ mod event;
 
 pub use config::{
     AccessModel, Affiliation, ItemReply, MAX_ITEMS, NODE_CONFIG, NodeConfig, NodeOptions, PUBLISH_OPTIONS,
-    PublishModel, SendLast, SubscriptionState, unsupported_precondition,
+    PublishModel, SendLast, SubscriptionState,
 };
 pub use event::{Event, notified_node};

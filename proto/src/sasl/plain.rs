@@ -14,20 +14,12 @@ pub struct PlainMessage {
     pub password: Secret,
 }
 
-/// Parses a PLAIN message.
+/// Parses a PLAIN message whose password can have `max_bytes` octets. A token needs more than [`MAX_PASSWORD_BYTES`].
 ///
 /// # Errors
 /// `malformed-request` if the message violates RFC 4616 §2: it is not UTF-8, does not have two NULs, has no user name
 /// or no password, or the password is too long.
-pub fn parse(message: &[u8]) -> Result<PlainMessage, SaslFailure> {
-    parse_with_limit(message, MAX_PASSWORD_BYTES)
-}
-
-/// Parses a PLAIN message whose password can have `max_bytes` octets, such as a token.
-///
-/// # Errors
-/// As [`parse`].
-pub fn parse_with_limit(message: &[u8], max_bytes: usize) -> Result<PlainMessage, SaslFailure> {
+pub fn parse(message: &[u8], max_bytes: usize) -> Result<PlainMessage, SaslFailure> {
     let malformed = |text| SaslFailure::new(SaslCondition::MalformedRequest, text);
     let text = std::str::from_utf8(message).map_err(|_| malformed("PLAIN is not UTF-8"))?;
     let mut parts = text.split('\0');
@@ -60,11 +52,14 @@ mod tests {
 
     #[test]
     fn examples_of_rfc_4616() {
-        let tim = parse(b"\0tim\0tanstaaftanstaaf").unwrap();
+        let tim = parse(b"\0tim\0tanstaaftanstaaf", MAX_PASSWORD_BYTES).unwrap();
         assert_eq!((tim.authzid, tim.username.as_str()), (None, "tim"));
         assert_eq!(tim.password.expose(), "tanstaaftanstaaf");
-        assert_eq!(parse(b"Ursel\0Kurt\0xipj3plmq").unwrap().authzid.as_deref(), Some("Ursel"));
-        assert_eq!(parse(&write("tim", "secret")).unwrap().password.expose(), "secret");
+        assert_eq!(
+            parse(b"Ursel\0Kurt\0xipj3plmq", MAX_PASSWORD_BYTES).unwrap().authzid.as_deref(),
+            Some("Ursel")
+        );
+        assert_eq!(parse(&write("tim", "secret"), MAX_PASSWORD_BYTES).unwrap().password.expose(), "secret");
     }
 
     #[test]
@@ -72,7 +67,11 @@ mod tests {
         let long = [b"\0u\0".as_slice(), &[b'x'; 1025]].concat();
         for bad in [&b""[..], b"tim", b"\0tim", b"\0\0pw", b"\0tim\0", b"\0tim\0pw\0", b"\0t\xff\0pw", &long]
         {
-            assert_eq!(parse(bad).unwrap_err().condition, SaslCondition::MalformedRequest, "{bad:?}");
+            assert_eq!(
+                parse(bad, MAX_PASSWORD_BYTES).unwrap_err().condition,
+                SaslCondition::MalformedRequest,
+                "{bad:?}"
+            );
         }
     }
 }

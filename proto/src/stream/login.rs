@@ -156,10 +156,11 @@ impl StreamMachine {
             return self.bearer_message(message, out);
         }
         if mechanism == Mechanism::Plain {
-            let plain = match self.bearer_login() {
-                Some(_) => plain::parse_with_limit(message, crate::sasl::oauth::MAX_TOKEN_BYTES)?,
-                None => plain::parse(message)?,
+            let max_bytes = match self.bearer_login() {
+                Some(_) => crate::sasl::oauth::MAX_TOKEN_BYTES,
+                None => crate::sasl::MAX_PASSWORD_BYTES,
             };
+            let plain = plain::parse(message, max_bytes)?;
             let user = self.account(&plain.username, plain.authzid.as_deref())?;
             out.push(Action::CheckPassword { user: user.clone(), password: plain.password });
             self.state = State::Password { user };

@@ -73,11 +73,15 @@ impl Reloader {
     }
 
     /// Reads the file, the environment and the certificates again. Changes that need no restart are in force when this returns;
-    /// the report lists the others. Blocks.
+    /// the report lists the others. The reload runs on a thread that may block, and continues if the caller stops waiting for it.
     ///
     /// # Errors
     /// The new configuration is invalid. Nothing has changed then.
-    pub fn reload(&self) -> anyhow::Result<ReloadReport> {
+    pub(crate) async fn reload(self: &Arc<Self>) -> anyhow::Result<ReloadReport> {
+        self.on_thread(Self::reload_blocking).await?
+    }
+
+    fn reload_blocking(&self) -> anyhow::Result<ReloadReport> {
         let node = &self.context;
 
         // The files are read without the lock. Tasks of the node wait for it, and a mount can hang.
@@ -100,14 +104,16 @@ impl Reloader {
         result
     }
 
-    /// As [`reload`](Self::reload), on a thread that may block. The reload continues if the caller stops waiting for it.
-    pub(crate) async fn reload_on_thread(self: &Arc<Self>) -> anyhow::Result<ReloadReport> {
-        self.on_thread(Self::reload).await?
-    }
-
-    /// As [`reload_on_signal`](Self::reload_on_signal), on a thread that may block.
-    pub async fn reload_on_signal_on_thread(self: &Arc<Self>) {
-        if let Err(error) = self.on_thread(Self::reload_on_signal).await {
+    /// Reloads for a signal, which has no caller to respond to. The result is in the log and the audit log.
+    pub async fn reload_on_signal(self: &Arc<Self>) {
+        let audited = |reloader: &Self| {
+            let mut caller = Caller::operator();
+            caller.name = "SIGHUP".into();
+            let outcome =
+                reloader.reload_blocking().map_or(Outcome::Failed(ErrorKind::Conflict), |_| Outcome::Done);
+            Record::begin(&reloader.context, &caller, "reload").submit(outcome);
+        };
+        if let Err(error) = self.on_thread(audited).await {
             warn!(%error, "the reload has not finished: the previous configuration may remain in use");
         }
     }
@@ -157,14 +163,6 @@ impl Reloader {
                 );
             }
         }
-    }
-
-    /// Reloads for a signal, which has no caller to respond to. The result is in the log and the audit log.
-    pub fn reload_on_signal(&self) {
-        let mut caller = Caller::operator();
-        caller.name = "SIGHUP".into();
-        let outcome = self.reload().map_or(Outcome::Failed(ErrorKind::Conflict), |_| Outcome::Done);
-        Record::begin(&self.context, &caller, "reload").submit(outcome);
     }
 
     /// The log filter. Each reload replaces it.

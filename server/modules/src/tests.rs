@@ -31,8 +31,8 @@ use althing_engine::session::outbox::Outbox;
 use althing_engine::session::pressure::Pressure;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stanza::Stanza;
-use althing_proto::stream::Framing;
 use althing_proto::stream::error::StreamCondition;
+use althing_proto::stream::{Framing, SessionFeatures};
 
 async fn bind(node: &Arc<NodeContext>, resource: &str, outbox: &Rc<Outbox>) -> Arc<SessionHandle> {
     bind_as(node, &format!("b@localhost/{resource}"), outbox).await
@@ -42,7 +42,10 @@ async fn bind_as(node: &Arc<NodeContext>, jid: &str, outbox: &Rc<Outbox>) -> Arc
     let jid = FullJid::new(jid).unwrap();
     let (user, resource) = (jid.to_bare(), jid.resource().to_owned());
     node.has_account(&user).await;
-    althing_engine::session::bind::bind(node, &user, &resource, outbox, None).await.unwrap()
+    althing_engine::session::bind::bind(node, &user, &resource, outbox, None, SessionFeatures::default())
+        .await
+        .unwrap()
+        .0
 }
 
 fn outbox() -> Rc<Outbox> {
@@ -208,8 +211,8 @@ async fn what_several_sessions_got_is_not_repeated_when_one_ends() {
     let account = BareJid::new("b@localhost").unwrap();
     let receivers = Receiver::of_account(&node, &account);
     tokio::join!(ending.end(EndReason::Error(StreamCondition::Conflict.into())), async {
-        deliver::deliver(&node, &message, &receivers).unwrap();
-        deliver::deliver(&node, &alone, &receivers[..1]).unwrap();
+        deliver::deliver(&node, &message, &receivers, None).unwrap();
+        deliver::deliver(&node, &alone, &receivers[..1], None).unwrap();
         broadcast::to_accounts(&node, presence, std::slice::from_ref(&account), None);
         node.routes.unbind(&ending.jid, ending.index).await.unwrap();
         broadcast::to_accounts(&node, gone, std::slice::from_ref(&account), None);
@@ -263,7 +266,7 @@ async fn what_several_sessions_got_comes_back_when_all_of_them_end() {
             "<message xmlns='jabber:client' from='a@localhost/x' to='b@localhost' id='n{number}'>\
              <body>hello</body><no-store xmlns='urn:xmpp:hints'/></message>"
         );
-        deliver::deliver(&node, &Stanza::parse(xml.parse().unwrap()).unwrap(), &receivers)
+        deliver::deliver(&node, &Stanza::parse(xml.parse().unwrap()).unwrap(), &receivers, None)
     };
     // No client reads, so both sessions are closed with most messages in their mailboxes. Then they are about to end.
     for number in 0..30 {

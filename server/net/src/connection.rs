@@ -49,7 +49,8 @@ use althing_proto::sasl::{SaslCondition, Secret, TlsInfo};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::stream::management::Count;
 use althing_proto::stream::{
-    Action, CredentialsReply, Input, PasswordVerdict, ResumeError, Resumption, StreamMachine, Transport,
+    Action, CredentialsReply, Input, PasswordVerdict, ResumeError, Resumption, SessionFeatures,
+    StreamMachine, Transport,
 };
 use althing_proto::time::Timestamp;
 use althing_storage::GetAccount;
@@ -491,9 +492,11 @@ impl Connection {
                 }
                 Action::Bind { user, resource, .. } => {
                     let connection = Some(self.describe());
-                    let bound =
-                        self.watch_client(bind(&self.node, &user, &resource, &self.outbox, connection)).await;
-                    let result = bound.map(|session| {
+                    let features = SessionFeatures::default();
+                    let bound = self
+                        .watch_client(bind(&self.node, &user, &resource, &self.outbox, connection, features))
+                        .await;
+                    let result = bound.map(|(session, _)| {
                         self.node.metrics.session_set_up(self.began.elapsed().as_secs_f64());
                         let jid = session.jid.clone();
                         self.session = Some(session);

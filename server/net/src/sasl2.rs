@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use althing_engine::auth::tokens;
 use althing_engine::auth::tokens::{TokenAccepted, TokenLogin};
@@ -52,7 +53,7 @@ impl ConnectionToken {
     ) -> (LoginUser, Result<TokenGrant, SaslCondition>) {
         let TokenAttempt { user, agent, proof, fast: FastRequest { count, invalidate, request } } = attempt;
         let login = TokenLogin { user: user.clone(), agent, proof, count, invalidate, request };
-        let (check, device) = tokens::check_device(node, login).await;
+        let (check, device) = tokens::check(node, login).await;
         self.grant = check.grant;
         self.device = check.verdict.is_ok().then_some(device);
         let verdict = check.verdict.map(|TokenAccepted { responder, token }| TokenGrant { responder, token });
@@ -67,7 +68,7 @@ impl ConnectionToken {
         agent: &UserAgent,
         mechanism: TokenMechanism,
     ) -> Option<IssuedToken> {
-        let token = tokens::issue(node, user, agent, mechanism, self.stamp.take()?).await?;
+        let token = tokens::issue(node, user, agent, mechanism, self.stamp.take()?, Duration::MAX).await?;
         self.device.get_or_insert(agent.id);
         Some(token)
     }
@@ -85,8 +86,7 @@ pub(super) async fn bind(
     connection: ClientConnection,
     features: SessionFeatures,
 ) -> Result<(Arc<SessionHandle>, InlineBinding), BindError> {
-    let (session, enabled) =
-        bind::bind_with(node, user, resource, outbox, Some(connection), features).await?;
+    let (session, enabled) = bind::bind(node, user, resource, outbox, Some(connection), features).await?;
     // The archive is read after the bind, so each message is before its end, or arrives at the session, or both.
     let metadata = modules::archive_metadata(node, user).await;
     let binding =

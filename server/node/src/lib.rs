@@ -107,21 +107,7 @@ impl Node {
     /// # Errors
     /// A file cannot be read, the store cannot be opened, or a port is in use. The text is written for the operator.
     pub async fn start(config: Config) -> anyhow::Result<Self> {
-        Self::start_from(config, None).await
-    }
-
-    /// Like [`start`](Self::start), for a node that can read its configuration again from `source`.
-    ///
-    /// # Errors
-    /// See [`start`](Self::start).
-    pub async fn start_from(config: Config, source: Option<Source>) -> anyhow::Result<Self> {
-        let builder = Self::builder(config);
-        match source {
-            Some(source) => builder.source(source),
-            None => builder,
-        }
-        .start()
-        .await
+        Self::builder(config).start().await
     }
 
     /// Prepares a node that can have modules from other crates.
@@ -345,16 +331,9 @@ impl Node {
     }
 
     /// Reads the configuration again if its source is known. The result is in the log and the metrics.
-    pub fn reload(&self) {
+    pub async fn reload(&self) {
         if let Some(reloader) = &self.reloader {
-            reloader.reload_on_signal();
-        }
-    }
-
-    /// As [`reload`](Self::reload), without blocking the runtime while the files are read.
-    pub async fn reload_on_thread(&self) {
-        if let Some(reloader) = &self.reloader {
-            reloader.reload_on_signal_on_thread().await;
+            reloader.reload_on_signal().await;
         }
     }
 
@@ -570,11 +549,7 @@ fn open_admin(
     althing_admin::control::recovery::record(operations);
     let backend = NodeAdmin::new(Arc::clone(&context), status, reloader).with_members(members);
     let (backend, config): (Arc<dyn AdminBackend>, _) = (Arc::new(backend), context.config());
-    let socket = AdminSocket::open_supervised(
-        &config.node.data_dir,
-        Arc::clone(&backend),
-        context.links.supervisor(),
-    )?;
+    let socket = AdminSocket::open(&config.node.data_dir, Arc::clone(&backend), context.links.supervisor())?;
     let port = tls.map(|tls| AdminPort::open(&config.listen.admin, tls, backend, &context));
     Ok(Some(AdminListeners { _socket: socket, _port: port.transpose()? }))
 }

@@ -44,11 +44,6 @@ pub fn lock(node: &NodeContext) -> MutexGuard<'_, Vec<StoredDomain>> {
     node.state::<Domains>().stored.lock()
 }
 
-/// Records that the store of a node that starts may have domains.
-pub fn expect_read(node: &NodeContext) {
-    TABLE.mark_unknown(node);
-}
-
 /// Whether the configuration has the added domains. Before, the node would take their rooms and users for those of other servers.
 pub fn are_known(node: &NodeContext) -> bool {
     TABLE.is_known(node)

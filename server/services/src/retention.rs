@@ -91,7 +91,7 @@ pub async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
 }
 
 /// The last complete round of this node.
-struct LastRound {
+pub struct LastRound {
     began: Instant,
     time: Timestamp,
     /// The rules of all domains for that time.
@@ -105,7 +105,10 @@ fn rules_of_domains(node: &NodeContext, time: Timestamp) -> Vec<SweepRules> {
 }
 
 /// Runs a round if its interval has passed, or if the limits have changed.
-async fn round_if_due(
+///
+/// # Errors
+/// The error of the store.
+pub async fn round_if_due(
     node: &NodeContext,
     now: Timestamp,
     last: &mut Option<LastRound>,
@@ -134,19 +137,6 @@ async fn round_if_due(
         *last = Some(LastRound { began, time: now, rules, accounts });
     }
     Ok(Next::After(MIN_ROUND_INTERVAL.saturating_sub(began.elapsed())))
-}
-
-/// Runs one round of message expiry, if this node lists the accounts. `accounts` carries the number of accounts to the next round.
-///
-/// # Errors
-/// The error of the store.
-pub async fn delete_messages(node: &NodeContext, now: Timestamp, accounts: &mut u32) -> anyhow::Result<Next> {
-    if !is_sweeper(node) {
-        return Ok(Next::NotReady);
-    }
-    let began = Instant::now();
-    *accounts = round(node, now, *accounts, CATCH_UP_PER_ACCOUNT).await?.report();
-    Ok(Next::After(interval(*accounts, CATCH_UP_PER_ACCOUNT).saturating_sub(began.elapsed())))
 }
 
 fn interval(accounts: u32, per_account: Duration) -> Duration {
@@ -200,7 +190,7 @@ pub async fn expire_share(node: &NodeContext, share: &ExpiryShare) -> Result<Swe
     // An explicit period is exact, and a bot must not answer old commands.
     let is_period_set = node.config().offline.expiry_days.is_some();
     let keeps_only_copies = |user: &BareJid| !is_period_set && !allows(node, user, Ability::RunByPlugin);
-    node.storage.sweep_paced(users, rules, pace, keeps_only_copies, count).await?;
+    node.storage.sweep_messages(users, rules, pace, keeps_only_copies, count).await?;
     Ok(all)
 }
 

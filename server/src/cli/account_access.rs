@@ -233,6 +233,7 @@ mod tests {
 
     use althing_admin::control::{AdminSocket, NodeAdmin, status};
     use althing_admin::operations::users::ListUsers;
+    use althing_cluster::supervisor::Supervisor;
 
     use super::*;
 
@@ -258,7 +259,7 @@ mod tests {
             context.configure(|config| config.auth.scram_iterations = 4096);
             let context = Arc::new(context);
             let backend = NodeAdmin::new(Arc::clone(&context), status::single(&context), None);
-            socket = Some(AdminSocket::open(dir.path(), Arc::new(backend)).unwrap());
+            socket = Some(AdminSocket::open(dir.path(), Arc::new(backend), &Supervisor::default()).unwrap());
             AccountAccess::by(&config).await
         });
         Connection::with(opening, |access| {

@@ -28,7 +28,7 @@ use althing_base::config::{Config, read_text};
 use althing_plugins::missing_secrets_fix;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
-use althing_services::backup::destination::{Input, newest_backup, open_backup_with};
+use althing_services::backup::destination::{Input, newest_backup, open_backup};
 use althing_services::backup::encryption::{self, Keys};
 use althing_services::backup::failure::Failure;
 use althing_services::backup::file::{Head, Header, Reader, Totals};
@@ -250,7 +250,7 @@ fn open(args: &RestoreArgs, path: &Path, keys: Keys) -> anyhow::Result<Verified>
     let Some(point) = point::find(path, args.at, credentials.as_deref())? else {
         return Verified::read(
             path,
-            open_backup_with(path, credentials.as_deref())?,
+            open_backup(path, credentials.as_deref())?,
             keys,
             Comparison::without_later_point(args.access)?,
         );
@@ -335,8 +335,8 @@ impl Verified {
             return Ok(backup);
         }
 
-        let path = newest_backup(source).with_context(|| refused(source))?;
-        let backup = open_backup_with(&path, None)
+        let path = newest_backup(source, None).with_context(|| refused(source))?;
+        let backup = open_backup(&path, None)
             .and_then(|input| Self::read(&path, input, keys, Comparison::without_later_point(access)?))
             .with_context(|| refused(&path))?;
         backup.show_preview();

@@ -110,7 +110,7 @@ async fn serve(builder: NodeBuilder, exit_with_parent: bool) -> anyhow::Result<(
     let reload = async {
         // Several signals that arrive together cause one reload.
         while hang_ups.recv().await.is_some() {
-            node.reload_on_thread().await;
+            node.reload().await;
         }
         std::future::pending::<()>().await;
     };

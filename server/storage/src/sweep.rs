@@ -44,6 +44,11 @@ pub struct SweepPace {
 }
 
 impl SweepPace {
+    /// The pace of a single sweeper that is not spread over any period.
+    pub const IMMEDIATE: SweepPace = SweepPace { period: Duration::ZERO, deadline: None, sweepers: 1 };
+}
+
+impl SweepPace {
     /// The pause after a step that `took` this long, when the sweep is `ahead` of its schedule.
     fn pause(&self, took: Duration, deleted: u32, ahead: Duration) -> Duration {
         let longest = (MAX_TIME_PER_MESSAGE * deleted * self.sweepers).saturating_sub(took);
@@ -52,21 +57,6 @@ impl SweepPace {
 }
 
 impl Storage {
-    /// As [`sweep_paced`](Self::sweep_paced), with only a [deadline](SweepPace::deadline).
-    ///
-    /// # Errors
-    /// The same as for every write.
-    pub async fn sweep_accounts(
-        &self,
-        users: Vec<BareJid>,
-        rules: SweepRules,
-        deadline: Option<Instant>,
-        on_step: impl FnMut(Swept) -> bool,
-    ) -> Result<(), StorageError> {
-        let pace = SweepPace { period: Duration::ZERO, deadline, sweepers: 1 };
-        self.sweep_paced(users, rules, pace, |_| false, on_step).await
-    }
-
     /// Deletes the expired messages of these accounts. `on_step` gets the result of each step, and returns whether to continue.
     /// `keeps_only_copies` is [`SweepMailbox::keeps_only_copies`] for an account.
     ///
@@ -74,7 +64,7 @@ impl Storage {
     ///
     /// # Errors
     /// The same as for every write.
-    pub async fn sweep_paced(
+    pub async fn sweep_messages(
         &self,
         users: Vec<BareJid>,
         rules: SweepRules,
@@ -131,19 +121,6 @@ impl Storage {
             self.run(sweep).await
         }
     }
-
-    /// As [`sweep_accounts`](Self::sweep_accounts), for one account and without a deadline.
-    ///
-    /// # Errors
-    /// The same as for every write.
-    pub async fn sweep_messages(
-        &self,
-        user: &BareJid,
-        rules: SweepRules,
-        on_step: impl FnMut(Swept) -> bool,
-    ) -> Result<(), StorageError> {
-        self.sweep_accounts(vec![user.clone()], rules, None, on_step).await
-    }
 }
 
 /// Takes the first changes whose limits add up to at most `messages`.
@@ -191,7 +168,7 @@ mod tests {
             steps.push(step.archive);
             true
         };
-        storage.sweep_paced(users.clone(), rules, pace, |_| false, record).await.unwrap();
+        storage.sweep_messages(users.clone(), rules, pace, |_| false, record).await.unwrap();
         for user in users {
             assert_eq!(archived(&storage, user.as_str()).await.len(), 1, "{user} keeps the newer message");
         }

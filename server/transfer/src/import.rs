@@ -40,7 +40,7 @@ pub fn import(
 
 fn open_source(path: &Path, options: &Options, store: &mut Store) -> anyhow::Result<Box<dyn Source>> {
     let mut progress = store.begin_step();
-    let source = readers::open_with_progress(path, options, &mut |done, total| {
+    let source = readers::open(path, options, &mut |done, total| {
         progress(&|| format!("checking the dump: {}", share(done, total)));
         // If this fails, so does the next request, which reports it.
         let _ = store.keep_alive();

@@ -165,7 +165,7 @@ fn transfer(
         }
     };
     write_for_restore(backup, &mut File::create(export)?, user, &rooms)?;
-    let mut records = readers::open(export, &Options::default())?;
+    let mut records = readers::open(export, &Options::default(), &mut |_, _| {})?;
     let only = user.into_iter().cloned().chain(rooms).collect();
     let options = ImportOptions { only, skip_expired: true, ..ImportOptions::default() };
     let origin = Origin { file: file.path.into(), position: Position::Whole };

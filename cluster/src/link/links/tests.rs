@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::executor::{Begun, TaskExecutor, TaskRefusal, TaskSource};
 use crate::link::frame::Lane;
 use crate::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
-use crate::link::{LinkError, LinkLimits, LinkTimes, Links, Peer};
+use crate::link::{LaneRuntimes, LinkError, LinkLimits, LinkTimes, Links, Peer};
 use crate::node_id::{Incarnation, NodeId};
 use crate::raft::tests::Ca;
 use crate::task::{BroadcastLocal, ClusterTask, Reply, ReportTrialLogin};
@@ -52,7 +52,15 @@ async fn connect(version: u16, executor: Arc<dyn TaskExecutor>) -> (Links, Links
             Hello { cluster: ClusterId(1), node, name, incarnation: Incarnation(1), min: VERSION_MIN, max };
         let times = LinkTimes { silence: TIMEOUT, connect: TIMEOUT, ..LinkTimes::default() };
         (
-            Links::start(hello, ca.tls(&peer.name), (times, LinkLimits::default()), listener, executor, None),
+            Links::start(
+                LaneRuntimes::current(),
+                hello,
+                ca.tls(&peer.name),
+                (times, LinkLimits::default()),
+                listener,
+                executor,
+                None,
+            ),
             peer,
         )
     };

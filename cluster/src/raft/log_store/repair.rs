@@ -16,7 +16,7 @@ use crate::blocking;
 use crate::disk::Gate;
 
 impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
-    /// As [`LogStore::open_behind`], but purges the entries that `machine` has applied if damage among them would keep the
+    /// As [`LogStore::open`], but purges the entries that `machine` has applied if damage among them would keep the
     /// group from starting.
     ///
     /// # Errors

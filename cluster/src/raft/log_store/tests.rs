@@ -30,7 +30,7 @@ fn database<C: RaftTypeConfig>(log: &LogStore<C>) -> sled::Db {
 async fn entries_behind_a_gap_are_not_read() {
     let dir = tempfile::tempdir().unwrap();
     let options = LogOptions { tail_bytes: 0, ..LogOptions::default() };
-    let mut log = LogStore::<RouteGroup>::open(dir.path(), options).unwrap();
+    let mut log = LogStore::<RouteGroup>::open(dir.path(), options, Gate::default()).unwrap();
     let leader = LeaderId { term: 1, node_id: NodeId::new(7) };
     let entries = (0..9).map(|index| EntryOf::<RouteGroup> {
         log_id: LogIdOf::<RouteGroup>::new(leader, index),
@@ -49,7 +49,7 @@ async fn entries_behind_a_gap_are_not_read() {
 #[test]
 fn a_read_that_the_end_of_the_runtime_cancels_is_no_error() {
     let dir = tempfile::tempdir().unwrap();
-    let open = || LogStore::<RouteGroup>::open(dir.path(), LogOptions::default()).unwrap();
+    let open = || LogStore::<RouteGroup>::open(dir.path(), LogOptions::default(), Gate::default()).unwrap();
     let leader = LeaderId { term: 1, node_id: NodeId::new(7) };
     let entries = (0..9).map(|index| EntryOf::<RouteGroup> {
         log_id: LogIdOf::<RouteGroup>::new(leader, index),
@@ -72,7 +72,7 @@ async fn a_log_of_large_entries_that_is_purged_does_not_grow() {
     const ROUNDS: u64 = 24;
     const ENTRIES: u64 = 100;
     let dir = tempfile::tempdir().unwrap();
-    let mut log = LogStore::<StoreGroup>::open(dir.path(), LogOptions::default()).unwrap();
+    let mut log = LogStore::<StoreGroup>::open(dir.path(), LogOptions::default(), Gate::default()).unwrap();
     let leader = LeaderId { term: 1, node_id: NodeId::new(7) };
     let id = |index| LogIdOf::<StoreGroup>::new(leader, index);
     let mut sizes = Vec::new();
@@ -99,8 +99,12 @@ fn route_id(index: u64) -> LogIdOf<RouteGroup> {
 }
 
 fn open_as_learner(dir: &Path) -> LogStore<RouteGroup> {
-    let log =
-        LogStore::<RouteGroup>::open(dir, LogOptions { tail_bytes: 0, ..LogOptions::default() }).unwrap();
+    let log = LogStore::<RouteGroup>::open(
+        dir,
+        LogOptions { tail_bytes: 0, ..LogOptions::default() },
+        Gate::default(),
+    )
+    .unwrap();
     log.deferral().set_learner_at(Some(0));
     log
 }
@@ -160,7 +164,7 @@ async fn retries_for_a_follower_that_is_down_read_little() {
 #[tokio::test]
 async fn a_shortage_of_descriptors_purges_no_entries() {
     let dir = tempfile::tempdir().unwrap();
-    let mut log = LogStore::<RouteGroup>::open(dir.path(), with_segments()).unwrap();
+    let mut log = LogStore::<RouteGroup>::open(dir.path(), with_segments(), Gate::default()).unwrap();
     append_singly(&mut log, 0..3).await;
     log.save_committed(Some(route_id(2))).await.unwrap();
     let files = log.files();
@@ -372,7 +376,7 @@ async fn without_space_for_a_copy_the_log_stays_in_its_database_until_a_later_st
     let space = TestDisk::new(SpaceLevel::Low);
     let start = |options| {
         let gate = Gate::new(Some(space.clone()), SpaceLevel::Routes);
-        LogStore::<RouteGroup>::open_behind(dir.path(), options, gate).unwrap()
+        LogStore::<RouteGroup>::open(dir.path(), options, gate).unwrap()
     };
     append_singly(&mut start(LogOptions::default()), 0..1).await;
 

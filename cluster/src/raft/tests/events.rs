@@ -16,7 +16,7 @@ async fn events(node: &Node, count: usize) -> Vec<RouteEvent> {
 /// Declares the first incarnation of a node down, as the leader would.
 async fn down(by: &Node, node: &Node) -> RouteReply {
     let down = NodeDown { node: node.id, incarnation: Incarnation(1) };
-    by.route_group.proposer.propose(down.into(), TIMEOUT).await.unwrap()
+    by.route_group.proposer.propose(Urgency::Now, down.into(), TIMEOUT).await.unwrap()
 }
 
 /// C2: a route names the incarnation of its node. It ends with a restart, and the old incarnation binds nothing.
@@ -30,7 +30,7 @@ async fn c2_routes_belong_to_one_start_of_their_node() {
     nodes[0].routes.bind(&jid("a@b/old")).await.unwrap();
     assert_eq!(owner("a@b/old").await, Some((nodes[0].id, Incarnation(1))));
     let restart = NodeUp { node: nodes[0].id, incarnation: Incarnation(2) };
-    nodes[0].route_group.proposer.propose(restart.into(), TIMEOUT).await.unwrap();
+    nodes[0].route_group.proposer.propose(Urgency::Now, restart.into(), TIMEOUT).await.unwrap();
     assert!(nodes[0].routes.bind(&jid("a@b/late")).await.is_err());
     nodes[0].links.set_incarnation(Incarnation(2));
     nodes[0].routes.bind(&jid("a@b/new")).await.unwrap();

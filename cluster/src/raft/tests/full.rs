@@ -33,7 +33,7 @@ async fn a_leader_whose_disk_is_full_at_once_is_followed_by_another() {
     let rows: Vec<_> = (0..40).map(|number| Bytes::from(format!("row {number}"))).collect();
     let write = |node: &Node, row: &Bytes| {
         let (proposer, row) = (node.store_group.proposer.clone(), row.clone());
-        tokio::spawn(async move { proposer.propose(row, TIMEOUT).await })
+        tokio::spawn(async move { proposer.propose(Urgency::Now, row, TIMEOUT).await })
     };
     write(full, &rows[0]).await.unwrap().unwrap();
     // Some commands are in progress, at the leader and elsewhere, and others follow.
@@ -63,7 +63,7 @@ async fn a_leader_without_a_byte_left_is_followed_by_another() {
     nodes[full].disk.set(SpaceLevel::Nothing);
     let others: Vec<_> = nodes.iter().filter(|node| node.id != nodes[full].id).collect();
     for (node, row) in others.iter().zip(["one", "two"]) {
-        let reply = node.store_group.proposer.propose(row.into(), TIMEOUT).await;
+        let reply = node.store_group.proposer.propose(Urgency::Now, row.into(), TIMEOUT).await;
         assert!(reply.is_ok(), "the others write nothing: {reply:?}");
     }
     nodes[full].disk.set(SpaceLevel::Enough);

@@ -11,7 +11,12 @@ async fn held_proposals_are_applied_once_and_in_order_while_the_leader_changes()
     let writers = join_all(nodes.iter().map(async |node| {
         let mut positions = Vec::new();
         for number in 0..WRITES {
-            let reply = node.store_group.proposer.propose(command(node, number), TIMEOUT).await.unwrap();
+            let reply = node
+                .store_group
+                .proposer
+                .propose(Urgency::Now, command(node, number), TIMEOUT)
+                .await
+                .unwrap();
             positions.push(std::str::from_utf8(&reply).unwrap().parse::<usize>().unwrap());
             // A node that proposes back to back would not be held.
             tokio::time::sleep(Duration::from_millis(15)).await;

@@ -12,7 +12,7 @@ async fn a_read_that_joins_the_next_request_sees_all_earlier_writes() {
     assert!(!barrier.join_next_request(Duration::from_millis(50)).await, "it has caused a request");
 
     for written in 1..=20 {
-        nodes[leader].store_group.proposer.propose("row".into(), TIMEOUT).await.unwrap();
+        nodes[leader].store_group.proposer.propose(Urgency::Now, "row".into(), TIMEOUT).await.unwrap();
         let joining = async {
             assert!(barrier.join_next_request(TIMEOUT).await);
             assert_eq!(follower.rows.0.lock().0.len(), written);

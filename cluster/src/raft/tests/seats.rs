@@ -23,7 +23,9 @@ fn follow(node: &Node, all: &[Node], voters: &Arc<Mutex<BTreeSet<NodeId>>>) {
 async fn count_up(node: &Node, done: &AtomicBool) -> usize {
     let mut count = 0;
     while !done.load(Ordering::SeqCst) {
-        let propose = |number: usize| node.store_group.proposer.propose(number.to_string().into(), TIMEOUT);
+        let propose = |number: usize| {
+            node.store_group.proposer.propose(Urgency::Now, number.to_string().into(), TIMEOUT)
+        };
         let replies = tokio::task::unconstrained(join_all((count..count + 20).map(propose))).await;
         for reply in replies {
             count += 1;
@@ -103,5 +105,5 @@ async fn a_leader_that_is_not_among_the_known_voters_is_found() {
     let leader = leader_among(&nodes).await.id;
     let voters = nodes.iter().map(|node| node.id).filter(|node| *node != leader).collect();
     follow(&spare, &nodes, &Arc::new(Mutex::new(voters)));
-    assert_eq!(spare.store_group.proposer.propose("row".into(), TIMEOUT).await, Ok("1".into()));
+    assert_eq!(spare.store_group.proposer.propose(Urgency::Now, "row".into(), TIMEOUT).await, Ok("1".into()));
 }

@@ -20,7 +20,12 @@ impl Newcomer {
         let (nodes, mut dirs, ca) = cluster().await;
         let leader = keep_leader(&nodes).await;
         for _ in 0..ROWS {
-            nodes[leader].store_group.proposer.propose(vec![b'x'; 50_000].into(), TIMEOUT).await.unwrap();
+            nodes[leader]
+                .store_group
+                .proposer
+                .propose(Urgency::Now, vec![b'x'; 50_000].into(), TIMEOUT)
+                .await
+                .unwrap();
         }
         let raft = &nodes[leader].store_group.raft;
         let last = nodes[leader].store_group.metrics().last_log_index.unwrap();
@@ -135,7 +140,12 @@ impl Newcomer {
         let write = async {
             let mut rows = 0;
             while !is_done() {
-                self.leader().store_group.proposer.propose("more".into(), TIMEOUT).await.unwrap();
+                self.leader()
+                    .store_group
+                    .proposer
+                    .propose(Urgency::Now, "more".into(), TIMEOUT)
+                    .await
+                    .unwrap();
                 tokio::time::sleep(Duration::from_millis(10)).await;
                 rows += 1;
             }

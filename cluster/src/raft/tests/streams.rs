@@ -84,7 +84,11 @@ impl Site {
     async fn write_and_snapshot(&self) -> u64 {
         let group = &self.leader().store_group;
         for number in 0..ROWS {
-            group.proposer.propose(vec![number as u8; ROW_BYTES].into(), TIMEOUT).await.unwrap();
+            group
+                .proposer
+                .propose(Urgency::Now, vec![number as u8; ROW_BYTES].into(), TIMEOUT)
+                .await
+                .unwrap();
         }
         let last = *group.applied.borrow();
         for Node { store_group, .. } in &self.nodes {
@@ -145,7 +149,7 @@ impl Site {
         node.rows.4.is_paused.store(false, Ordering::SeqCst);
         let group = &self.leader().store_group;
         until(|| *node.store_group.applied.borrow() > 0).await;
-        group.proposer.propose("more".into(), TIMEOUT).await.unwrap();
+        group.proposer.propose(Urgency::Now, "more".into(), TIMEOUT).await.unwrap();
         assert!(node.store_group.barrier.pass(TIMEOUT).await);
         assert!(node.rows.0.lock().0 == self.leader().rows.0.lock().0, "the rows differ");
         assert!(group.transfers().iter().all(|transfer| transfer.member != node.id));

@@ -44,7 +44,11 @@ impl Site {
         let running: Vec<usize> = (0..3).filter(has_space).collect();
         for row in 0..ROWS {
             let label = format!("row {row}:");
-            group.proposer.propose(format!("{label}{}", TEXT.repeat(250)).into(), TIMEOUT).await.unwrap();
+            group
+                .proposer
+                .propose(Urgency::Now, format!("{label}{}", TEXT.repeat(250)).into(), TIMEOUT)
+                .await
+                .unwrap();
             // A lagging replica would flush many rows into one segment, or get them in a snapshot.
             let is_logged = |node: &usize| !self.files_with(*node, &label).is_empty();
             until("each replica logs the row", || running.iter().all(is_logged)).await;
@@ -118,7 +122,7 @@ async fn an_idle_replica_deletes_expired_entries_from_its_files() {
         node.store_group.compaction.lock().limits.tail_age = Duration::from_secs(1);
     }
     until("the entries expire", || (0..3).all(|node| site.files_with_rows(node).is_empty())).await;
-    site.nodes[0].store_group.proposer.propose("more".into(), TIMEOUT).await.unwrap();
+    site.nodes[0].store_group.proposer.propose(Urgency::Now, "more".into(), TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -139,7 +143,7 @@ async fn a_leader_with_a_damaged_tail_sends_a_snapshot_and_keeps_running() {
     damage(file);
     assert_eq!(site.bring_back(absent).await, 1);
     until("the damaged file is deleted", || !file.exists()).await;
-    site.nodes[leader].store_group.proposer.propose("more".into(), TIMEOUT).await.unwrap();
+    site.nodes[leader].store_group.proposer.propose(Urgency::Now, "more".into(), TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -88,7 +88,7 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
         Request::Reload => {
             let reloader = gate.audited("reload", Done).reloader.as_ref();
             let reloader = reloader.context("the source of the configuration is unknown")?;
-            Answer::Reloaded(reloader.reload_on_thread().await?)
+            Answer::Reloaded(reloader.reload().await?)
         }
         Request::RenewCertificates { name } => {
             let node = &gate.audited("renew_certificates", Done).context;

@@ -47,20 +47,11 @@ pub struct AdminSocket {
 
 impl AdminSocket {
     /// Opens the socket in `dir` with mode 0600. Replaces a socket that was left by a crash. Must be called in an actix system or
-    /// a tokio `LocalSet`.
+    /// a tokio `LocalSet`. A panic of the listener is reported to `supervisor`.
     ///
     /// # Errors
     /// Another node answers on the socket, or the system reports an error.
-    pub fn open(dir: &Path, backend: Arc<dyn AdminBackend>) -> anyhow::Result<Self> {
-        Self::open_supervised(dir, backend, &Supervisor::default())
-    }
-
-    /// As [`open`](Self::open), and reports a panic of the listener to `supervisor`.
-    pub fn open_supervised(
-        dir: &Path,
-        backend: Arc<dyn AdminBackend>,
-        supervisor: &Supervisor,
-    ) -> anyhow::Result<Self> {
+    pub fn open(dir: &Path, backend: Arc<dyn AdminBackend>, supervisor: &Supervisor) -> anyhow::Result<Self> {
         let path = dir.join(SOCKET);
         let listener = bind(&path).with_context(|| format!("the admin socket {}", path.display()))?;
         let task =
@@ -252,7 +243,8 @@ mod tests {
     fn with_socket<F: Future<Output = ()>>(work: impl FnOnce(PathBuf, AdminSocket) -> F) {
         let dir = tempfile::tempdir().unwrap();
         actix_rt::System::new().block_on(async {
-            let socket = AdminSocket::open(dir.path(), Arc::new(Echo::default())).unwrap();
+            let socket =
+                AdminSocket::open(dir.path(), Arc::new(Echo::default()), &Supervisor::default()).unwrap();
             work(dir.path().to_owned(), socket).await;
         });
     }
@@ -279,7 +271,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         actix_rt::System::new().block_on(async {
             let echo = Arc::new(Echo::default());
-            let _socket = AdminSocket::open(dir.path(), Arc::clone(&echo) as Arc<dyn AdminBackend>).unwrap();
+            let _socket = AdminSocket::open(
+                dir.path(),
+                Arc::clone(&echo) as Arc<dyn AdminBackend>,
+                &Supervisor::default(),
+            )
+            .unwrap();
             let mut one = AdminClient::connect(dir.path()).await.unwrap().unwrap();
             let mut other = AdminClient::connect(dir.path()).await.unwrap().unwrap();
             one.ask(&Request::BackupBegin { id: 7 }).await.unwrap();
@@ -335,9 +332,11 @@ mod tests {
             // Dropping the listener leaves its file, as a crash does.
             drop(std::os::unix::net::UnixListener::bind(dir.path().join(SOCKET)).unwrap());
             assert!(AdminClient::connect(dir.path()).await.unwrap().is_none());
-            let socket = AdminSocket::open(dir.path(), Arc::new(Echo::default())).unwrap();
+            let socket =
+                AdminSocket::open(dir.path(), Arc::new(Echo::default()), &Supervisor::default()).unwrap();
             assert!(AdminClient::connect(dir.path()).await.unwrap().is_some());
-            let second = AdminSocket::open(dir.path(), Arc::new(Echo::default())).unwrap_err();
+            let second =
+                AdminSocket::open(dir.path(), Arc::new(Echo::default()), &Supervisor::default()).unwrap_err();
             assert!(format!("{second:#}").contains("another node is listening"), "{second:#}");
             drop(socket);
             assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
@@ -352,10 +351,11 @@ mod tests {
         fs::create_dir(&deep).unwrap();
         actix_rt::System::new().block_on(async {
             assert!(AdminClient::connect(&deep).await.unwrap().is_none());
-            let socket = AdminSocket::open(&deep, Arc::new(Echo::default())).unwrap();
+            let socket = AdminSocket::open(&deep, Arc::new(Echo::default()), &Supervisor::default()).unwrap();
             let mut client = AdminClient::connect(&deep).await.unwrap().unwrap();
             client.ask(&Request::BackupBegin { id: 7 }).await.unwrap();
-            let second = AdminSocket::open(&deep, Arc::new(Echo::default())).unwrap_err();
+            let second =
+                AdminSocket::open(&deep, Arc::new(Echo::default()), &Supervisor::default()).unwrap_err();
             assert!(format!("{second:#}").contains("another node is listening"), "{second:#}");
             drop(socket);
             assert_eq!(fs::read_dir(&deep).unwrap().count(), 0);

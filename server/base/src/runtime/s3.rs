@@ -34,13 +34,6 @@ const MAX_MESSAGE_CHARS: usize = 600;
 /// A longer word in a message is probably a token.
 const MAX_WORD_BYTES: usize = 256;
 
-/// Reads the code of the error that `answer` describes. It is empty if the description has none or cannot be read.
-///
-/// # Errors
-/// The description has not arrived within `deadline`.
-pub async fn error_code_of(answer: Response<Incoming>, deadline: Duration) -> Result<String, HttpError> {
-    Ok(ErrorResponse::read(answer, deadline).await?.code)
-}
 
 /// An error from a storage provider, or from a proxy in front of it.
 #[derive(Debug)]

@@ -140,11 +140,6 @@ async fn mark_detached(node: &NodeContext, session: &mut AccountSession) {
     }
 }
 
-/// Lists stored devices, for a server that is not running.
-pub fn list_stored(stored: &[TokenDevice], now: Timestamp) -> DeviceList {
-    combine(stored, &[], now)
-}
-
 /// A device password and the tokens obtained with it are one device.
 fn listed_id(device: &TokenDevice) -> DeviceId {
     TokenBasis::of(device.record.stamp).device().unwrap_or(device.record.agent.id)

@@ -79,19 +79,8 @@ pub struct TokenCheck {
 }
 
 /// Gives a token to a device that has logged in with the password that has `stamp`. Returns `None` if it gets none, for example
-/// because the password has changed since. The login succeeds anyway.
+/// because the password has changed since. The login succeeds anyway. The token expires after `max_lifetime` at the latest.
 pub async fn issue(
-    node: &NodeContext,
-    user: &BareJid,
-    agent: &UserAgent,
-    mechanism: TokenMechanism,
-    stamp: PasswordStamp,
-) -> Option<IssuedToken> {
-    issue_limited(node, user, agent, mechanism, stamp, Duration::MAX).await
-}
-
-/// As [`issue`], for a token that expires after `max_lifetime` at the latest.
-pub async fn issue_limited(
     node: &NodeContext,
     user: &BareJid,
     agent: &UserAgent,
@@ -113,12 +102,8 @@ pub async fn issue_limited(
 }
 
 /// Checks a login with a token. Also rotates or invalidates the token, and issues one that the client requests.
-pub async fn check(node: &NodeContext, login: TokenLogin) -> TokenCheck {
-    check_device(node, login).await.0
-}
-
-/// As [`check`]. Also returns the device that the session belongs to, which is the device password if the token stands in for one.
-pub async fn check_device(node: &NodeContext, login: TokenLogin) -> (TokenCheck, DeviceId) {
+/// Also returns the device that the session belongs to, which is the device password if the token stands in for one.
+pub async fn check(node: &NodeContext, login: TokenLogin) -> (TokenCheck, DeviceId) {
     let agent = login.agent.id;
     let unknown = |condition| (TokenCheck { verdict: Err(condition), is_known: false, grant: None }, agent);
     let Some(lifetime) = lifetime(node, &login.user) else { return unknown(REFUSED) };

@@ -13,22 +13,11 @@ use crate::core::context::NodeContext;
 use crate::session::stream::acknowledgements::AckGuard;
 
 /// Delivers `stanza` to `receivers`. Returns those that do not keep up.
+/// `ack_guard` delays the acknowledgement until the receivers have the stanza.
 ///
 /// # Errors
 /// [`Congested`] if no receiver gets the stanza, unless it is presence for several.
 pub fn deliver(
-    node: &Arc<NodeContext>,
-    stanza: &Stanza,
-    receivers: &[Receiver],
-) -> Result<Vec<Slow>, Congested> {
-    deliver_before_ack(node, stanza, receivers, None)
-}
-
-/// As [`deliver`]. `ack_guard` delays the acknowledgement until the receivers have the stanza.
-///
-/// # Errors
-/// As [`deliver`].
-pub fn deliver_before_ack(
     node: &Arc<NodeContext>,
     stanza: &Stanza,
     receivers: &[Receiver],

@@ -223,7 +223,7 @@ impl<'a> RoutingAttempt<'a> {
     }
 
     fn deliver(&self, stanza: &Stanza, receivers: &[Receiver]) -> Result<Vec<Slow>, Congested> {
-        deliver::deliver_before_ack(self.node, stanza, receivers, self.server_guard(stanza))
+        deliver::deliver(self.node, stanza, receivers, self.server_guard(stanza))
     }
 
     /// The guard of a stanza from another server. That server can continue on any node as soon as it has the acknowledgement.

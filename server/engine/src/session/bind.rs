@@ -46,24 +46,11 @@ const REPLACE_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Makes this node the owner of the full JID and starts its session. When this returns, an older session of the same full JID has
 /// ended with `<conflict/>`, or its node is down (promise 1 of `docs/contributors/promises.md`; RFC 6120 §7.7.2.2).
 ///
+/// The session begins with `features` (XEP-0386). Also returns the `<enabled/>` element of stream management.
+///
 /// # Errors
 /// [`BindError`] for the client. A node without a lease binds no resources.
 pub async fn bind(
-    node: &Arc<NodeContext>,
-    user: &BareJid,
-    resource: &ResourcePart,
-    outbox: &Rc<Outbox>,
-    connection: Option<ClientConnection>,
-) -> Result<Arc<SessionHandle>, BindError> {
-    Ok(bind_with(node, user, resource, outbox, connection, SessionFeatures::default()).await?.0)
-}
-
-/// As [`bind`], for a session that begins with these features (XEP-0386). Also returns the `<enabled/>` element of stream
-/// management.
-///
-/// # Errors
-/// As [`bind`].
-pub async fn bind_with(
     node: &Arc<NodeContext>,
     user: &BareJid,
     resource: &ResourcePart,
@@ -135,8 +122,7 @@ pub async fn bind_with(
         record(Reason::LoginUnavailable, "the cluster did not register the session in time");
         BindError::Unavailable
     })?;
-    let (session, enabled) =
-        Session::begin_with(node, jid.clone(), bound.index, outbox, connection, features);
+    let (session, enabled) = Session::begin(node, jid.clone(), bound.index, outbox, connection, features);
     node.sessions.insert(Arc::clone(&session));
     let mut first = Work::default();
     let permit = bound.displaced.is_none().then_some(permit);

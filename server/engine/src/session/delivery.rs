@@ -581,7 +581,7 @@ impl Delivery {
             let (swept_to, mut is_held) = (self.swept_to, false);
             let item = match self.late.first_entry() {
                 Some(late) => (*late.key() <= limit).then(|| Item::Message(late.remove())),
-                None => self.buffer.pop_unless(|Queued { entry, .. }| {
+                None => self.buffer.pop(|Queued { entry, .. }| {
                     // The message stays at the cursor until a pass has tried to claim it. If a recipient has acknowledged it before
                     // leaving, the pass does not find it, and the client still needs its copy.
                     is_held = entry.number > Some(swept_to) && is_orphan(entry, around);

@@ -511,20 +511,11 @@ impl SessionHandle {
     }
 
     /// Transfers the session to the node `to`, where a client resumes it (XEP-0198 §5). The incarnation says which start of this
-    /// node is meant.
+    /// node is meant. `opened` is the time at which the claiming connection was opened.
     ///
     /// # Errors
     /// [`TransferError`].
-    pub async fn hand_over(
-        &self,
-        claim: Claim,
-        to: (NodeId, Incarnation),
-    ) -> Result<TransferredSession, TransferError> {
-        self.hand_over_to(claim, None, to).await
-    }
-
-    /// As [`hand_over`](Self::hand_over), for a connection that was `opened` at this time.
-    pub(super) async fn hand_over_to(
+    pub(super) async fn hand_over(
         &self,
         claim: Claim,
         opened: Option<Instant>,

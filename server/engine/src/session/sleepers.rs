@@ -192,7 +192,7 @@ async fn sweep(node: &Arc<NodeContext>, woken: &mut Woken) -> anyhow::Result<Nex
         }
         Ok(())
     };
-    let swept = records::sweep_pages(node, node.now(), || node.lease.holds(), wake_page).await;
+    let swept = records::sweep(node, node.now(), || node.lease.holds(), wake_page).await;
     if swept.is_ok() {
         woken.clear();
     }

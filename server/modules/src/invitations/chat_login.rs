@@ -95,7 +95,7 @@ pub(super) async fn issue(
     let stamp = check.stamp.filter(|_| check.verdict == PasswordVerdict::Right)?;
     let id = HEXLOWER.encode(&node.random::<16>()?);
     let agent = UserAgent::new(&id, "Web chat", "")?;
-    let issued = tokens::issue_limited(node, user, &agent, TokenMechanism::Unbound, stamp, LIFETIME).await?;
+    let issued = tokens::issue(node, user, &agent, TokenMechanism::Unbound, stamp, LIFETIME).await?;
 
     let value = form_urlencoded::Serializer::new(String::new())
         .extend_pairs([("user", user.as_str()), ("token", issued.token.expose())])

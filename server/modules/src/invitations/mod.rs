@@ -156,19 +156,11 @@ pub fn may_create_accounts(node: &NodeContext, creator: Option<&BareJid>) -> boo
     node.config().invitations.by_users || has_authority(node, creator)
 }
 
-/// Creates an invitation.
+/// Creates an invitation. The caller has checked that the creator may add members to the rooms of `team`.
 ///
 /// # Errors
 /// The name is taken, the creator has reached the limit, or the store does not answer.
-pub async fn create(node: &NodeContext, draft: Draft) -> Result<Created, InvitationError> {
-    create_with_team(node, draft, None).await
-}
-
-/// As [`create`]. The caller has checked that the creator may add members to the rooms of `team`.
-///
-/// # Errors
-/// As [`create`].
-pub async fn create_with_team(
+pub async fn create(
     node: &NodeContext,
     draft: Draft,
     team: Option<InvitationTeam>,
@@ -301,7 +293,7 @@ mod tests {
                 valid_for: Some(DAY * days),
                 key: None,
             };
-            create(&node, draft).await.unwrap();
+            create(&node, draft, None).await.unwrap();
         }
         for (days, left) in [(30, 151), (32, 1), (34, 0)] {
             delete_old(&node, node.now().after(DAY * days)).await.unwrap();

@@ -105,9 +105,9 @@ pub(super) fn unsupported_of_subscription(fields: &[Field]) -> Option<&str> {
 
 /// The first publish option that no node can meet: an unknown field (§7.1.5), or an unsupported value.
 pub(super) fn unmet_precondition(fields: &[Field]) -> Option<&str> {
-    let released = NodeConfig::default().form(FormKind::Form);
+    let basic = NodeConfig::default().form(FormKind::Form);
     let is_known = |var: &str| {
-        released.field(var).is_some() || is_added(var) || FIXED_OF_NODES.iter().any(|(name, _)| *name == var)
+        basic.field(var).is_some() || is_added(var) || FIXED_OF_NODES.iter().any(|(name, _)| *name == var)
     };
     let mut names = fields.iter().filter_map(|field| field.var.as_deref());
     names.find(|var| *var != FORM_TYPE && !is_known(var)).or_else(|| unsupported_of_node(fields))
@@ -191,4 +191,42 @@ pub(super) fn with(before: &AddedNodeOptions, submission: &Form) -> Result<Added
         added.contacts = answers.all(CONTACT).to_vec();
     }
     Ok(added)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The fields that Conversations, Converse, Dino, Gajim, Monal and Movim use, in publish options or in a configuration.
+    #[test]
+    fn the_options_of_common_clients_are_supported() {
+        let options =
+            |var: &str, value: &str| Form::submit().with(Field::text(format!("pubsub#{var}")).value(value));
+        for (var, value) in [
+            ("access_model", "open"),
+            ("deliver_payloads", "false"),
+            ("item_expire", "86400"),
+            ("itemreply", "publisher"),
+            ("max_items", "max"),
+            ("notify_config", "true"),
+            ("notify_delete", "true"),
+            ("notify_retract", "true"),
+            ("notify_sub", "true"),
+            ("persist_items", "true"),
+            ("publish_model", "open"),
+            ("purge_offline", "false"),
+            ("send_last_published_item", "never"),
+            ("title", "News"),
+            ("type", "urn:example"),
+        ] {
+            assert_eq!(unmet_precondition(&options(var, value).fields), None);
+            assert!(NodeConfig::default().with(&options(var, value)).is_ok(), "{var}");
+        }
+        for (var, value) in [("purge_offline", "true"), ("unheard_of", "x")] {
+            assert_eq!(
+                unmet_precondition(&options(var, value).fields),
+                Some(format!("pubsub#{var}").as_str())
+            );
+        }
+    }
 }

@@ -75,11 +75,3 @@ impl ExportedSettings {
         matches!(form.value(var), Some("1" | "true"))
     }
 }
-
-/// The configuration as a form without the password, and the subject if there is one. `None` if the room is being destroyed.
-///
-/// # Errors
-/// The row is damaged.
-pub fn settings_elements(row: &[u8]) -> Result<Option<Vec<Element>>, serde_json::Error> {
-    Ok(ExportedSettings::read(row, false)?.map(|settings| settings.elements))
-}

@@ -365,27 +365,6 @@ pub struct RoomPage {
     pub next: Option<BareJid>,
 }
 
-/// The affiliation of a user.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
-    /// The user, or a banned domain.
-    pub user: BareJid,
-    /// The affiliation.
-    pub affiliation: Affiliation,
-    /// The nickname that is reserved for the user.
-    pub nick: Option<String>,
-    /// The reason that was given for the affiliation.
-    pub reason: Option<String>,
-    /// The titles that the others see.
-    pub hats: Vec<Hat>,
-}
-
-impl From<Membership> for Member {
-    fn from(Membership { user, affiliation, nick, reason, hats, subscription: _ }: Membership) -> Self {
-        Member { user, affiliation, nick, reason, hats }
-    }
-}
-
 /// All about a room.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomDetails {
@@ -396,7 +375,7 @@ pub struct RoomDetails {
     /// Its configuration, without the password.
     pub options: Vec<RoomOption>,
     /// Its owners, admins, members and bans.
-    pub affiliations: Vec<Member>,
+    pub affiliations: Vec<Membership>,
     /// Its occupants.
     pub occupants: Vec<OccupantDetails>,
 }
@@ -576,30 +555,14 @@ pub async fn members(
     room: &BareJid,
     after: Option<Bytes>,
     limit: usize,
-) -> Result<Listed<Member>, RoomError> {
-    let rows = ReadRoomRows::new(room, RoomPart::Affiliations);
-    read_part(node, rows, after, limit, |row| Membership::from_row(row).map(Member::from)).await
-}
-
-/// As [`members`], with their subscriptions.
-pub async fn memberships(
-    node: &NodeContext,
-    room: &BareJid,
-    after: Option<Bytes>,
-    limit: usize,
 ) -> Result<Listed<Membership>, RoomError> {
     let rows = ReadRoomRows::new(room, RoomPart::Affiliations);
     read_part(node, rows, after, limit, Membership::from_row).await
 }
 
-/// As [`memberships`], with all pages.
-pub async fn all_memberships(node: &NodeContext, room: &BareJid) -> Result<Vec<Membership>, RoomError> {
-    Ok(stored::members(node, room).await?)
-}
-
 /// As [`members`], with all pages.
-pub async fn all_members(node: &NodeContext, room: &BareJid) -> Result<Vec<Member>, RoomError> {
-    Ok(all_memberships(node, room).await?.into_iter().map(Member::from).collect())
+pub async fn all_members(node: &NodeContext, room: &BareJid) -> Result<Vec<Membership>, RoomError> {
+    Ok(stored::members(node, room).await?)
 }
 
 /// Up to `limit` occupants of a room, sorted by nickname.
@@ -667,7 +630,7 @@ pub async fn inspect(node: &NodeContext, room: &BareJid) -> Result<RoomDetails, 
         summary: summary(node, room, &head, &settings),
         subject: settings.subject.map(|subject| subject.text).unwrap_or_default(),
         options: shown_options(&settings.options),
-        affiliations: rows.members.into_iter().map(Member::from).collect(),
+        affiliations: rows.members,
         occupants: rows.occupants.iter().map(OccupantDetails::of).collect(),
     })
 }

@@ -44,12 +44,8 @@ pub fn is_url(path: &Path) -> bool {
 }
 
 /// The source at `path`, which may be the URL of a database in PostgreSQL. The kind of a file is found by its content.
-pub fn open(path: &Path, options: &Options) -> Result<Box<dyn Source>, OpenError> {
-    open_with_progress(path, options, &mut |_, _| {})
-}
-
-/// Like [`open`]. An SQL dump is read once when it is opened: `progress` gets the bytes that are read, and their total.
-pub fn open_with_progress(
+/// An SQL dump is read once when it is opened: `progress` gets the bytes that are read, and their total.
+pub fn open(
     path: &Path,
     options: &Options,
     progress: &mut dyn FnMut(u64, u64),
@@ -60,11 +56,7 @@ pub fn open_with_progress(
     let metadata = fs::metadata(path).map_err(unreadable(path))?;
     if metadata.is_dir() {
         let script = path.join(openfire::SCRIPT);
-        return if script.is_file() {
-            open_with_progress(&script, options, progress)
-        } else {
-            open_folder(path)
-        };
+        return if script.is_file() { open(&script, options, progress) } else { open_folder(path) };
     }
     if !metadata.is_file() {
         return Err(unknown(path, "is not a regular file. Save the data as a file first"));

@@ -44,7 +44,7 @@ fn read(create: &dyn Fn(&Path)) -> Result<Vec<String>, OpenError> {
     let (path, mut lines) = (folder.path().join("source"), Lines(Vec::new()));
     create(&path);
     let options = Options { domain: Some("example.org".to_owned()), uploads: None };
-    assert!(open(&path, &options)?.read(&mut lines).is_ok(), "{:?}", lines.0);
+    assert!(open(&path, &options, &mut |_, _| {})?.read(&mut lines).is_ok(), "{:?}", lines.0);
     Ok(lines.0)
 }
 

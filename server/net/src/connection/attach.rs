@@ -64,7 +64,7 @@ impl Connection {
         let (destination, handled) = if route.node == node.node_id {
             let (sender, socket) = oneshot::channel();
             let serve = serve_local(Arc::clone(node), socket);
-            let handled = resume::attach_opened(
+            let handled = resume::attach(
                 Arc::clone(node),
                 jid.clone(),
                 route.index,
@@ -166,15 +166,7 @@ pub fn accept_relayed(
             tokio::join!(served, tunnel.carry(Box::new(far), Vec::new()));
         });
     });
-    Ok(Box::pin(resume::attach_opened(
-        Arc::clone(node),
-        task.jid,
-        task.owner,
-        request,
-        source.node,
-        opened,
-        serve,
-    )))
+    Ok(Box::pin(resume::attach(Arc::clone(node), task.jid, task.owner, request, source.node, opened, serve)))
 }
 
 /// Continues the stream on the session's thread. `unread` precedes the bytes of `socket`.

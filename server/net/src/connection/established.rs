@@ -102,7 +102,7 @@ impl Established {
         let (reader, write_half) = tokio::io::split(socket);
         let writer = {
             let (node, outbox) = (Arc::clone(&node), Rc::clone(&outbox));
-            actix_rt::spawn(async move { writer::run_tapped(&node, write_half, outbox, Some(&*tap)).await })
+            actix_rt::spawn(async move { writer::run(&node, write_half, outbox, Some(&*tap)).await })
         };
         let silence = Silence::new(&node.config().limits);
         early.iter().for_each(|element| log_arrival(element, &session));

@@ -40,13 +40,8 @@ fn time_for_client(node: &NodeContext, outbox: &Outbox, seconds: u64) -> Duratio
 }
 
 /// Writes until the outbox is closed and empty, or the client reads nothing for `limits.outbox_stall_s`. Waits while the node is
-/// suspended, because only the owner of the session may write.
-pub async fn run(node: &NodeContext, socket: impl AsyncWrite + Unpin, outbox: Rc<Outbox>) {
-    run_tapped(node, socket, outbox, None).await;
-}
-
-/// As [`run`], and shows the output to the watches of the connection.
-pub(super) async fn run_tapped(
+/// suspended, because only the owner of the session may write. `tap` shows the output to the watches of the connection.
+pub async fn run(
     node: &NodeContext,
     mut socket: impl AsyncWrite + Unpin,
     outbox: Rc<Outbox>,

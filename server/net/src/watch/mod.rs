@@ -8,7 +8,7 @@
 
 mod allowed;
 mod outline;
-pub(crate) mod tap;
+pub mod tap;
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -52,7 +52,7 @@ struct State {
 }
 
 /// The link between one connection and the watches of its node.
-pub(crate) struct Tap {
+pub struct Tap {
     watches: Arc<Watches>,
     /// The value of `Watches::started` at which no watch needed this connection.
     idle_at: AtomicU64,

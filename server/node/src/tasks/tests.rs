@@ -196,7 +196,7 @@ async fn copies_are_not_repeated_elsewhere_and_not_lost() {
             // The hint prevents that the message is stored for absent users.
             let xml = xml.replace("</body>", "</body><no-store xmlns='urn:xmpp:hints'/>");
             let stanza = Stanza::received(xml.parse().unwrap(), &a.session.jid).unwrap();
-            deliver::deliver(context, &stanza, &receivers).unwrap();
+            deliver::deliver(context, &stanza, &receivers, None).unwrap();
         }
         while nodes[1].context.sessions.len() > usize::from(!all) {
             tokio::task::yield_now().await;
@@ -396,7 +396,7 @@ async fn a_sender_is_slowed_down_while_many_of_its_stanzas_are_unanswered() {
     let is_slowed = |number: &usize| {
         let xml = message("b@localhost/r", "headline", *number).replacen(' ', " xmlns='jabber:client' ", 1);
         let stanza = Stanza::received(xml.parse().unwrap(), &from).unwrap();
-        !deliver::deliver(context, &stanza, &receivers).unwrap().is_empty()
+        !deliver::deliver(context, &stanza, &receivers, None).unwrap().is_empty()
     };
     nodes[1].tasks.hold(Some(context.node_id));
     assert_eq!((1..1_000).find(is_slowed), Some(256));

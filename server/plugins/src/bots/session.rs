@@ -20,7 +20,7 @@ use althing_engine::session::pressure::Pressure;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, StanzaCondition, StanzaError};
-use althing_proto::stream::Framing;
+use althing_proto::stream::{Framing, SessionFeatures};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 
@@ -66,8 +66,10 @@ pub(super) async fn run(
         node.metrics.presence_waiting(),
     );
     let (outbox, client) = (Rc::new(outbox), bot.user.with_resource_str(RESOURCE).map_err(|_| Ended)?);
-    let session =
-        bind(node, &bot.user, &client.resource().to_owned(), &outbox, None).await.map_err(|error| {
+    let resource = client.resource().to_owned();
+    let (session, _) = bind(node, &bot.user, &resource, &outbox, None, SessionFeatures::default())
+        .await
+        .map_err(|error| {
             debug!(jid = %client, ?error, "a bot's session cannot begin");
             Ended
         })?;

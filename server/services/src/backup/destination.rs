@@ -188,16 +188,11 @@ impl Destination {
     }
 }
 
-/// Opens a file or an object.
+/// Opens a file or an object. `credentials_file` has the variables for a bucket.
 ///
 /// # Errors
 /// It cannot be read. If it does not exist, the error lists the backups that may be meant.
-pub fn open_backup(path: &Path) -> anyhow::Result<Box<dyn Input>> {
-    open_backup_with(path, None)
-}
-
-/// As [`open_backup`], with the variables in `credentials_file` for a bucket.
-pub fn open_backup_with(path: &Path, credentials_file: Option<&Path>) -> anyhow::Result<Box<dyn Input>> {
+pub fn open_backup(path: &Path, credentials_file: Option<&Path>) -> anyhow::Result<Box<dyn Input>> {
     let destination = Destination::new(path, credentials_file)?;
     let (problem, parent) = match &destination {
         Destination::Bucket(bucket) => match bucket.open_object()? {
@@ -225,15 +220,11 @@ pub fn open_backup_with(path: &Path, credentials_file: Option<&Path>) -> anyhow:
 }
 
 /// The newest backup in a folder or below a prefix. Any other `path` is returned as it is.
+/// `credentials_file` has the variables for a bucket.
 ///
 /// # Errors
 /// The backups cannot be listed, or the operator has to choose one.
-pub fn newest_backup(path: &Path) -> anyhow::Result<PathBuf> {
-    newest_backup_with(path, None)
-}
-
-/// As [`newest_backup`], with the variables in `credentials_file` for a bucket.
-pub fn newest_backup_with(path: &Path, credentials_file: Option<&Path>) -> anyhow::Result<PathBuf> {
+pub fn newest_backup(path: &Path, credentials_file: Option<&Path>) -> anyhow::Result<PathBuf> {
     let destination = Destination::new(path, credentials_file)?;
     let backups = match (destination.backups(), &destination) {
         // A policy that allows exactly one prefix denies a listing below an object.
@@ -263,10 +254,10 @@ mod tests {
         let backup = folder.path().join(dated_name(clock::now()));
         fs::write(&backup, "").unwrap();
         for wrong in [folder.path(), &folder.path().join("latest")] {
-            let error = open_backup(wrong).err().unwrap().to_string();
+            let error = open_backup(wrong, None).err().unwrap().to_string();
             assert!(error.contains(backup.to_str().unwrap()), "{error}");
         }
-        assert!(open_backup(&backup).is_ok());
+        assert!(open_backup(&backup, None).is_ok());
     }
 
     #[test]
@@ -277,8 +268,8 @@ mod tests {
         {
             let backup = folder.path().join(format!("althing-{year}0101T000000Z.backup.age"));
             fs::write(&backup, vec![0_u8; size]).unwrap();
-            assert_eq!(newest_backup(&backup).unwrap(), backup);
-            assert_eq!(newest_backup(folder.path()).ok(), is_chosen.then_some(backup));
+            assert_eq!(newest_backup(&backup, None).unwrap(), backup);
+            assert_eq!(newest_backup(folder.path(), None).ok(), is_chosen.then_some(backup));
         }
     }
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use althing_base::config::Host;
 use althing_engine::core::context::NodeContext;
 use althing_storage::DiskFile;
-use althing_storage::embedded::backup::{PART_BYTES, slice_rows, split_rows};
+use althing_storage::embedded::backup::{PART_BYTES, split_rows};
 
 use super::settings::Settings;
 
@@ -30,7 +30,7 @@ pub const PIECE_BYTES: u64 = 1 << 20;
 /// Maximum length of a frame, in bytes.
 const FRAME_BYTES: usize = 4 << 20;
 
-/// The header of a backup.
+/// The part of a backup's header that nodes and commands exchange.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
     /// When the backup was begun (XEP-0082).
@@ -56,10 +56,10 @@ pub struct Head {
     pub index: Option<u64>,
 }
 
-/// The whole header of a backup: the [`Head`], and the fields that were added later, which earlier releases ignore.
+/// The whole header of a backup.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Header {
-    /// The fields that all releases know.
+    /// Where and when the backup was made.
     #[serde(flatten)]
     pub head: Head,
     /// The settings that a recovery keeps. `None` before 0.8.0.
@@ -201,27 +201,11 @@ pub struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    /// Writes the header of a backup without uploaded files.
-    ///
-    /// # Errors
-    /// Errors of `out`.
-    pub fn begin(out: W, head: &Head) -> io::Result<Self> {
-        Self::begin_header(out, &head.clone().into(), false)
-    }
-
-    /// Writes the header of a backup in which uploaded files follow the rows.
-    ///
-    /// # Errors
-    /// Errors of `out`.
-    pub fn begin_with_files(out: W, head: &Head) -> io::Result<Self> {
-        Self::begin_header(out, &head.clone().into(), true)
-    }
-
-    /// Writes a header with settings. If `has_files`, uploaded files follow the rows.
+    /// Writes the header. If `has_files`, uploaded files follow the rows.
     ///
     /// # Errors
     /// Errors of `out`, and [`ErrorKind::InvalidInput`] if the header is too long for a reader.
-    pub fn begin_header(out: W, header: &Header, has_files: bool) -> io::Result<Self> {
+    pub fn begin(out: W, header: &Header, has_files: bool) -> io::Result<Self> {
         let header = serde_json::to_vec(header)?;
         if header.len() > FRAME_BYTES {
             let why = format!("the settings need more than the {} MiB of its header", FRAME_BYTES >> 20);
@@ -246,13 +230,14 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// Errors of `out`, and [`ErrorKind::InvalidData`] if the bytes are not rows.
     pub fn rows(&mut self, rows: &[u8]) -> io::Result<()> {
-        let split = split_rows(rows).map_err(|why| io::Error::new(ErrorKind::InvalidData, why))?;
+        let split = split_rows(&Bytes::copy_from_slice(rows), PART_BYTES)
+            .map_err(|why| io::Error::new(ErrorKind::InvalidData, why))?;
         self.totals.rows += split.rows;
         self.totals.accounts += split.accounts;
         self.frame(rows)
     }
 
-    /// Writes a piece of an uploaded file. Only after [`Writer::begin_with_files`] and the last rows.
+    /// Writes a piece of an uploaded file. Only in a backup that has files, and after the last rows.
     ///
     /// # Errors
     /// Errors of `out`.
@@ -383,7 +368,7 @@ impl<R: Read> Reader<R> {
             return Ok(None);
         }
         if let Some(rows) = self.frame()? {
-            let split = slice_rows(&rows, part_bytes).map_err(|what| self.damaged(what))?;
+            let split = split_rows(&rows, part_bytes).map_err(|what| self.damaged(what))?;
             self.totals.rows += split.rows;
             self.totals.accounts += split.accounts;
             return Ok(Some(split.parts));
@@ -499,7 +484,7 @@ mod tests {
     }
 
     fn backup() -> Vec<u8> {
-        let mut writer = Writer::begin(Vec::new(), &head()).unwrap();
+        let mut writer = Writer::begin(Vec::new(), &head().into(), false).unwrap();
         writer.rows(ROW).unwrap();
         let (bytes, totals) = writer.finish().unwrap();
         assert_eq!(totals, Totals { rows: 1, accounts: 1, bytes: bytes.len() as u64, files: 0 });
@@ -529,7 +514,7 @@ mod tests {
         let mut config = althing_base::config::Config::default();
         config.federation.allow = vec!["partner.test".to_owned()];
         let header = Header { head: head(), settings: Settings::of(&config) };
-        let (bytes, _) = Writer::begin_header(Vec::new(), &header, false).unwrap().finish().unwrap();
+        let (bytes, _) = Writer::begin(Vec::new(), &header, false).unwrap().finish().unwrap();
         assert_eq!(Reader::open(&bytes[..]).unwrap().header(), &header);
         assert_eq!(serde_json::from_slice::<Head>(&serde_json::to_vec(&header).unwrap()).unwrap(), head());
     }
@@ -551,7 +536,7 @@ mod tests {
     }
 
     fn with_files(pieces: &[FilePiece]) -> Vec<u8> {
-        let mut writer = Writer::begin_with_files(Vec::new(), &head()).unwrap();
+        let mut writer = Writer::begin(Vec::new(), &head().into(), true).unwrap();
         writer.rows(ROW).unwrap();
         pieces.iter().for_each(|piece| writer.piece(piece).unwrap());
         writer.finish().unwrap().0
@@ -616,7 +601,7 @@ mod tests {
         newer[MAGIC.len() + 3] = 3;
         assert!(wrong(&newer).unwrap().contains("has the layout 3, and this release"));
         assert!(wrong(&bytes[..60]).unwrap().contains("not written or copied completely"));
-        let mut writer = Writer::begin(Vec::new(), &head()).unwrap();
+        let mut writer = Writer::begin(Vec::new(), &head().into(), false).unwrap();
         let later = b"\0\0\0\x01\xf0\0\0\0\0";
         assert!(
             writer

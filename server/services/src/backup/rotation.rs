@@ -241,8 +241,9 @@ mod tests {
         assert_eq!(day(1), "althing-19700102T000000Z.backup");
         let write = |name: &str, domain: &str, has_files: bool| {
             let head = Head { domains: vec![domain.to_owned()], ..Head::default() };
-            let begin = if has_files { Writer::<File>::begin_with_files } else { Writer::<File>::begin };
-            let (_, totals) = begin(File::create(path(name)).unwrap(), &head).unwrap().finish().unwrap();
+            let writer =
+                Writer::begin(File::create(path(name)).unwrap(), &head.clone().into(), has_files).unwrap();
+            let (_, totals) = writer.finish().unwrap();
             Manifest::new(&head, has_files, totals, 0)
         };
         write("althing-before-upgrade.backup", "d", true);

@@ -307,7 +307,7 @@ impl Options {
     /// Copies all rows, and then the uploaded files that they describe. Fails with [`TooLarge`] instead of exceeding `max_bytes`.
     fn copy(&self, source: &mut dyn Source, out: &mut dyn Write, max_bytes: u64) -> anyhow::Result<Written> {
         let header = Header { head: source.begin()?, settings: source.settings()? };
-        let mut writer = Writer::begin_header(out, &header, self.has_files).context(NOT_WRITTEN)?;
+        let mut writer = Writer::begin(out, &header, self.has_files).context(NOT_WRITTEN)?;
         let mut written = Written { head: header.head, ..Written::default() };
         let mut row_bytes = 0;
         while let Some(rows) = source.rows()? {

@@ -190,21 +190,11 @@ impl From<DatabaseError> for Failure {
 
 impl DatabaseReport {
     /// Connects to each host. `ownership` judges the owner that a host names.
+    /// `has_replicated_disk` is the value of `storage.replicated_disk`.
     ///
     /// # Errors
     /// A file that the options name cannot be read.
     pub async fn read(
-        options: &PostgresOptions,
-        ownership: impl Fn(Option<u128>) -> Ownership,
-    ) -> Result<Self, DatabaseError> {
-        Self::read_with_disk(options, false, ownership).await
-    }
-
-    /// As [`read`](Self::read), with the value of `storage.replicated_disk`.
-    ///
-    /// # Errors
-    /// A file that the options name cannot be read.
-    pub async fn read_with_disk(
         options: &PostgresOptions,
         has_replicated_disk: bool,
         ownership: impl Fn(Option<u128>) -> Ownership,
@@ -243,8 +233,7 @@ impl Database {
             (Some(own), None) if claim == Some(Claim::Pending(own)) => Ownership::Free,
             (Some(_), None) => Ownership::Empty,
         };
-        let report =
-            DatabaseReport::read_with_disk(&self.options, self.has_replicated_disk, ownership).await?;
+        let report = DatabaseReport::read(&self.options, self.has_replicated_disk, ownership).await?;
         Ok(DatabaseReport { problem: self.problem(), ..report })
     }
 }

@@ -160,7 +160,7 @@ impl Round<'_> {
         let opening = self.watch.borrow_mut().begin_round(has_token);
         if opening == Opening::Probe {
             let nobody = Person { issuer: policy.issuer.to_owned(), id: String::new() };
-            let outcome = Box::pin(self.provider.refresh(&nobody, PROBE_TOKEN)).await;
+            let outcome = Box::pin(self.provider.refresh(&nobody, PROBE_TOKEN)).await.outcome;
             if !self.observe(|watch| watch.record_probe(&outcome, has_token, Instant::now())) {
                 return Ok(());
             }
@@ -218,7 +218,7 @@ impl Round<'_> {
 
     async fn refresh(&self, user: &BareJid, listed: &SignOn) -> Result<(), StorageError> {
         let Some(request) = self.take_token(user, listed).await? else { return Ok(()) };
-        let report = Box::pin(self.provider.refresh_with_details(&request.person, &request.token)).await;
+        let report = Box::pin(self.provider.refresh(&request.person, &request.token)).await;
         let outcome = &report.outcome;
         self.observe(|watch| watch.record_refresh(outcome, Instant::now()));
         let is_privileged = privilege_of(self.node, user, &request.groups).is_some();

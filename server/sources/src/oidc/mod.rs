@@ -242,12 +242,7 @@ impl Provider {
     }
 
     /// Asks whether `person` still has access (Core §12). The token is sent at most once.
-    pub async fn refresh(&self, person: &Person, token: &str) -> Refreshed {
-        self.refresh_with_details(person, token).await.outcome
-    }
-
-    /// As [`refresh`](Self::refresh), with the details of the response.
-    pub async fn refresh_with_details(&self, person: &Person, token: &str) -> RefreshReport {
+    pub async fn refresh(&self, person: &Person, token: &str) -> RefreshReport {
         if person.issuer != self.config.issuer {
             let cure = "Run `althing directory adopt USER`. The user must then log in again.";
             let step = Step::refused("issuer", "the refresh token is from another issuer", cure);

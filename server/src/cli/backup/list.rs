@@ -12,7 +12,7 @@ use althing_admin::operations::server::{
 use althing_admin::operations::values::Time;
 use althing_admin::telemetry::Printable;
 use althing_base::runtime::clock;
-use althing_services::backup::destination::{newest_backup_with, open_backup_with, versions_hint};
+use althing_services::backup::destination::{newest_backup, open_backup, versions_hint};
 use althing_services::backup::repository;
 use althing_services::backup::writing::uploaded_files;
 
@@ -155,7 +155,7 @@ fn read_periods(location: &Path, credentials_file: Option<&Path>) -> anyhow::Res
         return Ok(periods.into_iter().map(BackupPeriod::from).collect());
     }
     let name = location.display();
-    let newest = newest_backup_with(location, credentials_file)
+    let newest = newest_backup(location, credentials_file)
         .with_context(|| format!("{name} has no continuous backups"))?;
     if newest != location {
         bail!(
@@ -163,7 +163,7 @@ fn read_periods(location: &Path, credentials_file: Option<&Path>) -> anyhow::Res
             newest.display()
         );
     }
-    if open_backup_with(location, credentials_file).is_ok() {
+    if open_backup(location, credentials_file).is_ok() {
         bail!("{name} is a file, not a repository. If it is a backup, `althing restore --check` verifies it");
     }
     bail!(

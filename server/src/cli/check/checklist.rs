@@ -136,7 +136,7 @@ fn title(part: Part) -> &'static str {
 /// Tests the database of a node that is not running.
 async fn database_alone(options: &PostgresOptions, config: &Config, format: Format) -> anyhow::Result<()> {
     let has_replicated_disk = config.storage.replicated_disk;
-    let read = || DatabaseReport::read_with_disk(options, has_replicated_disk, |_| Ownership::Unknown);
+    let read = || DatabaseReport::read(options, has_replicated_disk, |_| Ownership::Unknown);
     // Peer authentication and file permissions depend on the system user.
     let findings = database_findings(&match NodeUser::of_data_dir(&config.node.data_dir) {
         Some(user) => {

@@ -10,7 +10,7 @@ use rustix::fs::Access;
 use althing_proto::time::Timestamp;
 use althing_services::backup::destination::{Input, versions_hint};
 use althing_services::backup::encryption::Keys;
-use althing_services::backup::repository::{MissingFiles, Point, Restorable, find_point_with_credentials};
+use althing_services::backup::repository::{MissingFiles, Point, Restorable, find_point};
 use althing_transfer::TimeLeft;
 
 use super::at::At;
@@ -26,7 +26,7 @@ pub(super) fn find(
     at: Option<At>,
     credentials_file: Option<&Path>,
 ) -> anyhow::Result<Option<Point>> {
-    let point = find_point_with_credentials(location, at.map(|at| at.time), credentials_file)?;
+    let point = find_point(location, at.map(|at| at.time), credentials_file)?;
     ensure!(point.is_some() || at.is_none(), "{NO_REPOSITORY}{}", versions_hint(location));
     Ok(point)
 }

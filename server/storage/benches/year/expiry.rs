@@ -1,7 +1,9 @@
 //! A round of expiry, with the commands of the server but without its pauses.
 
 use althing_proto::time::Timestamp;
-use althing_storage::{ArchiveQuery, FindDue, ReadRoomArchive, RoomChange, Storage, SweepRules, Swept};
+use althing_storage::{
+    ArchiveQuery, FindDue, ReadRoomArchive, RoomChange, Storage, SweepPace, SweepRules, Swept,
+};
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
@@ -24,7 +26,8 @@ pub(crate) async fn expire(storage: &Storage, rooms: &mut [Room], cutoff: Timest
             expired += u64::from(step.archive);
             true
         };
-        storage.sweep_accounts(due.users, rules, Some(Instant::now()), count).await?;
+        let pace = SweepPace { deadline: Some(Instant::now()), ..SweepPace::IMMEDIATE };
+        storage.sweep_messages(due.users, rules, pace, |_| false, count).await?;
         after = due.next;
         if after.is_none() {
             return Ok(expired);

@@ -721,7 +721,7 @@ impl BodyHead {
     pub(crate) fn seq_in_row(key: &[u8], row: &[u8], user: &BareJid) -> Result<Option<u64>, Fault> {
         let (head, _) = parts(key, row)?;
         let (_, owners): (bool, Vec<(&str, u64)>) =
-            wire::decode_borrowed(head).map_err(|error| Fault::row(key, &error))?;
+            wire::decode(head).map_err(|error| Fault::row(key, &error))?;
         let user = user.stored();
         Ok(owners.into_iter().find(|(owner, _)| *owner == &*user).map(|(_, seq)| seq))
     }

@@ -74,16 +74,11 @@ pub struct SplitRows {
     pub rows: u64,
 }
 
-/// Splits the rows of a backup into parts that fit into a command.
+/// Splits the rows of a backup into parts of at most `part_bytes`, without copying them.
 ///
 /// # Errors
 /// A description of what is wrong with the rows.
-pub fn split_rows(bytes: &[u8]) -> Result<SplitRows, String> {
-    slice_rows(&Bytes::copy_from_slice(bytes), PART_BYTES)
-}
-
-/// As [`split_rows`], without copying, for parts of at most `part_bytes`.
-pub fn slice_rows(bytes: &Bytes, part_bytes: usize) -> Result<SplitRows, String> {
+pub fn split_rows(bytes: &Bytes, part_bytes: usize) -> Result<SplitRows, String> {
     let rows = chunk::rows(bytes).ok_or("its rows are truncated")?;
     let mut split = SplitRows { parts: Vec::new(), accounts: 0, rows: rows.len() as u64 };
     let mut rest = bytes.clone();

@@ -79,11 +79,6 @@ impl Durability {
         Durability { standbys: 0, hosts: 1, ..self }
     }
 
-    /// Whether a commit survives a power cut of the server.
-    pub fn survives_crash(&self) -> bool {
-        self.fsync && self.synchronous_commit != "off"
-    }
-
     /// Whether a commit waits for a standby.
     pub fn survives_failover(&self) -> bool {
         self.has_synchronous_standby && !matches!(self.synchronous_commit.as_str(), "off" | "local")

@@ -2,7 +2,7 @@
 
 use althing_proto::pubsub::NodeConfig;
 use althing_proto::time::Timestamp;
-use althing_storage::embedded::backup::split_rows;
+use althing_storage::embedded::backup::{PART_BYTES, split_rows};
 use althing_storage::*;
 use futures_util::future::join_all;
 
@@ -127,7 +127,7 @@ async fn copy(from: &Storage, to: &Storage, meanwhile: impl AsyncFnOnce()) {
     from.store_message(message(9_999, 0)).await.unwrap();
     while !to.run(BeginRestore { id: 1 }).await.unwrap() {}
     while let Some(chunk) = reader.next().await.unwrap() {
-        for rows in split_rows(&chunk).unwrap().parts {
+        for rows in split_rows(&chunk, PART_BYTES).unwrap().parts {
             to.run(RestoreRows { id: 1, rows }).await.unwrap();
         }
     }

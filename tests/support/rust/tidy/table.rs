@@ -392,7 +392,7 @@ pub const UNSUPERVISED: &[(&str, &str, &str)] = &[
     ("server/engine/src/routing/servers/intake.rs", "empty_lane", "belongs to one stream"),
     ("server/net/src/bosh/session.rs", "loop", "belongs to one BOSH session"),
     ("server/net/src/component.rs", "run", "belongs to one connection"),
-    ("server/net/src/connection/established.rs", "run_tapped", "belongs to one connection"),
+    ("server/net/src/connection/established.rs", "run", "belongs to one connection"),
     ("server/node/src/probes.rs", "serve", "belongs to one connection"),
     ("server/services/src/backup/making.rs", "read", "belongs to one backup"),
     (

@@ -112,7 +112,8 @@ async fn issue(node: &NodeContext, draft: Draft) -> Result<Step, StanzaError> {
         let text = format!("invitations are off for {}", draft.domain);
         return Err(StanzaError::new(StanzaCondition::NotAllowed, text));
     }
-    let Created { invitation, links } = create(node, draft).await.map_err(|error| stanza_error(&error))?;
+    let Created { invitation, links } =
+        create(node, draft, None).await.map_err(|error| stanza_error(&error))?;
     let jid = invitation.creator.as_ref().map(|creator| creator.as_str());
     tracing::info!(jid, invitation = id_of(&invitation.hash), "invitation created by a user");
     let link =

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use althing_engine::auth::policy::{Ability, allows};
-use althing_modules::invitations::{Created, Draft, InvitationError, create_with_team, id_of};
+use althing_modules::invitations::{Created, Draft, InvitationError, create, id_of};
 use althing_modules::new_address;
 use althing_modules::rooms::operator;
 use althing_proto::jid::BareJid;
@@ -115,7 +115,7 @@ impl Operation for CreateInvitation {
 
         let user = draft.user.clone();
         let Created { invitation, links } =
-            create_with_team(node, draft, team.clone()).await.map_err(|error| match (error, user) {
+            create(node, draft, team.clone()).await.map_err(|error| match (error, user) {
                 (InvitationError::Refused(InvitationRefusal::NameTaken), Some(user)) => Error::conflict(
                     format!("{user} has an account or an open invitation; see `althing invite list`"),
                 ),

@@ -1,6 +1,6 @@
 //! Lists the members and bans of a room.
 
-use althing_modules::rooms::operator::{self, Member};
+use althing_modules::rooms::operator::{self, Membership};
 use althing_proto::muc::Affiliation;
 
 use super::{RoomAffiliation, RoomMember, page_of, parse_cursor};
@@ -34,11 +34,11 @@ impl Operation for ListRoomMembers {
     }
 }
 
-fn item(Member { user, affiliation, nick, reason, .. }: Member) -> Option<RoomMember> {
+fn item(Membership { user, affiliation, nick, reason, .. }: Membership) -> Option<RoomMember> {
     let affiliation = match affiliation {
         Affiliation::Owner => RoomAffiliation::Owner,
         Affiliation::Admin => RoomAffiliation::Admin,
-        Affiliation::Member => RoomAffiliation::Member,
+        Affiliation::Membership => RoomAffiliation::Membership,
         Affiliation::Outcast => RoomAffiliation::Outcast,
         Affiliation::None => return None,
     };

@@ -108,7 +108,7 @@ impl Operation for RemoveRoomSubscriber {
         let room = call.room(&self.room)?;
         call.name_target(&self.user);
         let user = parse_member(call, &self.user, Affiliation::None)?;
-        let members = operator::all_memberships(call.node, &room).await?;
+        let members = operator::all_members(call.node, &room).await?;
         let changed = members.iter().any(|member| member.user == user && member.subscription.is_some());
         let change = SubscriptionChange::Unsubscribe(user);
         operator::change_subscriptions(call.node, &room, &change, &call.caller.role).await?;
@@ -141,7 +141,7 @@ impl Operation for ListRoomSubscribers {
         let room = call.room(&self.room)?;
         let after = parse_cursor(self.after.as_deref())?;
         operator::overview(call.node, &room).await?;
-        let members = operator::memberships(call.node, &room, after, self.limit.0).await?;
+        let members = operator::members(call.node, &room, after, self.limit.0).await?;
         Ok(page_of(members, |member| member.subscriber().map(RoomSubscriber::from)))
     }
 }

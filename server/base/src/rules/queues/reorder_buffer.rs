@@ -154,11 +154,6 @@ impl<M, U> ReorderBuffer<M, U> {
         self.unnumbered.len()
     }
 
-    /// Removes all stanzas without a number, in order, for a session that ends.
-    pub fn drain_unnumbered(&mut self) -> impl Iterator<Item = U> + use<M, U> {
-        std::mem::take(&mut self.unnumbered).into_iter().map(|(_, stanza)| stanza)
-    }
-
     /// Removes the stanzas without a number for which `is_meant` returns `true`, in order.
     pub fn extract_unnumbered(&mut self, is_meant: impl Fn(&U) -> bool) -> Vec<U> {
         let (meant, others): (VecDeque<_>, _) =
@@ -172,13 +167,8 @@ impl<M, U> ReorderBuffer<M, U> {
         !self.unnumbered.is_empty() || self.position.is_some_and(|position| position < self.highest)
     }
 
-    /// Removes the next item, if it is there.
-    pub fn pop(&mut self) -> Option<Item<M, U>> {
-        self.pop_unless(|_| false)
-    }
-
-    /// As [`pop`](Self::pop), but leaves the next message where it is if it `is_held`.
-    pub fn pop_unless(&mut self, is_held: impl FnOnce(&M) -> bool) -> Option<Item<M, U>> {
+    /// Removes the next item, if it is there. A message that `is_held` stays where it is.
+    pub fn pop(&mut self, is_held: impl FnOnce(&M) -> bool) -> Option<Item<M, U>> {
         loop {
             let position = self.position.unwrap_or(u64::MAX);
             if let Some((_, stanza)) =
@@ -219,7 +209,7 @@ mod reorder_tests {
     type Numbers = ReorderBuffer<u64, &'static str>;
 
     fn pop_messages(buffer: &mut Numbers) -> Vec<u64> {
-        std::iter::from_fn(|| buffer.pop())
+        std::iter::from_fn(|| buffer.pop(|_| false))
             .filter_map(|item| match item {
                 Item::Message(number) => Some(number),
                 Item::Unnumbered(_) => None,
@@ -236,7 +226,7 @@ mod reorder_tests {
     #[test]
     fn early_messages_wait_and_late_ones_are_returned() {
         let mut buffer = starting_after(4);
-        assert_eq!((buffer.insert(6, 6), buffer.pop(), buffer.gap()), (None, None, Some((5, 5))));
+        assert_eq!((buffer.insert(6, 6), buffer.pop(|_| false), buffer.gap()), (None, None, Some((5, 5))));
         assert_eq!((buffer.insert(5, 5), pop_messages(&mut buffer)), (None, vec![5, 6]));
         assert_eq!((buffer.insert(5, 5), buffer.gap(), buffer.has_pending()), (Some(5), None, false));
     }
@@ -247,9 +237,9 @@ mod reorder_tests {
         buffer.insert(2, 2);
         buffer.insert_unnumbered("between");
         buffer.insert(3, 3);
-        assert_eq!(buffer.pop(), None);
+        assert_eq!(buffer.pop(|_| false), None);
         buffer.insert(1, 1);
-        let order: Vec<_> = std::iter::from_fn(|| buffer.pop()).collect();
+        let order: Vec<_> = std::iter::from_fn(|| buffer.pop(|_| false)).collect();
         let message = Item::Message::<u64, &str>;
         assert_eq!(order, [message(1), message(2), Item::Unnumbered("between"), message(3)]);
     }
@@ -263,7 +253,7 @@ mod reorder_tests {
             (Some(10), None, None)
         );
         buffer.insert(4, 4);
-        assert!(buffer.pop().is_none() && buffer.gap() == Some((2, 2)));
+        assert!(buffer.pop(|_| false).is_none() && buffer.gap() == Some((2, 2)));
         buffer.insert(2, 2);
         assert_eq!(pop_messages(&mut buffer), [2, 30, 40]);
         // Messages for which the buffer has no space are read from the store, even if an older notification arrives.
@@ -280,7 +270,7 @@ mod reorder_tests {
     fn without_a_known_start_the_first_message_sets_it() {
         let mut buffer = Numbers::default();
         buffer.insert_unnumbered("at once");
-        assert_eq!(buffer.pop(), Some(Item::Unnumbered("at once")));
+        assert_eq!(buffer.pop(|_| false), Some(Item::Unnumbered("at once")));
         assert_eq!((buffer.insert(7, 7), pop_messages(&mut buffer)), (None, vec![7]));
     }
 

@@ -12,7 +12,7 @@ use althing_base::rules::copies::OtherReceivers;
 use althing_cluster::lease::{Lease, LeaseTimes, boot_time};
 use althing_proto::jid::{BareJid, ResourcePart};
 use althing_proto::stanza::Stanza;
-use althing_proto::stream::Framing;
+use althing_proto::stream::{Framing, SessionFeatures};
 
 use crate::core::background::Capacity;
 use crate::core::context::NodeContext;
@@ -73,7 +73,8 @@ impl Client {
         let resource = ResourcePart::new(resource).unwrap().into_owned();
         let user = BareJid::new("a@localhost").unwrap();
         node.has_account(&user).await;
-        let session = bind(node, &user, &resource, &outbox, None).await.unwrap();
+        let (session, _) =
+            bind(node, &user, &resource, &outbox, None, SessionFeatures::default()).await.unwrap();
         Client { session, outbox, got: String::new() }
     }
 

@@ -261,11 +261,6 @@ impl PreparedMessage {
         }
     }
 
-    /// Keeps the stanza out of all accounts.
-    pub fn without_archive(self) -> Self {
-        PreparedMessage { policy: delivery_rules::StoragePolicy::default(), ..self }
-    }
-
     /// Makes the commit append the stanza to an outbox.
     #[must_use]
     pub fn with_outbox(self, ticket: OutboxTicket) -> Self {

@@ -418,9 +418,9 @@ fn deliver_unstored(
     destination: &Destination,
 ) -> Result<(), SendError> {
     let is_accepted = match destination {
-        Destination::Account(_, sessions) => deliver::deliver(node, stanza, sessions).is_ok(),
+        Destination::Account(_, sessions) => deliver::deliver(node, stanza, sessions, None).is_ok(),
         Destination::Component(connection) => {
-            deliver::deliver(node, stanza, std::slice::from_ref(connection)).is_ok()
+            deliver::deliver(node, stanza, std::slice::from_ref(connection), None).is_ok()
         }
         Destination::Server(pair) => sending::send_unstored(node, pair, stanza).is_ok(),
     };

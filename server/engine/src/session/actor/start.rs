@@ -43,19 +43,10 @@ use crate::session::transfer::handover::{
 impl Session {
     /// Starts the session after a new bind, on the current arbiter. It loads the roster before it processes its mailbox, so it
     /// misses no change.
+    ///
+    /// `features` are enabled from the start (XEP-0386). Also returns the `<enabled/>` element of stream management, which the caller
+    /// has to send before anything of the outbox.
     pub fn begin(
-        node: &Arc<NodeContext>,
-        jid: FullJid,
-        index: BindIndex,
-        outbox: &Rc<Outbox>,
-        connection: Option<ClientConnection>,
-    ) -> Arc<SessionHandle> {
-        Session::begin_with(node, jid, index, outbox, connection, SessionFeatures::default()).0
-    }
-
-    /// As [`begin`](Self::begin), with features that are enabled from the start (XEP-0386). Also returns the `<enabled/>` element
-    /// of stream management, which the caller has to send before anything of the outbox.
-    pub fn begin_with(
         node: &Arc<NodeContext>,
         jid: FullJid,
         index: BindIndex,

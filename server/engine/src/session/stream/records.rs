@@ -309,35 +309,11 @@ pub async fn close(
 }
 
 /// Marks the records of streams whose sessions no longer exist, and removes those that have been marked for long enough. `mine`
-/// returns whether this node is still responsible for the task.
-///
-/// # Errors
-/// The error of the store.
-pub async fn sweep(node: &NodeContext, now: Timestamp, mine: impl Fn() -> bool) -> Result<(), StorageError> {
-    sweep_and_visit(node, now, mine, async |_| Ok(())).await
-}
-
-/// As [`sweep`], and first calls `visit` for each of these records.
+/// returns whether this node is still responsible for the task. `visit` first gets each page of these records.
 ///
 /// # Errors
 /// The error of the store, or of `visit`.
-pub async fn sweep_and_visit(
-    node: &NodeContext,
-    now: Timestamp,
-    mine: impl Fn() -> bool,
-    mut visit: impl AsyncFnMut(&StreamRecord) -> Result<(), StorageError>,
-) -> Result<(), StorageError> {
-    let visit_page = async |page: Vec<StreamRecord>| -> Result<(), StorageError> {
-        for record in &page {
-            visit(record).await?;
-        }
-        Ok(())
-    };
-    sweep_pages(node, now, mine, visit_page).await
-}
-
-/// As [`sweep_and_visit`], with one call for each page.
-pub(crate) async fn sweep_pages(
+pub async fn sweep(
     node: &NodeContext,
     now: Timestamp,
     mine: impl Fn() -> bool,

@@ -95,19 +95,9 @@ pub async fn locate(
 
 /// Attaches a connection to a session of this node. Returns the number of the client's stanzas that are handled, or `None` if the
 /// session has to be [moved](resume) instead.
-pub fn attach(
-    node: Arc<NodeContext>,
-    jid: FullJid,
-    owner: BindIndex,
-    request: AttachRequest,
-    serve: Serve,
-) -> BoxFuture<'static, Option<Count>> {
-    let accepted_by = node.node_id;
-    Box::pin(attach_opened(node, jid, owner, request, accepted_by, None, serve))
-}
-
-/// As [`attach`], for a connection that was `accepted_by` any node and `opened` at this time. It does not displace a newer one.
-pub async fn attach_opened(
+///
+/// The connection was `accepted_by` any node and `opened` at this time. It does not displace a newer one.
+pub async fn attach(
     node: Arc<NodeContext>,
     jid: FullJid,
     owner: BindIndex,
@@ -329,7 +319,7 @@ async fn hand_over_local(
     to: (NodeId, Incarnation),
 ) -> Result<TransferredSession, TransferError> {
     let session = deliver::wait_for_session(node, jid, owner).await.filter(|session| session.jid == *jid);
-    let handed = session.ok_or(TransferError::Unknown)?.hand_over_to(claim, opened, to).await;
+    let handed = session.ok_or(TransferError::Unknown)?.hand_over(claim, opened, to).await;
     if handed == Err(TransferError::Moving) {
         let _ = timeout(CONCURRENT_RESUME_TIMEOUT, node.sessions.gone(owner)).await;
     }

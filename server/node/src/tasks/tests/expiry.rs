@@ -3,7 +3,7 @@
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
-use althing_services::retention::delete_messages;
+use althing_services::retention::round_if_due;
 use althing_storage::{ArchiveDefault, FindDue, MessageOwner, StoreMessage};
 
 use super::support::cluster;
@@ -30,7 +30,7 @@ async fn one_node_lists_the_accounts_for_all() {
     let now = Timestamp::from_millis(1 << 40);
     let rules = first.config().sweep_rules("localhost", now);
     let lister = nodes.iter().min_by_key(|node| node.context.node_id).unwrap();
-    delete_messages(&lister.context, now, &mut 0).await.unwrap();
+    round_if_due(&lister.context, now, &mut None).await.unwrap();
     let query = FindDue { domain: "localhost".to_owned(), after: None, rules, look: 1_000 };
     assert!(first.storage.ask(query).await.unwrap().users.is_empty());
 }

@@ -219,7 +219,7 @@ async fn a_suspended_node_writes_nothing() {
         Rc::new(Outbox::new(1_000, Arc::new(Pressure::new(1_000)), Framing::Tcp, Waiting::for_tests()));
     let (near, mut far) = duplex(1_000);
     outbox.push(Entry::Stanza(None), Bytes::from_static(b"word")).unwrap();
-    let writing = connection::writer::run(&node, near, Rc::clone(&outbox));
+    let writing = connection::writer::run(&node, near, Rc::clone(&outbox), None);
     let reading = async {
         let mut word = [0; 4];
         let early = tokio::time::timeout(Duration::from_millis(50), far.read_exact(&mut word)).await;

@@ -190,7 +190,7 @@ async fn r1_r2_what_was_handled_is_known_when_the_session_is_lost() {
 
     let now = |seconds: u64| Timestamp::from_millis(seconds * 1_000);
     for (at, left) in [(1_000, Some(5)), (1_199, Some(5)), (1_200, None)] {
-        records::sweep(node, now(at), || true).await.unwrap();
+        records::sweep(node, now(at), || true, async |_| Ok(())).await.unwrap();
         assert_eq!(known().await, left, "{at}");
     }
 }

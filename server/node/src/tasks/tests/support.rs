@@ -15,7 +15,7 @@ use althing_base::runtime::workers::Workers;
 use althing_cluster::executor::{Begun, TaskExecutor, TaskRefusal, TaskSource};
 use althing_cluster::lease::Lease;
 use althing_cluster::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
-use althing_cluster::link::{LinkLimits, LinkTimes, LinkTls, Links, Peer};
+use althing_cluster::link::{LaneRuntimes, LinkLimits, LinkTimes, LinkTls, Links, Peer};
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::command::NodeUp;
 use althing_cluster::routes::{BindIndex, Routes};
@@ -33,7 +33,7 @@ use althing_engine::session::pressure::Pressure;
 use althing_engine::session::transfer::resume;
 use althing_proto::jid::{BareJid, FullJid, ResourcePart};
 use althing_proto::stream::management::Count;
-use althing_proto::stream::{Framing, ResumeError};
+use althing_proto::stream::{Framing, ResumeError, SessionFeatures};
 
 use super::cut_off::Delays;
 use super::log::{Log, View};
@@ -142,14 +142,19 @@ impl Node {
         let account = BareJid::new(&format!("{user}@localhost")).unwrap();
         let resource = ResourcePart::new(resource).unwrap().into_owned();
         self.context.has_account(&account).await;
-        let session = bind::bind(&self.context, &account, &resource, &outbox, connection).await.unwrap();
+        let session =
+            bind::bind(&self.context, &account, &resource, &outbox, connection, SessionFeatures::default())
+                .await
+                .unwrap()
+                .0;
         Client { session, outbox, read: String::new() }
     }
 
     /// Starts a session for a bind that is already in the route table.
     pub(crate) fn begin(&self, jid: &FullJid, index: BindIndex) -> Client {
         let outbox = self.outbox(self.context.config().limits.outbox_bytes);
-        let session = Session::begin(&self.context, jid.clone(), index, &outbox, None);
+        let session =
+            Session::begin(&self.context, jid.clone(), index, &outbox, None, SessionFeatures::default()).0;
         self.context.sessions.insert(Arc::clone(&session));
         Client { session, outbox, read: String::new() }
     }
@@ -235,7 +240,15 @@ pub(crate) async fn cluster_with(count: u64, lease: impl Fn(u64) -> Lease) -> (A
             let _on = runtime.enter();
             let set = (LinkTimes::default(), LinkLimits::default());
             let executor = Arc::clone(&tasks) as Arc<dyn TaskExecutor>;
-            context.links = Arc::new(Links::start(hello, tls.unwrap(), set, listener, executor, None));
+            context.links = Arc::new(Links::start(
+                LaneRuntimes::current(),
+                hello,
+                tls.unwrap(),
+                set,
+                listener,
+                executor,
+                None,
+            ));
         }
         context.node_id = id;
         context.requests = Requests::new(id, context.started, context.metrics.clone());

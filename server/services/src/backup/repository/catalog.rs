@@ -269,19 +269,11 @@ pub fn periods(path: &Path, credentials_file: Option<&Path>) -> anyhow::Result<V
 }
 
 /// The newest point in the repository or chain at `path`, or the last one up to `at`. `None` if there is no repository, or if no time is
-/// given and a single-file backup in that place is newer.
+/// given and a single-file backup in that place is newer. `credentials_file` has the variables for a bucket.
 ///
 /// # Errors
 /// The point is behind a gap, or the operator has to choose. The error says how to continue.
-pub fn find_point(path: &Path, at: Option<Timestamp>) -> anyhow::Result<Option<Point>> {
-    find_point_with_credentials(path, at, None)
-}
-
-/// As [`find_point`], with a file for a bucket's credentials.
-///
-/// # Errors
-/// Those of [`find_point`].
-pub fn find_point_with_credentials(
+pub fn find_point(
     path: &Path,
     at: Option<Timestamp>,
     credentials_file: Option<&Path>,

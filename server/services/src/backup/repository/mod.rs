@@ -36,7 +36,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use catalog::{Period, Point, find_point, find_point_with_credentials, periods};
+pub use catalog::{Period, Point, find_point, periods};
 pub use later::LaterState;
 pub(super) use objects::{Objects, Repository};
 pub use restorable::{MissingFile, MissingFiles, Restorable};

@@ -202,7 +202,7 @@ struct Pass {
 impl Pass {
     fn begin(source: &Source) -> anyhow::Result<Self> {
         Ok(Pass {
-            writer: Some(Writer::begin_header(Vec::new(), &source.header, source.has_files)?),
+            writer: Some(Writer::begin(Vec::new(), &source.header, source.has_files)?),
             rows: PointRows::begin(&source.point, &source.overlay)?,
             files: VecDeque::new(),
         })

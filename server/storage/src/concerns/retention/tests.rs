@@ -8,7 +8,7 @@ use crate::conformance::{jid, on_every_backend, with_users};
 use crate::tagged::assert_golden;
 use crate::{
     ArchiveDefault, ArchiveQuery, Command, GetInboxSummary, InboxDelivery, InboxQuota, MessageOwner, Query,
-    ReadArchive, Storage, StoreMessage,
+    ReadArchive, Storage, StoreMessage, SweepPace,
 };
 
 const SPAMMER: &str = "spammer@example.net";
@@ -62,7 +62,16 @@ async fn count_with(storage: &Storage, peer: &str) -> u64 {
 async fn a_flood_of_strangers_deletes_only_its_own_excess(storage: Storage) {
     with_users(&storage).await;
     let sweep = async || {
-        storage.sweep_messages(&jid(JULIET), rules(Some(100 * MESSAGE_BYTES)), |_| true).await.unwrap();
+        storage
+            .sweep_messages(
+                vec![jid(JULIET)],
+                rules(Some(100 * MESSAGE_BYTES)),
+                SweepPace::IMMEDIATE,
+                |_| false,
+                |_| true,
+            )
+            .await
+            .unwrap();
         [count_with(&storage, ROMEO).await, count_with(&storage, SPAMMER).await]
     };
     // Romeo is not in the roster either, but Juliet has replied.

@@ -63,7 +63,7 @@ async fn all(storage: &Storage) -> Vec<Bytes> {
     let mut reader = storage.engine.read_rows().await.unwrap();
     let mut parts = Vec::new();
     while let Some(rows) = reader.next().await.unwrap() {
-        parts.extend(split_rows(&rows).unwrap().parts);
+        parts.extend(split_rows(&rows, PART_BYTES).unwrap().parts);
     }
     parts
 }
@@ -207,7 +207,7 @@ async fn changes_meanwhile_are_not_in_it() {
     storage.run(CreateAccount { user: jid("late@example.com"), account: account(3) }).await.unwrap();
     let mut during = 0;
     while let Some(rows) = reader.next().await.unwrap() {
-        during += split_rows(&rows).unwrap().parts.iter().map(Bytes::len).sum::<usize>();
+        during += split_rows(&rows, PART_BYTES).unwrap().parts.iter().map(Bytes::len).sum::<usize>();
     }
     assert_eq!(during, before);
 }
@@ -223,7 +223,7 @@ async fn a_backup_and_a_snapshot_for_a_replica_are_read_at_the_same_time() {
     run(&store, CreateAccount { user: jid("romeo@example.com"), account: account(2) }).await.unwrap();
     let mut snapshot = replica.read_rows().await.unwrap();
     run(&store, CreateAccount { user: jid("nurse@example.com"), account: account(3) }).await.unwrap();
-    let accounts = |rows: Option<Bytes>| split_rows(&rows.unwrap()).unwrap().accounts;
+    let accounts = |rows: Option<Bytes>| split_rows(&rows.unwrap(), PART_BYTES).unwrap().accounts;
     assert_eq!(accounts(snapshot.next().await.unwrap()), 2);
     assert_eq!(accounts(backup.next().await.unwrap()), 1);
     assert_eq!((backup.next().await.unwrap(), snapshot.next().await.unwrap()), (None, None));
@@ -272,7 +272,7 @@ async fn the_size_order_and_repetition_of_parts_do_not_matter() {
     let backup = Bytes::from(all(&from).await.concat());
     let mut results = Vec::new();
     for (part_bytes, is_reversed) in [(1, false), (1, true), (PART_BYTES, true), (LARGE_PART_BYTES, false)] {
-        let mut parts = slice_rows(&backup, part_bytes).unwrap().parts;
+        let mut parts = split_rows(&backup, part_bytes).unwrap().parts;
         assert_eq!(parts.concat(), backup);
         if is_reversed {
             parts.reverse();

@@ -76,7 +76,7 @@ impl Rows {
         if let Some(recent) = self.try_recent() {
             if let Some(known) = recent.get_list(prefix) {
                 let rows: Vec<(&[u8], &[u8])> =
-                    wire::decode_borrowed(known).map_err(|error| Fault::row(prefix, &error))?;
+                    wire::decode(known).map_err(|error| Fault::row(prefix, &error))?;
                 rows.into_iter().take(limit).for_each(|(name, value)| visit(name, value));
                 return Ok(());
             }

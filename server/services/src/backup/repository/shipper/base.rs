@@ -8,7 +8,7 @@ use tracing::info;
 use althing_base::config::Backup;
 use althing_proto::time::Timestamp;
 use althing_storage::embedded::backup::changes::backed_up_rows;
-use althing_storage::embedded::backup::{LARGE_PART_BYTES, slice_rows};
+use althing_storage::embedded::backup::{LARGE_PART_BYTES, split_rows};
 use althing_storage::{BackupRun, DiskFile};
 
 use super::files::{FileSet, Inventory, list_files};
@@ -97,7 +97,7 @@ impl OpenBase {
                 break;
             };
             let Some(rows) = backed_up_rows(&rows)? else { continue };
-            let counted = slice_rows(&rows, LARGE_PART_BYTES).map_err(|why| anyhow!(why))?;
+            let counted = split_rows(&rows, LARGE_PART_BYTES).map_err(|why| anyhow!(why))?;
             self.totals.rows += counted.rows;
             self.totals.accounts += counted.accounts;
             self.totals.bytes += rows.len() as u64;

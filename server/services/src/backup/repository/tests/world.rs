@@ -17,7 +17,7 @@ use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::embedded::backup::changes::{backed_up_rows, decode_rows};
-use althing_storage::embedded::backup::slice_rows;
+use althing_storage::embedded::backup::split_rows;
 use althing_storage::embedded::{Embedded, EmbeddedReplica};
 use althing_storage::{
     BackupHead, BackupRun, Command, DiskFile, DropUploads, EmbeddedOptions, RecordUpload, Reply, Storage,
@@ -410,7 +410,7 @@ impl Server for Node {
         let mut world = self.world.borrow_mut();
         let header = world.header(self.number);
         let parts =
-            world.snapshot(self.number).into_iter().flat_map(|rows| slice_rows(&rows, 500).unwrap().parts);
+            world.snapshot(self.number).into_iter().flat_map(|rows| split_rows(&rows, 500).unwrap().parts);
         Ok((header, Box::new(parts.map(Ok))))
     }
 
@@ -429,7 +429,7 @@ impl Server for Node {
             std::iter::from_fn(|| world.runtime.block_on(reader.next()).transpose())
                 .collect::<Result<_, _>>()?
         };
-        let parts = chunks.into_iter().flat_map(|changes| slice_rows(&changes, 500).unwrap().parts);
+        let parts = chunks.into_iter().flat_map(|changes| split_rows(&changes, 500).unwrap().parts);
         Ok(Some((header, Box::new(parts.map(Ok)))))
     }
 

@@ -21,7 +21,6 @@ macro_rules! features {
     ($($(#[$doc:meta])* $name:ident since $since:literal,)*) => {
         /// A feature of the protocol between nodes. It is unrelated to the features of service discovery (XEP-0030).
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-        #[non_exhaustive]
         pub enum Feature {
             $($(#[$doc])* $name,)*
         }

@@ -4,7 +4,6 @@ use crate::stream::error::{StreamCondition, StreamError};
 
 /// The reason why a [`StreamReader`](super::reader::StreamReader) stopped. Every error ends the stream.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum XmlError {
     /// The XML is not well-formed or not namespace-well-formed (RFC 6120 §11.3). This includes undeclared prefixes:
     /// `bad-namespace-prefix` (§4.9.3.2) is for a prefix that is declared but not supported.
@@ -28,7 +27,6 @@ pub enum XmlError {
 
 /// The limit that is exceeded, with its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum LimitExceeded {
     /// [`Limits::stanza_bytes`](super::limits::Limits::stanza_bytes).
     #[error("an element may have at most {0} bytes")]

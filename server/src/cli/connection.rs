@@ -14,16 +14,6 @@ use althing_admin::operations::values::Page;
 use super::account_access::{AccountAccess, AccountOptions};
 use super::{CommonOptions, NodeOptions};
 
-/// A struct literal for a `#[non_exhaustive]` input. Omitted fields have their defaults.
-macro_rules! input {
-    ($type:ident { $($field:ident: $value:expr),+ }) => {{
-        let mut input = $type::default();
-        $(input.$field = $value;)+
-        input
-    }};
-}
-pub(super) use input;
-
 /// An operation that the command line can send.
 pub(super) trait Input: Operation<Output: DeserializeOwned> + Serialize {}
 

@@ -14,7 +14,7 @@ use althing_plugins::bundled::TEAM_MODE;
 use super::CommonOptions;
 use super::account_access::AccountAccess;
 use super::backup::Progress;
-use super::connection::{Connection, input};
+use super::connection::Connection;
 use super::destruction::{Losses, Safeguards, confirm, print_preview};
 use super::plugin::summarize;
 
@@ -65,7 +65,7 @@ pub(super) fn mode(ModeArgs { mode, safeguards, common }: &ModeArgs) -> anyhow::
             cleared_users = Some(cleared);
         }
         Some(NewMode::Private) if !node.run(&GetModes {})?.team.is_empty() => {
-            node.run(&input!(RemovePlugin { name: TEAM_MODE.to_owned() }))?;
+            node.run(&RemovePlugin { name: TEAM_MODE.to_owned() })?;
         }
         Some(NewMode::Private) | None => {}
     }
@@ -121,10 +121,14 @@ fn lost_keys(users: Vec<String>) -> Losses {
 
 fn install_plugin(node: &mut Connection) -> anyhow::Result<PluginStatus> {
     let name = TEAM_MODE.to_owned();
-    let plugin =
-        input!(PutPlugin { name: name.clone(), bundled: Some(name.clone()), domains: Some(Vec::new()) });
+    let plugin = PutPlugin {
+        name: name.clone(),
+        bundled: Some(name.clone()),
+        domains: Some(Vec::new()),
+        ..PutPlugin::default()
+    };
     let status = node.run(&plugin)?;
-    if status.enabled { Ok(status) } else { node.run(&input!(EnablePlugin { name: name })) }
+    if status.enabled { Ok(status) } else { node.run(&EnablePlugin { name }) }
 }
 
 /// Returns the number of users who had keys. A failure for one user does not keep the others' keys published.

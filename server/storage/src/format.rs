@@ -28,7 +28,6 @@ pub const CURRENT: u32 = LADDER.last().embedded;
 
 /// The format numbers that belong to a protocol version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Step {
     /// The first protocol version that reads these formats; 0 for the first step.
     pub since: u16,
@@ -52,7 +51,6 @@ impl Step {
 
 /// The steps, in ascending order.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Ladder(&'static [Step]);
 
 impl Ladder {

@@ -25,7 +25,6 @@ pub type OwnSettings = BTreeMap<String, String>;
 
 /// The settings that apply to a domain and its services.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EffectiveSettings {
     /// As `registration.enabled`.
     pub registration: bool,
@@ -47,7 +46,6 @@ pub struct EffectiveSettings {
 
 /// Why a setting cannot have a value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum SettingError {
     /// No setting has this name.
     #[error("\"{0}\" is not a domain setting; the settings are {names}", names = EffectiveSettings::NAMES.join(", "))]

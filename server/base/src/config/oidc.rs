@@ -16,7 +16,6 @@ use super::urls::{is_exposed, is_web_url};
 /// The OpenID provider of a domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct OidcSource {
     /// The domain of the accounts.
     pub domain: String,

@@ -15,7 +15,6 @@ const KEY: &str = "web.sites";
 /// An entry of `web.sites`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Site {
     /// The host name. A loaded configuration has it in A-labels and lower case.
     pub host: String,

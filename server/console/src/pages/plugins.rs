@@ -24,8 +24,7 @@ pub(super) const SECTION: Section = Section {
 
 async fn show(visit: Visit) -> Answer {
     let visit = &visit;
-    let mut request = ListPlugins::default();
-    request.after = visit.optional("after");
+    let request = ListPlugins { after: visit.optional("after"), ..ListPlugins::default() };
     let plugins = visit.read(request).await?;
     let advice =
         "Install one with `althing plugin add`. `althing plugin list --bundled` shows the bundled ones.";
@@ -93,9 +92,7 @@ fn node_row(plugin: &PluginStatus, node: &PluginNode) -> Html {
 
 async fn show_log(visit: Visit) -> Answer {
     let name = visit.field("name");
-    let mut request = GetPluginLog::default();
-    request.name.clone_from(&name);
-    let log = visit.read(request).await?;
+    let log = visit.read(GetPluginLog { name: name.clone() }).await?;
     let empty = ui::empty("The log is empty.", "It shows the plug-in's `console` output and its failures.");
     let body = html! {
         section.card id="plugin-log" data-live {
@@ -118,21 +115,15 @@ async fn act(visit: Visit) -> Answer {
     let name = visit.field("name");
     let notice = match visit.field("task").as_str() {
         "disable" => {
-            let mut request = DisablePlugin::default();
-            request.name = name;
-            visit.run(request).await?;
+            visit.run(DisablePlugin { name }).await?;
             "Plug-in disabled."
         }
         "enable" => {
-            let mut request = EnablePlugin::default();
-            request.name = name;
-            visit.run(request).await?;
+            visit.run(EnablePlugin { name }).await?;
             "Plug-in enabled."
         }
         "rollback" => {
-            let mut request = RollBackPlugin::default();
-            request.name = name;
-            visit.run(request).await?;
+            visit.run(RollBackPlugin { name }).await?;
             "Plug-in rolled back."
         }
         _ => return Err(unknown_action()),

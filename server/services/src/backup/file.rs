@@ -95,7 +95,6 @@ impl From<Head> for Header {
 /// The reason for a backup. It decides which older backups it replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Trigger {
     /// The first backup that the server makes after a scheduled time.
     Schedule,

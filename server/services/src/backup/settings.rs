@@ -56,7 +56,6 @@ static FORMER_DEFAULTS: LazyLock<Vec<FormerDefault>> = LazyLock::new(|| {
 /// The part of a configuration that a backup records. Keys are written as `section.key`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Settings {
     /// The kept keys that were set.
     pub values: BTreeMap<String, Value>,

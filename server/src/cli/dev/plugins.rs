@@ -11,7 +11,6 @@ use althing_base::config::Hidden;
 
 use super::layout::NodeFiles;
 use super::output::print_line;
-use crate::cli::connection::input;
 use crate::cli::plugin::{Origin, parse_pairs, summarize};
 
 /// Interval between two reads of the files.
@@ -44,7 +43,11 @@ impl Plugins {
             let own =
                 settings.iter().filter_map(|(key, value)| Some((key.strip_prefix(prefix.as_str())?, value)));
             let all = shared.chain(own).map(|(key, value)| (key.to_owned(), Some(value.clone())));
-            Watched { origin, settings: input!(PutPlugin { settings: all.collect() }), seen: None }
+            Watched {
+                origin,
+                settings: PutPlugin { settings: all.collect(), ..PutPlugin::default() },
+                seen: None,
+            }
         };
         Ok(Plugins(origins.into_iter().map(watch).collect()))
     }

@@ -21,7 +21,6 @@ use althing_admin::operations::plugins::{
 use althing_base::config::{Hidden, read_text};
 use althing_plugins::bundled;
 
-use super::connection::input;
 use super::console::{Format, print_json_lines, print_next};
 use super::destruction::{Losses, Outcome, Pass, Safeguards};
 use super::permanent::permanent;
@@ -124,7 +123,7 @@ pub(super) struct NameArgs {
 /// Performs an operation on the plug-in that [`NameArgs`] name.
 macro_rules! run {
     ($plugin:ident, $type:ident $(, $field:ident)*) => {
-        $plugin.common.open()?.run(&input!($type { name: $plugin.name.clone() $(, $field: $field)* }))
+        $plugin.common.open()?.run(&$type { name: $plugin.name.clone() $(, $field)* })
     };
 }
 
@@ -153,7 +152,7 @@ impl Settings {
             secrets.insert(key, text.trim_end_matches(['\r', '\n']).to_owned());
         }
         let settings = parse_pairs("--set", &self.set)?.into_iter().map(|(key, value)| (key, Some(value)));
-        Ok(input!(PutPlugin { settings: settings.collect(), secrets: secrets }))
+        Ok(PutPlugin { settings: settings.collect(), secrets, ..PutPlugin::default() })
     }
 }
 

@@ -27,7 +27,6 @@ use althing_proto::xml::reader::XmlEvent;
 use althing_proto::xml::writer;
 
 use super::summarize;
-use crate::cli::connection::input;
 use crate::cli::console::print_line;
 
 const DOMAIN: &str = "localhost";
@@ -100,7 +99,7 @@ impl TestServer {
 
     /// Stops the node, deletes its data, and returns the log of the plug-in.
     pub(super) async fn stop(mut self) -> anyhow::Result<Vec<PluginLogLine>> {
-        let input = to_value(input!(GetPluginLog { name: self.plugin.clone() }))?;
+        let input = to_value(GetPluginLog { name: self.plugin.clone() })?;
         // A test may have removed the plug-in.
         let log = self.admin().await?.run::<GetPluginLog>(input).await;
         self.clients.clear();

@@ -6,7 +6,6 @@ use crate::operations::prelude::*;
 
 /// A user's bookmark of a room.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct Bookmark {
     /// The address of the room.
     pub room: String,
@@ -23,7 +22,6 @@ pub struct Bookmark {
 /// Results are sorted by address. Passwords of rooms are omitted.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct ListBookmarks {
     /// The address of the account.
     pub user: String,

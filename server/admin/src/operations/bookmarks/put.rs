@@ -13,7 +13,6 @@ use crate::operations::values::check_text;
 /// other data that clients have stored in the bookmark are preserved.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct PutBookmark {
     /// The address of the account.
     pub user: String,

@@ -10,7 +10,6 @@ use crate::operations::prelude::*;
 /// The user's clients are notified, and usually leave the room. The user's membership is unchanged.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RemoveBookmark {
     /// The address of the account.
     pub user: String,

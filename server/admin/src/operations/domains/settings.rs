@@ -52,7 +52,6 @@ pub struct PutDomainSettings {
 
 /// The settings of a domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct DomainSettings {
     /// The domain.
     pub domain: String,
@@ -62,7 +61,6 @@ pub struct DomainSettings {
 
 /// One setting of a domain. Its values are text, as on the command line, such as `true` or `50`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct DomainSetting {
     /// Its name.
     pub name: String,
@@ -76,7 +74,6 @@ pub struct DomainSetting {
 
 /// The result of changing the settings of a domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct DomainSettingsChange {
     /// False if nothing needed to change.
     pub changed: bool,

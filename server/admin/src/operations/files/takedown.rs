@@ -27,7 +27,6 @@ pub struct ListFiles {
 
 /// An uploaded file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct UploadedFile {
     /// The id.
     pub id: String,

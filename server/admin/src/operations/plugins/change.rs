@@ -12,7 +12,6 @@ use crate::operations::prelude::*;
 /// Its handlers stop on all nodes, and the login tokens that it has issued are revoked. Its settings and stored values stay.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct DisablePlugin {
     /// The name of the plug-in.
     pub name: String,
@@ -40,7 +39,6 @@ impl Operation for DisablePlugin {
 /// It also handles the events that occurred while it was disabled. A plug-in that is already enabled is restarted.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct EnablePlugin {
     /// The name of the plug-in.
     pub name: String,
@@ -78,7 +76,6 @@ fn check_secrets(head: &PluginHead, content: &Content) -> Result<(), Error> {
 /// Restores the previous version, with its settings and domains. A second rollback undoes the first. Stored values stay as they are.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RollBackPlugin {
     /// The name of the plug-in.
     pub name: String,
@@ -117,7 +114,6 @@ impl Operation for RollBackPlugin {
 /// Its settings are deleted immediately, and its stored values within minutes. Its bots leave their rooms, and their accounts are disabled. Its event types stay enabled.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RemovePlugin {
     /// The name of the plug-in.
     pub name: String,

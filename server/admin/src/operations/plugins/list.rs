@@ -14,7 +14,6 @@ use crate::operations::prelude::*;
 /// Results are sorted by name, which is also the order of their hooks.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct ListPlugins {
     /// The value of `next` in the previous page.
     pub after: Option<String>,
@@ -25,7 +24,6 @@ pub struct ListPlugins {
 
 /// A plug-in, without its source and its secrets.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct PluginStatus {
     /// Its name.
     pub name: String,
@@ -66,7 +64,6 @@ pub struct PluginStatus {
 
 /// The state of a plug-in on one node.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct PluginNode {
     /// The name of the node.
     pub node: String,
@@ -162,7 +159,6 @@ fn node_state(head: &PluginHead, node: &str, reports: &Result<Vec<NodeReport>, S
 /// Get the source of a plug-in
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct GetPluginSource {
     /// The name of the plug-in.
     pub name: String,
@@ -170,7 +166,6 @@ pub struct GetPluginSource {
 
 /// The current version of a plug-in.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct PluginSource {
     /// The JavaScript module.
     pub source: String,

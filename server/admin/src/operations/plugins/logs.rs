@@ -13,7 +13,6 @@ const MAX_LINES: usize = 200;
 /// own logs have the same lines.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct GetPluginLog {
     /// The name of the plug-in.
     pub name: String,
@@ -21,7 +20,6 @@ pub struct GetPluginLog {
 
 /// The log of a plug-in.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct PluginLog {
     /// The lines.
     pub lines: Vec<PluginLogLine>,
@@ -31,7 +29,6 @@ pub struct PluginLog {
 
 /// A line in the log of a plug-in.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct PluginLogLine {
     /// When it was written.
     pub time: Time,

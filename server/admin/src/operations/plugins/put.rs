@@ -18,7 +18,6 @@ use crate::operations::values::check_name;
 /// automatically.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct PutPlugin {
     /// Its name: up to 64 letters, digits, `-`, `_` and `.`, beginning with a letter or digit.
     pub name: String,

@@ -13,7 +13,6 @@ use crate::operations::prelude::*;
 /// Skips the oldest pending event, which is the one that a failing handler keeps retrying.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct SkipPluginEvents {
     /// The name of the plug-in.
     pub name: String,
@@ -24,7 +23,6 @@ pub struct SkipPluginEvents {
 
 /// The result of skipping events.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct SkippedEvents {
     /// The id of the first skipped event. Null if none was pending.
     pub first: Option<String>,

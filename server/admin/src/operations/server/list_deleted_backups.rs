@@ -9,12 +9,10 @@ use crate::operations::prelude::*;
 /// The list has the last 30 that were rotated out of `backup.destination`. Deletions by `althing backup --keep` are not included.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct ListDeletedBackups {}
 
 /// Recently deleted backups.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct DeletedBackups {
     /// The backups, the last deletion first.
     pub backups: Vec<DeletedBackup>,
@@ -22,7 +20,6 @@ pub struct DeletedBackups {
 
 /// A backup that a newer one has replaced.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct DeletedBackup {
     /// Its former path or URL.
     pub location: String,

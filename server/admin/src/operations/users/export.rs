@@ -13,7 +13,6 @@ use crate::operations::prelude::*;
 /// With the scope `all`, it also contains the values that plug-ins have stored for the user.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct ExportUser {
     /// The address: `name@domain`.
     pub user: String,
@@ -23,7 +22,6 @@ pub struct ExportUser {
 
 /// A page of a user's export.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[non_exhaustive]
 pub struct UserExport {
     /// The next part of the document. It may be empty even if more follows.
     pub xml: String,

@@ -19,7 +19,6 @@ include tests/make/lint.mk
 include tests/make/bench.mk
 include deploy/packages.mk
 include deploy/manual.mk
-include tests/make/aliases.mk
 
 # A target whose name is not a path is a command.
 COMMANDS := $(shell sed -n 's/^\([a-z][a-z0-9-]*\):.*/\1/p' $(MAKEFILE_LIST))

@@ -50,18 +50,17 @@ class Redirect(NamedTuple):
 
     old: str
     new: str
-    has_stub: bool
 
 
 def redirects() -> list[Redirect]:
     """The pages and headings that have moved since a release."""
     rows = (line.split() for line in (HERE / "redirects.txt").read_text().splitlines() if line and line[0] != "#")
-    return [Redirect(old, new, flags == ["stub"]) for old, new, *flags in rows]
+    return [Redirect(old, new) for old, new in rows]
 
 
 def redirect_table() -> str:
     """mdBook's settings for the redirects. Targets are relative, so the site can be served under any path."""
-    rows = (f'"/{old}" = "{posixpath.relpath(new, posixpath.dirname(old))}"\n' for old, new, _ in redirects())
+    rows = (f'"/{old}" = "{posixpath.relpath(new, posixpath.dirname(old))}"\n' for old, new in redirects())
     return "\n[output.html.redirect]\n" + "".join(rows).replace(".md", ".html")
 
 

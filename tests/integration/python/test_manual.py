@@ -11,7 +11,6 @@ from harness.slix import SlixClient
 
 BOOK = runpy.run_path(str(ROOT / "deploy/book/build.py"))
 REDIRECTS = BOOK["redirects"]()
-STUBS = [redirect.old for redirect in REDIRECTS if redirect.has_stub]
 
 
 def pages():
@@ -44,19 +43,14 @@ def test_links_lead_to_existing_files_and_headings():
 
 def test_each_page_is_in_the_navigation_once():
     names = [str(page.relative_to(ROOT)) for page in pages()]
-    assert sorted(BOOK["navigation"]() + STUBS) == sorted(names), 'see "All pages" in docs/README.md'
+    assert sorted(BOOK["navigation"]()) == sorted(names), 'see "All pages" in docs/README.md'
 
 
 def test_addresses_from_earlier_releases_still_work():
     navigation = BOOK["navigation"]()
-    for old, new, _ in REDIRECTS:
+    for old, new in REDIRECTS:
         page, _, anchor = new.partition("#")
         assert page in navigation and anchor in {"", *anchors(ROOT / page)}, f"update {old} in redirects.txt"
-        stub, _, old_anchor = old.partition("#")
-        if stub in STUBS:
-            link = re.escape(os.path.relpath(new, os.path.dirname(stub)))
-            start = f'<a id="{old_anchor}"></a>' if old_anchor else ""
-            assert re.search(rf"{start}\[.*\]\({link}\)", prose(ROOT / stub)), f"{old} must link to {new}"
 
 
 def test_pages_named_in_sources_and_deployment_files_exist():

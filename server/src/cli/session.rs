@@ -120,9 +120,7 @@ fn list(ListArgs { user, domain, common }: ListArgs) -> anyhow::Result<()> {
     })?;
 
     for member in silent {
-        note(format_args!(
-            "{member} has not reported its sessions: it is not responding"
-        ));
+        note(format_args!("{member} has not reported its sessions: it is not responding"));
     }
     Ok(())
 }

@@ -34,7 +34,6 @@ const MAX_MESSAGE_CHARS: usize = 600;
 /// A longer word in a message is probably a token.
 const MAX_WORD_BYTES: usize = 256;
 
-
 /// An error from a storage provider, or from a proxy in front of it.
 #[derive(Debug)]
 pub struct ErrorResponse {

@@ -121,6 +121,7 @@ pub struct LaneRuntimes {
 }
 
 impl LaneRuntimes {
+    /// The current runtime for all lanes.
     pub fn current() -> Self {
         LaneRuntimes { tasks: Handle::current(), snapshots: Handle::current() }
     }

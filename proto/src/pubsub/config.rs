@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::form::{FORM_TYPE, Field, Form, FormError, FormKind};
+use crate::form::{Field, Form, FormError, FormKind};
 use crate::named_enum::named_enum;
 use crate::time::Timestamp;
 

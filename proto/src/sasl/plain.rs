@@ -1,7 +1,7 @@
 //! PLAIN (RFC 4616): authorization identity, user name and password, separated by NULs.
 
 use super::failure::{SaslCondition, SaslFailure};
-use super::keys::{MAX_PASSWORD_BYTES, Secret};
+use super::keys::Secret;
 
 /// A message of a client that uses PLAIN.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub struct PlainMessage {
     pub password: Secret,
 }
 
-/// Parses a PLAIN message whose password can have `max_bytes` octets. A token needs more than [`MAX_PASSWORD_BYTES`].
+/// Parses a PLAIN message whose password can have `max_bytes` octets.
 ///
 /// # Errors
 /// `malformed-request` if the message violates RFC 4616 §2: it is not UTF-8, does not have two NULs, has no user name
@@ -49,6 +49,7 @@ pub fn write(username: &str, password: &str) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sasl::keys::MAX_PASSWORD_BYTES;
 
     #[test]
     fn examples_of_rfc_4616() {

@@ -158,7 +158,7 @@ impl StreamMachine {
         if mechanism == Mechanism::Plain {
             let max_bytes = match self.bearer_login() {
                 Some(_) => crate::sasl::oauth::MAX_TOKEN_BYTES,
-                None => crate::sasl::MAX_PASSWORD_BYTES,
+                None => crate::sasl::keys::MAX_PASSWORD_BYTES,
             };
             let plain = plain::parse(message, max_bytes)?;
             let user = self.account(&plain.username, plain.authzid.as_deref())?;

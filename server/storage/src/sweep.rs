@@ -46,9 +46,7 @@ pub struct SweepPace {
 impl SweepPace {
     /// The pace of a single sweeper that is not spread over any period.
     pub const IMMEDIATE: SweepPace = SweepPace { period: Duration::ZERO, deadline: None, sweepers: 1 };
-}
 
-impl SweepPace {
     /// The pause after a step that `took` this long, when the sweep is `ahead` of its schedule.
     fn pause(&self, took: Duration, deleted: u32, ahead: Duration) -> Duration {
         let longest = (MAX_TIME_PER_MESSAGE * deleted * self.sweepers).saturating_sub(took);

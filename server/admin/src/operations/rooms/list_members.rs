@@ -38,7 +38,7 @@ fn item(Membership { user, affiliation, nick, reason, .. }: Membership) -> Optio
     let affiliation = match affiliation {
         Affiliation::Owner => RoomAffiliation::Owner,
         Affiliation::Admin => RoomAffiliation::Admin,
-        Affiliation::Membership => RoomAffiliation::Membership,
+        Affiliation::Member => RoomAffiliation::Member,
         Affiliation::Outcast => RoomAffiliation::Outcast,
         Affiliation::None => return None,
     };

@@ -4,7 +4,6 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Maximum size of an encoded value in bytes. No frame of any lane is larger.

@@ -10,7 +10,6 @@ use tracing::warn;
 
 use althing_base::rules::delivery_rules::{is_archived_in_room, is_receipt};
 use althing_base::rules::privacy_rules::Decision;
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, Later, Resumed};
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, Pass, Verdict, View};

@@ -53,7 +53,7 @@ use althing_engine::session::{last_logins, node_loss};
 use althing_net::listener;
 use althing_services::acme;
 use althing_services::backup::{awaited, stopping};
-use althing_services::certificates::renewal;
+use althing_services::certificates::{AdminTls, renewal};
 use althing_services::clock::{self, Clock};
 use althing_services::database::Database;
 use althing_services::health::Health;
@@ -540,7 +540,7 @@ fn operations_of(context: &Arc<NodeContext>, members: Members) -> Operations {
 fn open_admin(
     operations: &Operations,
     reloader: Option<Arc<Reloader>>,
-    tls: Option<althing_services::certificates::AdminTls>,
+    tls: Option<AdminTls>,
 ) -> anyhow::Result<Option<AdminListeners>> {
     let Operations { node: context, status, members } = operations.clone();
     if context.config().storage.backend == Backend::Memory {

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_modules::groups;

@@ -31,14 +31,17 @@ pub struct Step {
 }
 
 impl Step {
+    /// A step that has passed.
     pub fn passed(name: &str, text: impl Into<String>) -> Step {
         Step { name: name.to_owned(), result: StepResult::Passed, text: text.into(), cure: String::new() }
     }
 
+    /// A step that has refused the user.
     pub fn refused(name: &str, text: impl Into<String>, cure: &str) -> Step {
         Step { result: StepResult::Refused, cure: cure.to_owned(), ..Step::passed(name, text) }
     }
 
+    /// A step for which the source gave no usable response.
     pub fn unavailable(name: &str, text: impl Into<String>, cure: &str) -> Step {
         Step { result: StepResult::Unavailable, cure: cure.to_owned(), ..Step::passed(name, text) }
     }

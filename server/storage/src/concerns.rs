@@ -203,7 +203,10 @@ macro_rules! concerns {
             }
         )*)*
 
-        $(pub use $concern::*;)*
+        $(
+            #[allow(unused_imports, unreachable_pub, reason = "a concern may have only rows")]
+            pub use $concern::*;
+        )*
 
         /// The kinds of rows of each concern, with the concern's name.
         pub(crate) fn keyspaces_by_concern() -> impl Iterator<Item = (&'static str, &'static [Keyspace])> {

@@ -80,7 +80,12 @@ pub enum Destination<'a> {
     /// A stream.
     Stream(&'a mut dyn Write),
     /// A file, which gets its name only when it is complete.
-    File { path: &'a Path, replace: bool },
+    File {
+        /// Its path.
+        path: &'a Path,
+        /// Whether an existing file may be replaced.
+        replace: bool,
+    },
     /// A new folder for the selected user, with room messages and uploaded files, but without password hashes.
     PersonalFolder(&'a Path),
 }

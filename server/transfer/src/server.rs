@@ -66,6 +66,7 @@ pub trait Server {
 }
 
 /// A change that involves more than the store.
+#[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum Action<'a> {
     /// Records the start of an export in the audit log.
     BeginExport { targets: Vec<String> },

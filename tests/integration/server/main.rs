@@ -37,6 +37,7 @@ mod reader;
 mod reload;
 mod running;
 mod rust_modules;
+mod rust_snippets;
 mod silence;
 mod sled_store;
 mod socket;

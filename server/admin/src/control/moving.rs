@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 
-#[doc(inline)]
-use super::protocol::Answer;
 use althing_engine::auth::life_cycle;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::store_retry::retry;
@@ -17,6 +15,8 @@ use althing_storage::{
     Change, Command, DropUploads, ExtendedAction, GetUploads, ImportAction, ImportData, Imported, LifeCycle,
     Query, UpdateImport,
 };
+
+use super::protocol::Answer;
 
 /// How long a change is repeated if the store does not accept it. This is shorter than the socket's timeout for a request.
 pub const RETRY_PERIOD: Duration = Duration::from_secs(15);

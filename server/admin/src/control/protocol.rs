@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use althing_check::setup::UploadCheck;
+use althing_check::setup::{Setup, UploadCheck};
 use althing_cluster::cluster::RecoverySurvey;
 use althing_engine::auth::devices::DeviceList;
 use althing_modules::rooms::operator::{Change, RoomDetails, RoomPage};
@@ -17,6 +17,7 @@ use althing_services::backup::file::Head;
 use althing_services::backup::space::DataDisk;
 use althing_services::database::report::DatabaseReport;
 use althing_storage::{BackupRun, DiskFile};
+use althing_transfer::ImportSettings;
 
 use super::status::ClusterStatus;
 use crate::operations::Operation;
@@ -366,7 +367,7 @@ pub enum Answer {
     },
     /// To [`Request::Setup`].
     #[serde(rename = "setup.1")]
-    Setup(Box<althing_check::setup::Setup>),
+    Setup(Box<Setup>),
     /// To [`Request::UploadCheck`].
     #[serde(rename = "upload_checks.1")]
     UploadChecks {
@@ -375,7 +376,7 @@ pub enum Answer {
     },
     /// To [`Request::ImportSettings`].
     #[serde(rename = "import_settings.1")]
-    ImportSettings(Box<althing_transfer::ImportSettings>),
+    ImportSettings(Box<ImportSettings>),
     /// To [`Request::Import`].
     #[serde(rename = "imported.1")]
     Imported {
@@ -391,7 +392,7 @@ pub enum Answer {
     },
     /// To [`Request::Certificates`] and [`Request::RenewCertificates`].
     #[serde(rename = "certificates.1")]
-    Certificates(althing_services::acme::report::CertificatesReport),
+    Certificates(CertificatesReport),
     /// To [`Request::LogFilter`].
     #[serde(rename = "log_filter.1")]
     LogFilter {

@@ -46,10 +46,13 @@ impl Payload {
 
 /// An event of a room, apart from its recipient.
 pub struct NodeEvent {
+    /// The room.
     pub room: BareJid,
+    /// The name of the room's pubsub node.
     pub node: &'static str,
     /// The id of the event and of its item.
     pub id: String,
+    /// The content of the item.
     pub payload: Payload,
     /// Whether it is for the author of the message, whom it must not alert.
     pub is_silent: bool,

@@ -29,11 +29,6 @@ impl AnonymousLogins {
     }
 }
 
-/// Whether `user` is a temporary account of an anonymous login.
-pub fn is_anonymous(user: &BareJid) -> bool {
-    super::policy::has_guest_name(user)
-}
-
 /// Creates the temporary account `user` for an anonymous login from `peer`, if the rate limit permits it.
 pub async fn admit(node: &Arc<NodeContext>, user: &BareJid, peer: IpAddr) -> PasswordVerdict {
     if !node.state::<AnonymousLogins>().admit(node, peer) {

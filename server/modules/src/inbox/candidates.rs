@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{

@@ -4,7 +4,6 @@ use futures_util::future::BoxFuture;
 
 use althing_base::rules::own_xml;
 use althing_base::rules::push::{HOLD, Reading};
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::rooms::is_room;
 use althing_proto::jid::{BareJid, Jid};

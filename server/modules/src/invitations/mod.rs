@@ -34,7 +34,6 @@ mod texts;
 
 use std::time::Duration;
 
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::auth::policy::{Privilege, privilege_of};
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;

@@ -47,7 +47,6 @@ use std::sync::Arc;
 use futures_util::future::{BoxFuture, FutureExt};
 
 use althing_base::config::Config;
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::incidents::Incident;
 use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;

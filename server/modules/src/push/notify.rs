@@ -15,7 +15,6 @@ use althing_base::metrics::Pushed;
 use althing_base::rules::alerts::is_alert_for;
 use althing_base::rules::push::{Notice, Urgency};
 use althing_base::runtime::rate_limit::Rate;
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::raft::Urgency as ReadUrgency;
 use althing_cluster::task::DeviceState;
 use althing_engine::core::background::Job;

@@ -11,7 +11,6 @@ use tracing::debug;
 
 use althing_base::rules::own_xml;
 use althing_base::rules::push::{MAX_RETRY_DELAY, Notice, Urgency};
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_engine::routing::rooms::host_of;

@@ -6,7 +6,6 @@ use tracing::warn;
 
 use althing_base::config::OidcSource;
 use althing_base::rules::push::{Channel, is_in_use};
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::raft::Urgency;
 use althing_cluster::routes::Route;
 use althing_cluster::task::{DeviceState, Reception, SessionEnding};

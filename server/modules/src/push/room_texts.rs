@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use althing_base::rules::alerts::{is_alert, is_encrypted};
 use althing_base::rules::message_text::{MessageText, REPLY};
 use althing_base::rules::own_xml;
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::routes::Route;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::module::RoomText;

@@ -13,7 +13,6 @@ use tracing::debug;
 use althing_base::metrics::Pushed;
 use althing_base::rules::push::{Candidate, DeviceQueue, Facts, Failure, HOLD, Next, Reading, Verdict};
 use althing_cluster::boxed;
-use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::incidents::Incident;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::why::Reason;

@@ -71,7 +71,7 @@ pub async fn run(node: Arc<NodeContext>) {
     let mut may_be_recording = true;
     let round = async || {
         let config = node.config().backup.clone();
-        let is_wanted = is_writer(&node) && node.config().has_continuous_backups();
+        let is_wanted = is_writer(&node) && node.config().backup.continuous;
         worker.take_if(|worker| !is_wanted || worker.config != config);
         if !is_writer(&node) || (worker.is_none() && !node.lease.holds()) {
             may_be_recording = true;
@@ -423,7 +423,7 @@ impl Server for NodeServer {
 /// # Errors
 /// The store cannot be read.
 pub async fn state(node: &NodeContext) -> Result<Option<State>, StorageError> {
-    if !node.config().has_continuous_backups() {
+    if !node.config().backup.continuous {
         return Ok(None);
     }
     let state = State::of(&node.storage.ask(GetBackupHead).await?);

@@ -89,7 +89,7 @@ pub(super) async fn make_due_backup(
 ) -> anyhow::Result<Next> {
     let config = node.config().backup.clone();
     let Some(destination) = &config.destination else { return Ok(Next::Interval) };
-    if node.config().has_continuous_backups() {
+    if node.config().backup.continuous {
         return Ok(Next::Interval);
     }
     let mut saved = Ok(());

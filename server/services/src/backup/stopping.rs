@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Whether this node is to write a point when it stops, because no other replica will continue the chain.
 pub fn needs_last_point(node: &NodeContext) -> bool {
     let is_only_replica = node.storage.engine.replicas().is_none_or(|replicas| replicas == [node.node_id]);
-    is_only_replica && node.config().has_continuous_backups() && continuous::is_writer(node)
+    is_only_replica && node.config().backup.continuous && continuous::is_writer(node)
 }
 
 /// Backs up the changes since the last piece, and logs the result. The sessions must have ended.
@@ -89,7 +89,7 @@ pub async fn answer_requests(node: Arc<NodeContext>) {
 }
 
 async fn make_backup(node: &Arc<NodeContext>, unsaved: &mut BackupHistory) -> anyhow::Result<()> {
-    if node.config().has_continuous_backups() {
+    if node.config().backup.continuous {
         unsaved.runs.clear();
         return continuous::run_duty(node, Duty::Request).await;
     }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use althing_base::config::{Backend, Config};
 use althing_base::runtime::clock::{offset_of, time_at};
+use althing_cluster::members::identity;
 use althing_proto::time::Timestamp;
 
 use super::timekeeper::Times;
@@ -38,15 +39,13 @@ fn parse(text: &str) -> Option<Times> {
 /// Blocks. A failure is logged, and does little harm: an outdated file makes the next start more cautious about expiry.
 pub(super) fn write(path: &Path, times: Times) -> io::Result<()> {
     let [now, expiry] = [times.now, times.expiry].map(|offset| time_at(offset).to_xep0082());
-    althing_cluster::members::identity::replace(path, format!("{now}\n{expiry}\n").as_bytes()).inspect_err(
-        |error| {
-            tracing::warn!(
-                path = %path.display(),
-                %error,
-                "cannot save the last known time: data expiry may be delayed after a restart"
-            );
-        },
-    )
+    identity::replace(path, format!("{now}\n{expiry}\n").as_bytes()).inspect_err(|error| {
+        tracing::warn!(
+            path = %path.display(),
+            %error,
+            "cannot save the last known time: data expiry may be delayed after a restart"
+        );
+    })
 }
 
 #[cfg(test)]

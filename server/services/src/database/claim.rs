@@ -15,6 +15,10 @@ use althing_cluster::members::identity::replace;
 const FILE: &str = "database";
 const USED: &str = "used";
 
+/// The cure for a data directory that belongs to another backend.
+pub const MOVE: &str = "To change the store, make a backup with the former settings, and restore it into a server with an \
+                               empty node.data_dir";
+
 /// A node's record of its use of a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Claim {

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tracing::{info, warn};
 
-use althing_cluster::feature::Feature;
 use althing_engine::auth::sources::{Source, Step};
 use althing_modules::groups::{check_name, delete_group};
 use althing_proto::jid::BareJid;

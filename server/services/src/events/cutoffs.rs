@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_storage::{GetEventCutoffs, StorageError};
 

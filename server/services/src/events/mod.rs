@@ -13,7 +13,6 @@ use bytes::Bytes;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_storage::{
     EventCursor, EventKinds, EventPage, EventText, GetEventLog, MAX_PAGE, ReadEventTexts, ReadEvents,

@@ -33,8 +33,11 @@ const STEP: &str = "account";
 /// The result of a login at the provider.
 #[derive(Debug)]
 pub enum Admission {
+    /// The person may use this account.
     Admitted {
+        /// The account.
         user: BareJid,
+        /// Its current identity.
         identity: Identity,
     },
     /// The account exists, and the person must enter its old password.

@@ -49,6 +49,7 @@ const REJECTION_REPORT_TIME: Duration = Duration::from_secs(3_600);
 /// A login in progress. It must be kept secret, and bound to the browser (RFC 9700 §2.1.1).
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Attempt {
+    /// The parameter `state`, with which the browser returns.
     pub state: String,
     nonce: String,
     verifier: String,
@@ -59,29 +60,39 @@ pub struct Attempt {
 /// The parameters with which the browser returns. Absent ones are empty.
 #[derive(Clone, Copy)]
 pub struct Callback<'a> {
+    /// Identifies the [`Attempt`].
     pub state: &'a str,
+    /// The authorization code.
     pub code: &'a str,
+    /// The issuer (RFC 9207).
     pub iss: &'a str,
+    /// The provider's error code.
     pub error: &'a str,
+    /// The provider's text for the error.
     pub error_description: &'a str,
 }
 
 /// A person for whom the provider vouches.
 pub struct Verified {
+    /// The person.
     pub person: Person,
     /// The account that the claims name. Only a first login needs it.
     pub user: Result<BareJid, Step>,
+    /// The display name.
     pub name: Option<String>,
     /// `None` if they are unknown.
     pub groups: Option<Vec<String>>,
     /// Whether the provider has left out the groups because there are too many. `groups` is then empty.
     pub are_groups_withheld: bool,
+    /// The token for later refresh requests, if the provider has issued one.
     pub refresh_token: Option<String>,
+    /// The verified claims.
     pub claims: Claims,
 }
 
 /// The outcome of a refresh request.
 pub enum Refreshed {
+    /// The person still has access.
     Confirmed {
         /// The token's successor. Without one, the old token stays valid.
         refresh_token: Option<String>,
@@ -100,6 +111,7 @@ pub enum Refreshed {
 
 /// The outcome of a refresh request, with the details that decide about a suspension.
 pub struct RefreshReport {
+    /// The outcome.
     pub outcome: Refreshed,
     /// Whether a confirmation satisfies `required_claims` as strictly as a login must.
     pub is_checked: bool,
@@ -168,6 +180,7 @@ impl Provider {
         })
     }
 
+    /// The settings of the provider.
     pub fn config(&self) -> &OidcSource {
         &self.config
     }

@@ -18,7 +18,9 @@ pub(super) fn settings_key(domain: &str) -> Vec<u8> {
 /// Sets some values of a domain, and removes those that are `None`. Returns whether anything has changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeDomainSettings {
+    /// The domain.
     pub domain: String,
+    /// The values, by key.
     pub values: BTreeMap<String, Option<String>>,
 }
 

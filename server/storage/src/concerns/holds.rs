@@ -138,7 +138,9 @@ fn write_holds(rows: &mut Tx<'_, '_>, user: &BareJid, holds: Holds) -> Result<()
 /// then asks for a login.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetHolds {
+    /// The account.
     pub user: BareJid,
+    /// The holds to set or clear.
     pub holds: Vec<Hold>,
     /// `None` clears them. A hold that is already set keeps its time.
     pub since: Option<Timestamp>,
@@ -211,6 +213,7 @@ impl Apply for LinkEntry {
 /// reactivated it, and that no other source has changed its holds since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetDeactivation {
+    /// The account.
     pub user: BareJid,
 }
 

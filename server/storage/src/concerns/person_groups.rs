@@ -48,7 +48,9 @@ pub(super) fn size_of_names<'a>(names: impl Iterator<Item = &'a String>) -> usiz
 /// The reports about one person.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupReports {
+    /// The report from the claims of a login or a refresh.
     pub claimed: GroupReport,
+    /// The report from provisioning.
     pub provisioned: GroupReport,
 }
 
@@ -60,7 +62,12 @@ pub enum GroupNews {
     /// All groups that provisioning has.
     Provisioned(BTreeSet<String>),
     /// Provisioning removes the person from some groups, and then adds them to others.
-    Amended { removed: BTreeSet<String>, added: BTreeSet<String> },
+    Amended {
+        /// The groups that the person leaves.
+        removed: BTreeSet<String>,
+        /// The groups that the person joins.
+        added: BTreeSet<String>,
+    },
     /// No report by provisioning is outstanding.
     NothingProvisioned,
 }
@@ -86,7 +93,9 @@ impl GroupReports {
 /// Stores news about a person's groups. Returns `false`, and changes nothing, if the person would have too many.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportGroups {
+    /// The account.
     pub user: BareJid,
+    /// The news about its person.
     pub news: Box<GroupNews>,
 }
 
@@ -119,6 +128,7 @@ impl Apply for ReportGroups {
 /// The reports about an account's person.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetGroupReports {
+    /// The account.
     pub user: BareJid,
 }
 

@@ -490,7 +490,9 @@ impl Lookup for ListRooms {
 /// The first domain after `after` that has accounts, or the first service that has rooms.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindNextDomain {
+    /// Whether to look for a service with rooms, instead of a domain with accounts.
     pub of_rooms: bool,
+    /// `None` for the first one.
     pub after: Option<String>,
 }
 

@@ -10,7 +10,9 @@ pub(crate) const ROWS: &[Keyspace] = &[BLOCKS];
 /// Blocks or unblocks a domain. The caller limits their number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetServerBlock {
+    /// The domain of the remote server.
     pub domain: String,
+    /// `false` removes the block.
     pub is_blocked: bool,
 }
 

@@ -38,7 +38,9 @@ const SIGN_ONS_PER_PAGE: usize = 200;
 /// The only stable identifier of a person (OpenID Connect Core §5.7).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Person {
+    /// The issuer's identifier.
     pub issuer: String,
+    /// The person's id at that issuer.
     pub id: String,
 }
 
@@ -57,12 +59,14 @@ impl Person {
 pub struct Binding {
     /// Changes with each write. It starts at the time, so that a new holder of the address does not repeat it.
     pub revision: u64,
+    /// The person.
     pub person: Person,
     /// Whether the next person with the account's name gets it: before the first login of a provisioned account, and after
     /// `directory adopt`.
     pub is_open: bool,
     /// The last login at the provider.
     pub last_login: Option<Timestamp>,
+    /// `None` unless the account is suspended.
     pub suspension: Option<Suspension>,
     /// When provisioning deactivated the person. The account's time of disabling equals it unless an operator has disabled it.
     pub deactivated: Option<Timestamp>,
@@ -73,7 +77,9 @@ pub struct Binding {
 /// An account has no sessions and no alerts until its next login at the provider. It keeps its messages and devices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suspension {
+    /// When it began.
     pub since: Timestamp,
+    /// Why the account is suspended.
     pub reason: SuspensionReason,
 }
 
@@ -91,6 +97,7 @@ pub enum SuspensionReason {
 /// The provider's grant. `Debug` does not show the token.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProviderGrant {
+    /// The token for the next refresh request.
     pub refresh_token: Option<String>,
     /// The last login or refresh request.
     pub attempted: Timestamp,
@@ -118,6 +125,7 @@ impl std::fmt::Debug for ProviderGrant {
 /// The state of a bound account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignOn {
+    /// The relation to its person.
     pub binding: Binding,
     /// `None` before the first login, and after a restore or an import.
     pub grant: Option<ProviderGrant>,
@@ -147,12 +155,15 @@ pub(crate) fn end_binding(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> 
 /// Binds an account to a person. A missing account is created, without a password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BindAccount {
+    /// The account.
     pub user: BareJid,
+    /// The person.
     pub person: Person,
     /// The existing, unbound account that the person may take.
     pub existing: Option<Identity>,
     /// See [`Binding::is_open`].
     pub is_open: bool,
+    /// The current time.
     pub now: Timestamp,
 }
 
@@ -213,7 +224,9 @@ impl Apply for BindAccount {
 /// Replaces the state of a bound account, apart from its person. Returns `false` if its revision has changed since it was read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SwapSignOn {
+    /// The account.
     pub user: BareJid,
+    /// The new state, with the revision that was read.
     pub state: Box<SignOn>,
 }
 
@@ -247,8 +260,11 @@ impl Apply for SwapSignOn {
 /// disabled. Returns whether it has done either.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetPersonActive {
+    /// The account.
     pub user: BareJid,
+    /// Whether the person is active.
     pub is_active: bool,
+    /// The current time.
     pub now: Timestamp,
 }
 
@@ -274,7 +290,9 @@ impl Apply for SetPersonActive {
 /// belongs to another person, or if there was nothing to remove.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetTokenHolder {
+    /// The account.
     pub user: BareJid,
+    /// The person in the token.
     pub person: Option<Person>,
 }
 
@@ -301,6 +319,7 @@ impl Apply for SetTokenHolder {
 /// The person whose tokens an account accepts, if it is bound to one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetTokenHolder {
+    /// The account.
     pub user: BareJid,
 }
 
@@ -315,6 +334,7 @@ impl Lookup for GetTokenHolder {
 /// The state of an account, if it is bound.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetSignOn {
+    /// The account.
     pub user: BareJid,
 }
 
@@ -332,7 +352,9 @@ impl Lookup for GetSignOn {
 /// The account that a person has in a domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindPerson {
+    /// The domain.
     pub domain: String,
+    /// The person.
     pub person: Person,
 }
 
@@ -352,6 +374,7 @@ impl Lookup for FindPerson {
 /// from [`GetSignOn`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListSignOns {
+    /// The domain and the page.
     pub list: ListAccounts,
 }
 

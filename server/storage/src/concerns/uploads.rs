@@ -256,6 +256,7 @@ impl Lookup for FindDueUploads {
 /// Records that files are kept for this many days, unless a higher number is recorded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordUploadExpiry {
+    /// The number of days.
     pub days: u32,
 }
 
@@ -284,7 +285,9 @@ impl Lookup for GetLongestUploadExpiry {
 /// A page of the ids of all files, with their owners. It includes files whose account was deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListUploadOwners {
+    /// The last id of the previous page.
     pub after: Option<UploadId>,
+    /// Maximum number of files.
     pub limit: u64,
 }
 

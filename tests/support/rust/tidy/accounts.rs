@@ -9,7 +9,6 @@ use super::{Finding, Tree};
 /// Functions that test an account's kind or privilege.
 const PREDICATES: &[&str] = &[
     "is_anonymous(",
-    "anonymous::is_anonymous",
     "anonymous::is_name(",
     "has_guest_name(",
     "is_bot(",
@@ -85,7 +84,6 @@ mod tests {
     fn settings_may_be_read_but_an_account_may_not_be_classified() {
         let is_raw = |code| is_found("server/admin/src/a.rs", code);
         assert!(is_raw("if is_bot(node, user) {"));
-        assert!(is_raw("use althing_engine::auth::anonymous::is_anonymous;"));
         assert!(is_raw("config.oidc_of(&jid.to_bare()).is_none()"));
         assert!(is_raw("source_of(node, user)\n    .is_some()"));
         assert!(!is_raw("config.oidc_of(user).is_some_and(|it| it.passwords_until.is_some())"));

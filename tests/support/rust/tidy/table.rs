@@ -197,7 +197,6 @@ pub const ACCOUNT_PREDICATE_OWNERS: &[(&str, &str, &str)] = &[
         "anonymous::is_name(",
         "is below the policy, and hides guests from shared rosters",
     ),
-    ("server/engine/src/auth/anonymous.rs", "has_guest_name(", "the released `is_anonymous`"),
     ("server/engine/src/auth/sources/mod.rs", "has_guest_name(", "a source's client has no node"),
     ("server/admin/src/operations/roles.rs", "console_roles(", "turns roles into permissions"),
     ("server/services/src/sign_on/claims.rs", "role_groups(", "selects the groups that a grant stores"),

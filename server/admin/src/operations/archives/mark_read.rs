@@ -1,6 +1,5 @@
 //! Marks a conversation as read.
 
-use althing_cluster::feature::Feature;
 use althing_engine::routing::rooms::is_room;
 use althing_modules::displayed::{Mark, Marked, mark_read};
 

@@ -7,7 +7,6 @@ mod remove;
 mod settings;
 
 use althing_base::config::{Config, RefusedDomain};
-use althing_cluster::feature::Feature;
 use althing_engine::core::context::NodeContext;
 use althing_modules::rooms::operator;
 use althing_proto::jid::BareJid;

@@ -1,6 +1,5 @@
 //! Lists the kinds of events, and turns them on and off.
 
-use althing_cluster::feature::Feature;
 use althing_storage::{EventKind, EventKinds, GetEventSwitch, SwitchEvents};
 
 use crate::operations::prelude::*;

@@ -8,7 +8,6 @@ mod list;
 mod remove_member;
 mod visibility;
 
-use althing_cluster::feature::Feature;
 use althing_modules::groups::{GroupError, check_name, has_group};
 use althing_storage::{GetGroupMembers, GroupMember, GroupName, ListDirectoryGroups};
 

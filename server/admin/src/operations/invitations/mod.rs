@@ -4,7 +4,6 @@ mod create;
 mod list;
 mod revoke;
 
-use althing_cluster::feature::Feature;
 use althing_modules::invitations::id_of;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;

@@ -74,9 +74,13 @@ pub struct SignOnStep {
 /// The result of a trial login, as nodes exchange it.
 #[derive(Default, Serialize, Deserialize)]
 pub struct TrialLogin {
+    /// The domain of the login.
     pub domain: String,
+    /// Whether the login would succeed.
     pub works: bool,
+    /// The claims that the provider has sent.
     pub claims: Map<String, Value>,
+    /// The steps of the login, in order.
     pub steps: Vec<Step>,
 }
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use althing_cluster::feature::Feature;
 use althing_engine::auth::CreateError;
 use althing_engine::auth::policy::{Ability, allows};
 use althing_modules::invitations::{InvitationError, create_reset_link};

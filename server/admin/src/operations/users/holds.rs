@@ -44,6 +44,7 @@ impl UserHold {
 /// provisioned or adopted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "the schema stays a plain list of words")]
 pub enum LinkState {
     Linked,
     Waiting,

@@ -68,6 +68,7 @@ pub struct UserChange {
     /// The sessions that a new password has ended. Omitted unless the request has changed the password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<ReachedSessions>,
+    #[allow(missing_docs, reason = "the schema shows the flattened fields, which have their own comments")]
     #[serde(flatten)]
     pub holds: ClearedHolds,
 }

@@ -38,6 +38,7 @@ pub struct PushTestResult {
 /// What a push service has done with a notification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "the schema stays a plain list of words")]
 pub enum PushTestOutcome {
     Delivered,
     Gone,

@@ -11,7 +11,6 @@ mod test;
 use std::time::Duration;
 
 use althing_base::runtime::standard_webhooks::secret_text;
-use althing_cluster::feature::Feature;
 use althing_services::events::{self, Batch, Filter, ReadError};
 use althing_services::webhooks::reload_everywhere;
 use althing_storage::{ChangeWebhook, ListWebhooks as ListRows, Webhook, WebhookChange, WebhookSecret};

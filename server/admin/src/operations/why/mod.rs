@@ -137,6 +137,7 @@ pub struct WhyNode {
 /// Whether a node has `answered` or is `unreachable`. Only a server of release 0.9.0 reports a node as `too_old` to keep records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "the schema stays a plain list of words")]
 pub enum WhyNodeState {
     Answered,
     Unreachable,

@@ -26,14 +26,19 @@ const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 /// Why no device password was issued.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
+    /// The device has no name.
     #[error("enter a name for the device")]
     NoName,
+    /// The account has the maximum number of device passwords.
     #[error("an account can have at most {MAX_DEVICE_PASSWORDS} device passwords: revoke one first")]
     TooMany,
+    /// The login that asks for it has been revoked.
     #[error("this login has been revoked: log in again")]
     Revoked,
+    /// The server cannot generate a password now.
     #[error("the server cannot generate a password now: try again later")]
     Unavailable,
+    /// The store has failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }

@@ -20,7 +20,6 @@ use tracing::warn;
 use althing_base::metrics::Dropped;
 use althing_base::runtime::wait;
 use althing_cluster::delays::{self, Seam};
-use althing_cluster::feature::Feature;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::{AcknowledgeAndSettle, DeviceId, InboxAck, MAX_PAGE, SessionAck};

@@ -20,7 +20,6 @@ use tracing::debug;
 use althing_base::metrics::{ChatStage, ChatTimer};
 use althing_base::rules::room_events::Attendance;
 use althing_base::rules::shared_stanza::SharedStanza;
-use althing_cluster::feature::Feature;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::BindIndex;
 use althing_cluster::task::AskRoom;

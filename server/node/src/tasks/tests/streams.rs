@@ -327,7 +327,7 @@ async fn what_comes_while_a_session_moves_goes_after_it_in_order() {
         }
         // Longer than several attempts that are refused.
         for _ in 0..50 {
-            let asked = ReadRelease {}.into();
+            let asked = ReadRelease {};
             let answer = nodes[2].context.links.request(NodeId::new(1), asked, Duration::from_secs(5)).await;
             answer.unwrap();
         }

@@ -20,7 +20,9 @@ pub(crate) fn may_be_erasure(key: &[u8]) -> bool {
 /// Records that the erasure of a user has begun.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordErasure {
+    /// The account.
     pub user: BareJid,
+    /// The current time.
     pub now: Timestamp,
 }
 
@@ -36,6 +38,7 @@ impl Apply for RecordErasure {
 /// The time of the last [`RecordErasure`] for an address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetErasure {
+    /// The account.
     pub user: BareJid,
 }
 

@@ -56,6 +56,7 @@ pub struct TokenHistory {
 /// The deletion of an account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastDeletion {
+    /// When the account was deleted.
     pub time: Timestamp,
     /// A hash of the person to whom the account was bound.
     pub holder: Option<StanzaId>,
@@ -80,8 +81,11 @@ fn digest(person: &Person) -> StanzaId {
 /// Raises the times in a [`TokenHistory`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NoteTokenLogin {
+    /// The account.
     pub user: BareJid,
+    /// See [`TokenHistory::lifetime_ms`].
     pub lifetime_ms: u64,
+    /// See [`TokenHistory::future_issue_ms`].
     pub future_issue_ms: u64,
 }
 
@@ -101,7 +105,9 @@ impl Apply for NoteTokenLogin {
 /// Sets [`TokenHistory::deletion`] while a node cannot read [`SetPastDeletion`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordDeletion {
+    /// The account.
     pub user: BareJid,
+    /// Its deletion.
     pub deletion: PastDeletion,
 }
 
@@ -207,6 +213,7 @@ impl Lookup for GetHistoryAtDeletion {
 /// The history of an address, which is empty if nothing was recorded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetTokenHistory {
+    /// The account.
     pub user: BareJid,
 }
 

@@ -86,6 +86,7 @@ pub(crate) fn update_push_indexes(rows: &mut Tx<'_, '_>, user: &BareJid, adds: b
 /// Starts or continues the push index of a room. Returns whether no step is left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BuildPushIndex {
+    /// The room.
     pub room: BareJid,
 }
 

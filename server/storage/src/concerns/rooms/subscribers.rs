@@ -27,10 +27,13 @@ use crate::reply::{Outcome, Reply};
 /// Each text and each account is in the command once, so its size does not grow with their product.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitRoomAndCopy {
+    /// The step of the room.
     pub step: CommitRoomAndSend,
+    /// The accounts that get copies.
     pub accounts: Vec<SubscribedAccount>,
     /// Replacements for copies of earlier steps.
     pub tombstones: Vec<CopiedText>,
+    /// The new messages.
     pub messages: Vec<CopiedMessage>,
     /// How a copy waits in an inbox, apart from its sessions; `None` without offline storage.
     pub inbox: Option<InboxDelivery>,
@@ -39,13 +42,16 @@ pub struct CommitRoomAndCopy {
 /// As [`CommitRoomAndCopy`], but the copies for absent accounts count only against their own quota.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitRoomWithEventQuota {
+    /// The step and its copies.
     pub commit: CommitRoomAndCopy,
+    /// The quota of these copies.
     pub quota: InboxQuota,
 }
 
 /// An account that gets copies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscribedAccount {
+    /// The account.
     pub user: BareJid,
     /// See [`InboxDelivery::sessions`].
     pub sessions: Vec<DeliverySession>,
@@ -65,9 +71,11 @@ pub struct CopiedText {
 /// A new message for several accounts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedMessage {
+    /// Its XML and its copies.
     pub text: CopiedText,
     /// Whether it waits in the inbox.
     pub is_pending: bool,
+    /// Whether the accounts archive it.
     pub is_archived: bool,
     /// Whether it is worth a late push notification.
     pub is_alert: bool,
@@ -76,6 +84,7 @@ pub struct CopiedMessage {
 /// The outcome of a [`CommitRoomAndCopy`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomCopied {
+    /// The results of the copies for other servers.
     pub outboxes: Vec<RoomCopiesStored>,
     /// One for each copy of each message, in order.
     pub copies: Vec<StoredCopy>,

@@ -65,7 +65,9 @@ impl TokenBasis {
 pub struct DevicePassword {
     /// Its id, and the name that the user has chosen.
     pub agent: UserAgent,
+    /// The keys that are derived from it.
     pub credentials: Credentials,
+    /// When it was created.
     pub created: Timestamp,
 }
 
@@ -96,8 +98,11 @@ fn is_current(rows: &impl ReadRows, user: &BareJid, identity: Identity) -> Resul
 /// Adds a device password. Returns `false` if there are too many, or if the login with `identity` has been revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddDevicePassword {
+    /// The account.
     pub user: BareJid,
+    /// The identity of the account at the login.
     pub identity: Identity,
+    /// The new password.
     pub password: Box<DevicePassword>,
 }
 
@@ -117,6 +122,7 @@ impl Apply for AddDevicePassword {
 /// The device passwords of an account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListDevicePasswords {
+    /// The account.
     pub user: BareJid,
 }
 
@@ -131,9 +137,13 @@ impl Lookup for ListDevicePasswords {
 /// Stores the hash of a ticket. Returns `false` if the login with `identity` has been revoked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddLoginTicket {
+    /// The account.
     pub user: BareJid,
+    /// The identity of the account at the login.
     pub identity: Identity,
+    /// The hash of the ticket.
     pub hash: [u8; 32],
+    /// When the ticket expires.
     pub expires: Timestamp,
 }
 
@@ -161,8 +171,11 @@ impl Apply for AddLoginTicket {
 /// Uses up a ticket. Returns whether it was valid.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UseLoginTicket {
+    /// The account.
     pub user: BareJid,
+    /// The hash of the ticket.
     pub hash: [u8; 32],
+    /// The current time.
     pub now: Timestamp,
 }
 

@@ -40,7 +40,9 @@ impl Person {
 /// How provisioning knows the person of an account.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Provisioning {
+    /// SCIM's `userName`.
     pub user_name: Option<String>,
+    /// SCIM's `externalId`.
     pub external_id: Option<String>,
     /// Whether provisioning has deleted the person. That hides the account from it for as long as the account is disabled.
     pub is_removed: bool,
@@ -88,7 +90,9 @@ fn replace_binding(rows: &mut Tx<'_, '_>, user: &BareJid, binding: Binding) -> R
 /// Replaces the [`Provisioning`] of an account. Returns `false` if another account has its name or id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetProvisioning {
+    /// The account.
     pub user: BareJid,
+    /// The new value.
     pub provisioning: Box<Provisioning>,
 }
 
@@ -120,9 +124,11 @@ impl Apply for SetProvisioning {
 /// Frees an account for the next person with its name, and revokes the credentials of the last one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseAccount {
+    /// The account.
     pub user: BareJid,
     /// Whether it gets an open [`Binding`] in place of its password. A missing account is then created.
     pub opens_binding: bool,
+    /// The current time.
     pub now: Timestamp,
 }
 
@@ -179,8 +185,11 @@ impl ReleaseAccount {
 /// change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bindings {
+    /// The binding at the OpenID Connect provider.
     pub oidc: Option<Binding>,
+    /// The person whose tokens of `sources.jwt` the account accepts.
     pub jwt: Option<Person>,
+    /// How provisioning knows the person.
     pub provisioning: Option<Provisioning>,
 }
 
@@ -220,6 +229,7 @@ impl Bindings {
 /// The [`Bindings`] of an account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetBindings {
+    /// The account.
     pub user: BareJid,
 }
 
@@ -234,7 +244,9 @@ impl Lookup for GetBindings {
 /// Binds an imported account. The one result is a conflict if the account has another person, or the person another account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportBindings {
+    /// The account.
     pub user: BareJid,
+    /// Its bindings in the export.
     pub bindings: Box<Bindings>,
 }
 
@@ -286,6 +298,7 @@ impl Apply for ImportBindings {
 /// The bound accounts of a domain, each with whether it is [hidden](Provisioning::is_removed).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListBoundAccounts {
+    /// The domain and the page.
     pub list: ListAccounts,
 }
 
@@ -324,6 +337,7 @@ impl Paginate for ListBoundAccounts {
 /// The accounts of a domain that provisioning knows, bound or not, each with [`Provisioning::is_removed`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListProvisioned {
+    /// The domain and the page.
     pub list: ListAccounts,
 }
 
@@ -356,7 +370,9 @@ impl Paginate for ListProvisioned {
 /// Whether someone in a domain has logged in at `issuer` with the id that provisioning has for their account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HaveIdsAgreed {
+    /// The domain.
     pub domain: String,
+    /// The issuer's identifier.
     pub issuer: String,
 }
 

@@ -29,7 +29,9 @@ impl Provisioned {
 /// Adds the state to an imported account. Groups that provisioning has listed here are newer, and stay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportProvisioned {
+    /// The account.
     pub user: BareJid,
+    /// Its state in the export.
     pub state: Box<Provisioned>,
 }
 

@@ -215,7 +215,7 @@ pub(crate) async fn write_route_log(dir: &Path, members: BTreeMap<NodeId, Member
         log_id: LogIdOf::<RouteGroup>::new(leader, index),
         payload,
     });
-    let mut log = LogStore::<RouteGroup>::open(dir, LogOptions::default()).unwrap();
+    let mut log = LogStore::<RouteGroup>::open(dir, LogOptions::default(), Gate::default()).unwrap();
     log.blocking_append(entries).await.unwrap();
 }
 

@@ -18,8 +18,8 @@ use althing_storage::embedded::backup::LARGE_PART_BYTES;
 use althing_storage::embedded::backup::selection::ArchiveFilter;
 use althing_storage::format::LADDER;
 use althing_storage::{
-    BeginRestore, EmbeddedOptions, FinishRestore, GetImportState, GetRoomTombstone, ImportMark, ImportState,
-    ListDeletions, ListImportMarks, ListRoomsOfUser, RestoreRows, Storage, import_digest,
+    BeginRestore, EmbeddedOptions, FinishRestore, GetBindings, GetImportState, GetRoomTombstone, ImportMark,
+    ImportState, ListDeletions, ListImportMarks, ListRoomsOfUser, RestoreRows, Storage, import_digest,
 };
 
 use crate::backup::Backup;
@@ -208,9 +208,8 @@ impl Comparison<'_> {
             );
             bail!("{user} exists. To replace the account with its state in the backup, delete it first");
         }
-        if let Some(other) =
-            self.server.other_account(user, &self.backup.bindings(user)?.unwrap_or_default())?
-        {
+        let bindings = self.backup.ask(GetBindings { user: user.clone() })?;
+        if let Some(other) = self.server.other_account(user, &bindings)? {
             bail!("the person behind {user} now has the account {other}: delete that one first");
         }
         if let Some(time) = erasure_since(self.backup, self.server, user)? {

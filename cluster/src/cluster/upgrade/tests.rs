@@ -85,7 +85,15 @@ impl Site {
             let hello = Hello { cluster, node, name, incarnation: Incarnation(1), min, max };
             let settings = (LinkTimes::default(), LinkLimits::default());
             let service = Arc::new(Applied(applied));
-            running.push(Links::start(hello, tls, settings, listener, service.clone(), Some(service)));
+            running.push(Links::start(
+                crate::link::LaneRuntimes::current(),
+                hello,
+                tls,
+                settings,
+                listener,
+                service.clone(),
+                Some(service),
+            ));
         }
         Site { ca, dir: tempfile::tempdir().unwrap(), members, _running: running }
     }

@@ -13,6 +13,7 @@ use althing_modules::rooms::operator::{Change, RoomDetails, RoomPage};
 use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
+use althing_services::acme::report::CertificatesReport;
 use althing_services::backup::file::Head;
 use althing_services::backup::space::DataDisk;
 use althing_services::database::report::DatabaseReport;

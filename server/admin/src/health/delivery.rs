@@ -216,7 +216,7 @@ async fn send_directly(
     let (earlier, mut routes) = (std::mem::take(reached), Vec::new());
     for session in Receiver::of_account(node, account) {
         let (key, copy) = ((session.route.index, id), stanza.with_to(session.jid.clone()));
-        if earlier.contains(&key) || deliver(node, &copy, std::slice::from_ref(&session)).is_ok() {
+        if earlier.contains(&key) || deliver(node, &copy, std::slice::from_ref(&session), None).is_ok() {
             reached.insert(key);
             routes.push(session.route);
         }

@@ -4,7 +4,6 @@ use anyhow::bail;
 use bytes::Bytes;
 use serde_json::json;
 
-use althing_admin::control::client::OlderRelease;
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::operations::contacts::PutContact;
 use althing_admin::operations::domains::{GetDomainSettings, PutDomain, PutDomainSettings};
@@ -15,7 +14,7 @@ use althing_base::config::OwnSettings;
 use althing_modules::rooms::subscriptions::Subscriber;
 use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
-use althing_storage::{self as storage, Command, DiskFile, FindPerson, GroupName, Imported, Person, Query};
+use althing_storage::{self as storage, Command, DiskFile, GroupName, Imported, Query};
 use althing_transfer::{Action, ImportSettings, Observer, Server, Store};
 
 use crate::cli::OTHER_ANSWER;

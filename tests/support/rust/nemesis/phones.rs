@@ -30,7 +30,6 @@ const PAUSE: Duration = Duration::from_millis(300);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Phone {
-    account: Account,
     jid: String,
     /// The room in which it gets its texts, if they are no chats.
     room: Option<usize>,
@@ -88,7 +87,7 @@ impl Phones {
                 client.close().await?
             }
             let (alerts, is_owed, texts) = Default::default();
-            phones.push(Phone { account: account.clone(), jid, room, alerts, is_owed, texts });
+            phones.push(Phone { jid, room, alerts, is_owed, texts });
         }
         owner.close().await?;
         let (notifications, is_over) = Default::default();

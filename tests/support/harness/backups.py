@@ -2,6 +2,7 @@
 
 import hashlib
 import io
+import json
 import pathlib
 import signal
 import ssl
@@ -93,13 +94,20 @@ def split_frames(content: bytes) -> list[bytes]:
     return found
 
 
-def accounts_and_texts(backup: pathlib.Path) -> dict[bytes, bytes]:
-    """The rows of these two kinds, which a restore does not convert."""
+def header_of(backup: pathlib.Path) -> Table:
+    return dict(json.loads(_read_framed(io.BytesIO(backup.read_bytes()[_PREAMBLE_BYTES:]))))
+
+
+def rows_of(backup: pathlib.Path) -> dict[bytes, bytes]:
     file = io.BytesIO(backup.read_bytes()[_PREAMBLE_BYTES:])
     _read_framed(file)
     content = io.BytesIO(b"".join(iter(lambda: _read_framed(file), b"")))
-    rows = {key: _read_framed(content) for key in iter(lambda: _read_framed(content), b"")}
-    return {key: value for key, value in rows.items() if key[0] in b"ac"}
+    return {key: _read_framed(content) for key in iter(lambda: _read_framed(content), b"")}
+
+
+def accounts_and_texts(backup: pathlib.Path) -> dict[bytes, bytes]:
+    """The rows of these two kinds, which a restore does not convert."""
+    return {key: value for key, value in rows_of(backup).items() if key[0] in b"ac"}
 
 
 def enlarge(backup: pathlib.Path, accounts: int, mib: int) -> None:

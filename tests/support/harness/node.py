@@ -53,19 +53,25 @@ def save_profiles(processes: Iterable[subprocess.Popen[bytes] | None]) -> None:
         assert node.wait(4 * TIMEOUT_S) >= 0, f"{node.args!r} was ended by a signal, and has written no profile"
 
 
+def reserve_address(reservation: socket.socket, address: str) -> bool:
+    """Reserves an address until this Unix socket is closed. Returns false if another test has it."""
+    try:
+        # A name in the abstract namespace of unix(7) has one owner, and ends with it.
+        reservation.bind(f"\0althing-test-{address}")
+    except OSError:
+        return False
+    return True
+
+
 def free_address() -> str:
     """An address on loopback that no other test gets while this process runs. All its ports are the caller's."""
     reservation = socket.socket(socket.AF_UNIX)
     _reservations.append(reservation)
     for _ in range(100):
-        # 127.0 belongs to `althing dev`, and 127.1 to 127.200 to the Rust tests.
+        # 127.0 belongs to `althing dev`, 127.1 to 127.200 to the Rust tests, and 127.201 to the releases' fixtures.
         address = f"127.{random.randint(202, 251)}.{random.randint(0, 249)}.{random.randint(1, 250)}"
-        try:
-            # A name in the abstract namespace of unix(7) has one owner, and ends with it.
-            reservation.bind(f"\0althing-test-{address}")
+        if reserve_address(reservation, address):
             return address
-        except OSError:
-            continue
     raise OSError("no free address in 127.0.0.0/8")
 
 
@@ -254,18 +260,27 @@ class Node(Endpoint):
 class Cluster:
     """One server below `directory`, whose first three nodes are the replicas. It runs inside of a `with` block."""
 
-    def __init__(self, directory: str | pathlib.Path, config: str = "", size: int = 3, kind: type[Node] = Node) -> None:
+    def __init__(
+        self,
+        directory: str | pathlib.Path,
+        config: str = "",
+        size: int = 3,
+        kind: type[Node] = Node,
+        addresses: list[str] | None = None,
+    ) -> None:
         directory = pathlib.Path(directory)
-        addresses, peers = {f"node-{number}": free_address() for number in range(size)}, directory / "peers"
-        command = [binary(), "cert", "cluster", "--dir", str(peers), "--name", *addresses]
+        addresses = addresses or [free_address() for _ in range(size)]
+        members = {f"node-{number}": address for number, address in enumerate(addresses)}
+        peers = directory / "peers"
+        command = [binary(), "cert", "cluster", "--dir", str(peers), "--name", *members]
         subprocess.run(command, check=True, capture_output=True, timeout=TIMEOUT_S)
-        self.nodes = [kind(directory / name, config, address=address) for name, address in addresses.items()]
-        for name, node in zip(addresses, self.nodes):
+        self.nodes = [kind(directory / name, config, address=address) for name, address in members.items()]
+        for name, node in zip(members, self.nodes):
             node.settings["node"]["name"] = name
             node.settings["cluster"] = {
                 "enabled": True,
                 "listen": f"{node.address}:{CLUSTER_PORT}",
-                "initial": [f"{founder}={address}:{CLUSTER_PORT}" for founder, address in addresses.items()][:3],
+                "initial": [f"{founder}={address}:{CLUSTER_PORT}" for founder, address in members.items()][:3],
                 "ca": f"{peers}/ca.pem",
                 "certificate": f"{peers / name}.pem",
                 "key": f"{peers / name}.key",

@@ -18,6 +18,9 @@ release: ## build and sign all files of a release in target/dist; SIGNING_KEY=FI
 release-files: ## build only this architecture's packages and image, unsigned, for make release INCLUDE=FOLDER
 	deploy/release --unsigned
 
+release-fixtures: $(VENV)/.installed ## write the missing data of the releases in tests/releases/fixtures, with their binaries
+	$(WITH_HARNESS) tests/releases/make_fixtures.py
+
 # What is linked into the binary on Linux. The text above the table is written by hand.
 third-party: ## regenerate the list of libraries in deploy/THIRD-PARTY.md
 	@sed '/^|---/q' deploy/THIRD-PARTY.md > deploy/THIRD-PARTY.md.new

@@ -13,7 +13,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 ADVICE = "see tests/make/levels.mk"
 # Scripts that are neither tests nor benchmarks.
-TOOLS = {"tests/faults/monitoring/live.py"}
+TOOLS = {"tests/faults/monitoring/live.py", "tests/releases/make_fixtures.py"}
 # Files that another script runs, with that script.
 RUN_BY = {
     "tests/deploy/image/inside.py": "tests/deploy/image/run.py",

@@ -56,6 +56,7 @@ lint-scripts: $(VENV)/.lint ## check Python and shell scripts with ruff, mypy an
 	MYPYPATH=tests/benches $(MYPY) tests/interop/api/ejabberd.py
 	$(MYPY) tests/deploy/kubernetes
 	$(MYPY) --disallow-untyped-defs tests/interop/desktop
+	$(MYPY) --strict --follow-imports=silent tests/releases
 	$(MYPY) --strict tests/lint
 	shellcheck $(SHELL_SCRIPTS)
 

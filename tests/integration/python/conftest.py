@@ -11,6 +11,9 @@ from harness.wait import TIMEOUT_S
 # Stretches the short fixed timeouts of all nodes. A test can override it in `Node.environment`.
 os.environ.setdefault("ALTHING_TEST_TIMER_FACTOR", "4")
 
+# Makes its failed assertions show the values.
+pytest.register_assert_rewrite("harness.site_data")
+
 # Parameters that repeat a test on a more expensive server.
 GATE_VARIANTS = ("postgres", "three nodes")
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// How long a failure is listed after its last report.
-const LIFETIME: Duration = Duration::from_secs(3_600);
+const LIFETIME: Duration = Duration::from_hours(1);
 /// Maximum number of listed subjects for one kind. The log has the others.
 const MAX_SUBJECTS: usize = 5;
 

@@ -17,7 +17,7 @@ const LAG_GRACE: Duration = Duration::from_secs(10);
 /// A replica that lacks more entries than this gets no grace.
 const MAX_BURST_ENTRIES: u64 = 20_000;
 /// A replica is stuck if its lag has not shrunk for this long.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 /// The last report stays valid for this long, which covers an election.
 const REPORT_LIFETIME: Duration = Duration::from_secs(15);
 

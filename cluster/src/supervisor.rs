@@ -17,7 +17,7 @@ use crate::incidents::Incidents;
 
 /// The delays before work that has panicked starts again.
 pub const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), MAX_RESTART_DELAY);
-const MAX_RESTART_DELAY: Duration = Duration::from_secs(60);
+const MAX_RESTART_DELAY: Duration = Duration::from_mins(1);
 
 /// A task has panicked.
 #[derive(Debug, thiserror::Error)]

@@ -19,7 +19,7 @@ use openraft::{Config, Raft, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 type Node = Raft<RouteGroup, RouteStateMachine>;
 type Nodes = Arc<Mutex<BTreeMap<NodeId, Node>>>;

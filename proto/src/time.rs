@@ -15,7 +15,7 @@ const DATE_TIME: &[BorrowedFormatItem<'_>] =
 const LAST_MILLIS: u64 = 253_402_300_799_999;
 
 /// The largest difference that is expected between the clocks of two nodes.
-const MAX_SKEW: Duration = Duration::from_secs(60);
+const MAX_SKEW: Duration = Duration::from_mins(1);
 
 /// A point in time: milliseconds since 1970-01-01T00:00:00Z.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]

@@ -17,7 +17,7 @@ const SEPARATION_TIME: Duration = Duration::from_secs(70);
 /// Long enough for all nodes to connect to new members.
 const SETTLING_TIME: Duration = Duration::from_secs(5);
 /// Includes one keepalive of each connection.
-const IDLE_TIME: Duration = Duration::from_secs(60);
+const IDLE_TIME: Duration = Duration::from_mins(1);
 const BINDS: usize = 300;
 const BIND_PAUSE: Duration = Duration::from_millis(20);
 

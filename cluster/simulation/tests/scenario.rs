@@ -107,7 +107,7 @@ impl Scene {
         tokio::spawn(site.clone().supervise());
         let totals = match self {
             Scene::Faults => disturb(&site, dice.millis(30_000..=120_000), 10_000, dice).await,
-            Scene::Life => disturb(&site, Duration::from_secs(6 * 3_600), 600_000, dice).await,
+            Scene::Life => disturb(&site, Duration::from_hours(6), 600_000, dice).await,
             Scene::Starved => scripts::starve(&site).await,
             Scene::Straggler => scripts::cripple_leader(&site, dice).await,
             Scene::Handover => scripts::pass_only_seat(&site, dice).await,

@@ -18,7 +18,7 @@ const LEAVE_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for a permission.
 const PERMISSION_TIMEOUT: Duration = Duration::from_secs(30);
 /// A retiring member that is down for this time is removed without having handed everything over.
-const RESTART_GRACE: Duration = Duration::from_secs(60);
+const RESTART_GRACE: Duration = Duration::from_mins(1);
 /// Maximum time to wait until an entry is applied.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(4);
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::platform::WriteWatch;
 
 /// After this time, the kernel has written a file to disk by itself (`vm.dirty_expire_centisecs`, 30 s).
-const WRITEBACK_DELAY: Duration = Duration::from_secs(600);
+const WRITEBACK_DELAY: Duration = Duration::from_mins(10);
 /// A file gets the time of the kernel's last clock tick, which is slightly in the past.
 const CLOCK_TICK: Duration = Duration::from_secs(1);
 

@@ -348,7 +348,7 @@ impl Links {
 
     /// The numbers of frames and writes by lane; empty on a single server.
     pub fn traffic(&self) -> Vec<LaneTraffic> {
-        self.context.as_ref().map_or_else(Vec::new, |context| context.traffic.all())
+        self.context.as_ref().map_or_default(|context| context.traffic.all())
     }
 
     /// The newest protocol version that all peers know. A peer without any connection so far may know only the
@@ -394,9 +394,7 @@ impl Links {
     /// The status of the lanes to a peer; empty for other nodes.
     pub fn status(&self, node: NodeId) -> Vec<LaneStatus> {
         let peers = self.peers.read();
-        peers
-            .get(&node)
-            .map_or_else(Vec::new, |peer| peer.lines.iter().map(|(line, _)| line.status()).collect())
+        peers.get(&node).map_or_default(|peer| peer.lines.iter().map(|(line, _)| line.status()).collect())
     }
 
     /// Executes `task` on `node`, which may be this one, after all tasks that were sent to it before. Returns without

@@ -21,7 +21,7 @@ use crate::node_id::{Incarnation, NodeId};
 use crate::tick;
 
 /// Even an idle connection sends a heartbeat at this interval, so that firewalls and NATs keep it.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The state that all connections to and from one process share.
 struct Contact {

@@ -32,7 +32,7 @@ const MAX_PAUSES_PER_PASS: usize = 8;
 /// Minimum interval between log messages about the reason for waiting, if the reason has changed.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// The same interval, if the reason has not changed.
-const UNCHANGED_LOG_INTERVAL: Duration = Duration::from_secs(60);
+const UNCHANGED_LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Why a replica does not join a recovered cluster. Its copy may have changes that exist nowhere else, so only an operator discards it.
 const LEFT_OUT: &str =

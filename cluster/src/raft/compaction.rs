@@ -36,7 +36,7 @@ const TICK: Duration = Duration::from_millis(250);
 /// The cost of an entry on disk and at a restart besides its content, in bytes.
 const ENTRY_OVERHEAD: u64 = 256;
 /// Time after which a snapshot that was requested and not taken is requested again.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 /// Interval between two checks of the free space for a tail. A log that grows quickly is checked at each tick.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 /// The tail takes at most one of this many parts of the space that would be free above the reserve without it.
@@ -685,7 +685,7 @@ mod tests {
     }
 
     const MIB: u64 = 1 << 20;
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     /// A follower's log of this many segments, each with 8 MiB and 10,000 entries.
     fn long(segments: u64) -> Facts {

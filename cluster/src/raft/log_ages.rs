@@ -70,7 +70,7 @@ impl LogAges {
 mod tests {
     use super::*;
 
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     #[test]
     fn downtime_counts_and_clock_jumps_do_not() {

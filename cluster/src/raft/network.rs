@@ -45,9 +45,9 @@ use crate::node_id::NodeId;
 use crate::wire::{self, WireError};
 
 /// Time limit for each piece of a snapshot except the last one. A broken connection is reported earlier.
-const PIECE_DEADLINE: Duration = Duration::from_secs(60);
+const PIECE_DEADLINE: Duration = Duration::from_mins(1);
 /// Time limit for the reply to the last piece, while the installation makes progress.
-const INSTALLATION_DEADLINE: Duration = Duration::from_secs(24 * 3_600);
+const INSTALLATION_DEADLINE: Duration = Duration::from_hours(24);
 /// Interval between two questions about the progress of an installation.
 const INSTALLATION_POLL: Duration = Duration::from_millis(500);
 

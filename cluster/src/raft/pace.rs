@@ -17,9 +17,9 @@ const MAX_DELAY_DISCONNECTED: Duration = Duration::from_secs(1);
 const MAX_DELAY: Duration = Duration::from_secs(10);
 /// Time for which the size of the last snapshot is used for the next one. Until then, there is no attempt with
 /// members that have less space.
-const SIZE_LIFETIME: Duration = Duration::from_secs(600);
+const SIZE_LIFETIME: Duration = Duration::from_mins(10);
 /// After this time without a further failure, the record of a member is dropped.
-const RECORD_LIFETIME: Duration = Duration::from_secs(900);
+const RECORD_LIFETIME: Duration = Duration::from_mins(15);
 
 /// Why a member has no snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -40,7 +40,7 @@ use crate::routes::{Amend, RouteBatch, RouteReply, Routes};
 use crate::store_log::{Replica, RowProgress, RowReader, RowWriter, Seal};
 use crate::task::ClusterTask;
 
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 mod events;
 mod full;

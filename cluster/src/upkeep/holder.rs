@@ -38,7 +38,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of requests that wait at the same time.
 const MAX_REQUESTS: usize = 16;
 /// Maximum time to wait for the `NodeUp` entry.
-const NODE_UP_TIMEOUT: Duration = Duration::from_secs(60);
+const NODE_UP_TIMEOUT: Duration = Duration::from_mins(1);
 /// Delay before a failed step is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 

@@ -9,7 +9,7 @@ use crate::node_id::NodeId;
 
 /// A report of low disk space is forgotten after this time without a new one. This is longer than the time after
 /// which a node that is down counts as having no space.
-const REPORT_LIFETIME: Duration = Duration::from_secs(300);
+const REPORT_LIFETIME: Duration = Duration::from_mins(5);
 
 /// The disk of this node, and the reports of the others.
 #[derive(Clone)]

@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 use super::support::{Ca, Node, Proxy, Setup, TIMEOUT, note, reserve_address, until};
 
 /// Longer than any test, so a node that waits for this fails.
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 fn outdated(node: &Node) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 9], node.address.port()))

@@ -15,7 +15,7 @@ use crate::time::Timestamp;
 use crate::xml::limits::Limits;
 use crate::xml::own;
 
-const INACTIVITY: Duration = Duration::from_secs(60);
+const INACTIVITY: Duration = Duration::from_mins(1);
 const USUAL: &str = "ver='1.6' wait='30' hold='1'";
 
 /// A bound session whose first request, with the `rid` 10, is answered.

@@ -69,11 +69,11 @@ pub(super) fn domain(text: &str) -> Result<Cow<'_, str>, AddressError> {
 }
 
 fn domain_once(text: &str) -> Result<Cow<'_, str>, AddressError> {
-    let ipv6 = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
+    let ipv6 = text.strip_circumfix('[', ']');
     if text.parse::<Ipv4Addr>().is_ok() || ipv6.is_some_and(|text| text.parse::<Ipv6Addr>().is_ok()) {
         return Ok(Cow::Borrowed(text));
     }
-    let text = text.strip_suffix('.').unwrap_or(text);
+    let text = text.trim_suffix('.');
     if text.is_empty() {
         return Err(AddressError::Empty(Part::Domain));
     }

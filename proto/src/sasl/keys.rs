@@ -234,7 +234,7 @@ pub fn decoy(secret: &[u8], user: &str, iterations: u32) -> Credentials {
         context.update(label.as_bytes());
         context.update(&[0]);
         context.update(user.as_bytes());
-        context.sign().as_ref().get(..len).map_or_else(Vec::new, <[u8]>::to_vec)
+        context.sign().as_ref().get(..len).map_or_default(<[u8]>::to_vec)
     };
     let salt = bytes("salt", 16);
     let keys = |stored: &str, server: &str, hash: Hash| ScramKeys {

@@ -107,7 +107,7 @@ impl Request {
 
 /// Parses an `xs:positiveInteger`, which has no maximum. Values that do not fit into the type become the maximum.
 fn positive(text: &str) -> Option<u64> {
-    let digits = text.strip_prefix('+').unwrap_or(text);
+    let digits = text.trim_prefix('+');
     let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
     is_number.then(|| digits.parse().unwrap_or(u64::MAX)).filter(|number| *number > 0)
 }

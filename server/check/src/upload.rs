@@ -49,7 +49,7 @@ impl UploadReport {
 
     /// The end of the heading.
     pub fn place(&self) -> String {
-        self.url.as_ref().map_or_else(String::new, |url| format!(", at {url}"))
+        self.url.as_ref().map_or_default(|url| format!(", at {url}"))
     }
 
     /// Whether no step has failed.

@@ -26,7 +26,7 @@ use althing_storage::{
 
 use crate::syntax::{COOKIE_NAME, SECURE_COOKIE_NAME, secret};
 
-pub(crate) const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
+pub(crate) const LIFETIME: Duration = Duration::from_hours(12);
 
 /// How long a request waits for the store if the node knows its session, and otherwise.
 const KNOWN_TIMEOUT: Duration = Duration::from_millis(700);

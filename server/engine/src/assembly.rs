@@ -238,7 +238,7 @@ pub fn component_config(config: &Config) -> anyhow::Result<ComponentConfig> {
         let key = || format!("components.external: {}", external.domain);
         let domain = DomainPart::new(&external.domain).with_context(key)?.into_owned();
         let secret = Hidden::read(external.secret.as_ref(), external.secret_file.as_deref());
-        let secret = secret.with_context(key)?.map_or_else(String::new, |secret| secret.expose().to_owned());
+        let secret = secret.with_context(key)?.map_or_default(|secret| secret.expose().to_owned());
         anyhow::ensure!(
             secret.chars().count() >= LEAST_SECRET,
             "{}: its secret can be guessed: use at least {LEAST_SECRET} random characters",

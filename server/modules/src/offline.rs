@@ -33,7 +33,7 @@ pub(super) const MODULE: Offline = Offline;
 pub(super) struct Offline;
 
 /// A conversation is remembered this long after its last message, and at most twice as long.
-const CONVERSATION_TIMEOUT: Duration = Duration::from_secs(3_600);
+const CONVERSATION_TIMEOUT: Duration = Duration::from_hours(1);
 /// Maximum number of conversations in each of the two sets of [`Conversations`].
 const MAX_CONVERSATIONS: usize = 100_000;
 

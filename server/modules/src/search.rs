@@ -462,9 +462,7 @@ fn matches(user: &BareJid, shown: &DirectoryEntry, conditions: &[Condition]) -> 
             return words_of(text).iter().all(is_found);
         }
         let has = match field {
-            1 => user
-                .node()
-                .map_or_else(String::new, |node| truncate_to_bytes(node.as_str(), MAX_TEXT).to_owned()),
+            1 => user.node().map_or_default(|node| truncate_to_bytes(node.as_str(), MAX_TEXT).to_owned()),
             field => comparable(shown.field(*field)),
         };
         if *is_prefix { has.starts_with(text) } else { has == *text }

@@ -68,7 +68,7 @@ use established::{Established, advance};
 use portions::Portion;
 
 /// Timeout if the state machine has set no timer. It is longer than any login.
-const NEVER: Duration = Duration::from_secs(24 * 3_600);
+const NEVER: Duration = Duration::from_hours(24);
 
 /// How long the refusal of a throttled login waits for the store, which only its record needs.
 const THROTTLED_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -735,7 +735,7 @@ mod tests {
     /// Without a lease, the node keeps what a client has sent, and does not process it.
     #[actix_rt::test]
     async fn a_suspended_node_keeps_what_it_has_read() {
-        const LONG: Duration = Duration::from_secs(600);
+        const LONG: Duration = Duration::from_mins(10);
         let mut node = crate::testing::context();
         let lease = Lease::new(LeaseTimes { suspend: LONG, close: LONG * 2, down: LONG * 3 });
         lease.begin_anew();

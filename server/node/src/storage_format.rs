@@ -10,7 +10,7 @@ use althing_storage::format::LADDER;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay after a failure, which usually is a full disk.
-const RETRY_DELAY: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_mins(1);
 
 /// Returns on the last step. A single server climbs immediately, a cluster as far as the protocol version that it has committed.
 pub(crate) async fn switch_after_upgrade(node: Arc<NodeContext>) {

@@ -22,7 +22,7 @@ const MAX_LINE_CHARS: usize = 2_000;
 /// Senders can make a plug-in log, so its output and its failures are each limited.
 const LOG_RATE: Rate = Rate::per_second(20, Duration::from_secs(10));
 /// A problem is forgotten if it has not recurred for this long.
-const PROBLEM_LIFETIME: Duration = Duration::from_secs(120);
+const PROBLEM_LIFETIME: Duration = Duration::from_mins(2);
 /// Fewer exceptions than this are not a health condition. One call that hits a limit is.
 const MIN_EXCEPTIONS: u64 = 3;
 /// A shorter secret would mask innocent text.
@@ -139,7 +139,7 @@ impl Diagnostics {
         (state.failures, state.problems) = Default::default();
         for secret in secrets.into_iter().filter(|secret| secret.len() >= MIN_MASKED_BYTES) {
             let json = serde_json::Value::from(secret.as_str()).to_string();
-            let in_json = json.strip_prefix('"').and_then(|json| json.strip_suffix('"')).unwrap_or(secret);
+            let in_json = json.strip_circumfix('"', '"').unwrap_or(secret);
             for form in
                 [secret.clone(), in_json.to_owned(), utf8_percent_encode(secret, URI_COMPONENT).to_string()]
             {

@@ -53,13 +53,13 @@ const EVENT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration
 /// After this many attempts, an event that keeps failing is a health condition.
 const MAX_QUIET_ATTEMPTS: u32 = 3;
 /// Handling an older event is a health condition.
-const MAX_HEALTHY_LAG: Duration = Duration::from_secs(60);
+const MAX_HEALTHY_LAG: Duration = Duration::from_mins(1);
 /// The rate at which handlers may react to what plug-ins have done, with further changes.
 const CHAIN_RATE: Rate = Rate::per_second(20, Duration::from_secs(10));
 /// A timer compares its stored time with the clock at least this often.
-const TIMER_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const TIMER_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// Long enough for the last calls of a removed plug-in to end.
-const PURGE_INTERVAL: Duration = Duration::from_secs(60);
+const PURGE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// A value that the node keeps for a plug-in, as text.
 struct Progress<'a> {

@@ -13,7 +13,7 @@ use crate::fixture::SHIFT_DATE;
 use crate::runtime::library;
 
 /// The time for one test, and for loading the file.
-const TIME_LIMIT: Duration = Duration::from_secs(60);
+const TIME_LIMIT: Duration = Duration::from_mins(1);
 const MEMORY_LIMIT: usize = 256 << 20;
 
 /// The tests of one file. The fields are dropped in this order: JavaScript values must go before their runtime.

@@ -19,7 +19,7 @@ use crate::history::ANSWER_TIMEOUT;
 /// The share of chats and of logins that must meet their objective.
 pub const TARGET: f64 = 0.995;
 
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
+const SAMPLE_INTERVAL: Duration = Duration::from_mins(1);
 /// The 61 ends of an hour's minutes, and the sample before them.
 const MAX_SAMPLES: usize = 62;
 

@@ -30,8 +30,8 @@ use althing_storage::{
 };
 
 /// Time from the beginning of one round to the next, at least and at most.
-const MIN_ROUND_INTERVAL: Duration = Duration::from_secs(60);
-const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const MIN_ROUND_INTERVAL: Duration = Duration::from_mins(1);
+const MAX_ROUND_INTERVAL: Duration = Duration::from_mins(10);
 /// The time that each account adds to the interval. Visiting an account costs several times as much as deleting one more of its
 /// messages, so all but small sites let them accumulate.
 const INTERVAL_PER_ACCOUNT: Duration = Duration::from_millis(60);
@@ -46,7 +46,7 @@ const ACCOUNTS_PER_PAGE: u32 = 200;
 /// A node interrupts its share after this time, so that it replies before the task times out.
 const MAX_SHARE_TIME: Duration = Duration::from_secs(20);
 /// How long a request to send a message can be repeated.
-const SEND_RETENTION: Duration = Duration::from_secs(24 * 3_600);
+const SEND_RETENTION: Duration = Duration::from_hours(24);
 /// Number of records of sends that one change deletes. In PostgreSQL, each takes two locks.
 const SENDS_PER_CHANGE: usize = 50;
 

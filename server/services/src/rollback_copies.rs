@@ -21,14 +21,14 @@ pub const LIFETIME_DAYS: u64 = 14;
 /// The file in the folder that has its expiry time. Without it the folder stays, as those of earlier releases do.
 const EXPIRY_FILE: &str = "expires";
 
-const INTERVAL: Duration = Duration::from_secs(10 * 60);
+const INTERVAL: Duration = Duration::from_mins(10);
 
 /// Makes a folder that is set aside at `now` expire.
 ///
 /// # Errors
 /// An error of the file system.
 pub fn set_expiry(folder: &Path, now: Timestamp) -> io::Result<()> {
-    let expiry = now.after(Duration::from_secs(LIFETIME_DAYS * 24 * 3_600));
+    let expiry = now.after(Duration::from_hours(LIFETIME_DAYS * 24));
     fs::write(folder.join(EXPIRY_FILE), expiry.to_xep0082() + "\n")
 }
 

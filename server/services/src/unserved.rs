@@ -18,7 +18,7 @@ use crate::domains;
 /// How often the node checks whether its configuration has changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the store is searched otherwise.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(600);
+const SEARCH_INTERVAL: Duration = Duration::from_mins(10);
 /// The number of rooms that are read at an unserved address.
 const SAMPLED_ROOMS: usize = 20;
 

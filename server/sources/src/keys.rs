@@ -23,9 +23,9 @@ use super::steps::{Step, quote};
 use super::{pem, shared_secret, web};
 
 /// Keys of this age are read again, so that a withdrawn key stops working.
-const REFRESH_AGE: Duration = Duration::from_secs(5 * 60);
+const REFRESH_AGE: Duration = Duration::from_mins(5);
 /// Keys of this age are not used, even if they cannot be read again.
-const MAX_AGE: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_AGE: Duration = Duration::from_hours(24);
 /// Minimum time between two reads after a failure or for an unknown key, which everybody can name.
 const MIN_READ_INTERVAL: Duration = Duration::from_secs(5);
 /// The size of the smallest RSA key (RFC 7518 §3.3), in bytes.

@@ -453,7 +453,7 @@ impl Verified {
     /// The lines with the local time and the age of the backup.
     pub(super) fn describe_time(&self) -> Vec<String> {
         let made = Timestamp::from_xep0082(&self.header.head.made);
-        made.map_or_else(Vec::new, |time| preview::describe_time(time, self.at))
+        made.map_or_default(|time| preview::describe_time(time, self.at))
     }
 
     /// The preview of a full restore.

@@ -5,7 +5,7 @@ macro_rules! assert_golden {
     ($enum:ident, $samples:expr) => {
         for (golden, value) in $samples {
             let bytes = value.encode().unwrap();
-            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            let hex = data_encoding::HEXLOWER.encode(&bytes);
             assert_eq!(hex, golden, "{}", value.name());
             assert_eq!($enum::decode(&bytes), Ok(value));
             assert!($enum::decode(&bytes[..bytes.len() - 1]).is_err());

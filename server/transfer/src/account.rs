@@ -25,7 +25,7 @@ use crate::messages::{self, Message, SameTime, Unusable, address};
 use crate::report::Report;
 use crate::settings::ImportSettings;
 
-pub(super) const DAY: Duration = Duration::from_secs(24 * 3_600);
+pub(super) const DAY: Duration = Duration::from_hours(24);
 /// Maximum size of what is collected for one account, in bytes.
 const MAX_COLLECTED_BYTES: usize = 128 << 20;
 /// The size that a record counts as, besides its XML.

@@ -453,7 +453,7 @@ impl<'a, 'o> Export<'a, 'o> {
         loop {
             let page = self.store.ask(list.clone())?;
             for (key, json) in &page.rows {
-                let texts = [key.strip_prefix(PLUGIN_KEY_PREFIX).unwrap_or(key), str::from_utf8(json)?];
+                let texts = [key.trim_prefix(PLUGIN_KEY_PREFIX), str::from_utf8(json)?];
                 let is_plain = !texts.concat().contains(|c| matches!(c, ..' ' | '\u{fffe}' | '\u{ffff}'));
                 let [key, json] =
                     texts.map(|text| if is_plain { text.to_owned() } else { STANDARD.encode(text) });

@@ -46,7 +46,7 @@ const BATCH_BYTES: usize = 48 << 10;
 /// Number of accounts that are listed at a time.
 const ACCOUNTS_PER_PAGE: usize = 500;
 /// An archive is read again from this long before its last imported message, since the old server may store a message after later ones.
-const ARCHIVE_OVERLAP: Duration = Duration::from_secs(3_600);
+const ARCHIVE_OVERLAP: Duration = Duration::from_hours(1);
 /// The start of the archive of an owner that is not imported: the last millisecond of the year 9999.
 const NEVER: Timestamp = Timestamp::from_millis(253_402_300_799_999);
 

@@ -24,10 +24,10 @@ use crate::server::{Action, Server};
 use crate::settings::ImportSettings;
 
 /// How long an import waits for the deletion of an account, and how often it checks.
-const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
+const DELETION_TIMEOUT: Duration = Duration::from_mins(2);
 const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// This is shorter than the time after which a node closes an idle connection.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(60);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The stored keys of `plugin.store` begin with this.
 pub(super) const PLUGIN_KEY_PREFIX: &str = "v";

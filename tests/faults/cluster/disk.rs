@@ -26,7 +26,7 @@ const STORE_STOPS_MIB: u64 = RESERVE_MIB / 4;
 /// Free space that is not enough for the Raft logs.
 const LOGS_STOP_MIB: u64 = RESERVE_MIB / 16;
 const MESSAGES: usize = 40;
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// Time between two checks.
 const POLL: Duration = Duration::from_millis(50);
 

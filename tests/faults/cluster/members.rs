@@ -9,7 +9,7 @@ use althing_tests::login::{Account, newcomer, register_at};
 use althing_tests::offline::{Writer, take};
 use althing_tests::{rooms, skip};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const MESSAGES: usize = 5;
 
 /// A cluster that three nodes found. `size` nodes are prepared.

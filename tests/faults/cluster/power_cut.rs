@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 /// This variable is set in the process that has its own mount namespace.
 const INSIDE: &str = "ALTHING_TEST_POWER_CUT_INSIDE";
 const DISK_MIB: u64 = 4_096;
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// Time between two checks.
 const POLL: Duration = Duration::from_millis(5);
 /// Number of clients that set photos, and of clients that send long messages, at the same time.

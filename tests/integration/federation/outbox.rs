@@ -15,7 +15,7 @@ use minidom::Element;
 use serde_json::Value;
 
 const BOB: &str = "bob@south.test/test";
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const SM: &str = "urn:xmpp:sm:3";
 
 /// A stanza with this id: a stored message or one of three kinds that are not stored.

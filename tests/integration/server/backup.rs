@@ -20,7 +20,7 @@ use althing_tests::upload::{MIB, get, put, slot};
 use anyhow::{Context, Result, ensure};
 
 /// Maximum time for an answer.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Number of messages that are acknowledged before the backup begins.
 const BEFORE: usize = 60;

@@ -17,7 +17,7 @@ use anyhow::{Context, Result};
 
 const REFUSES: usize = 2;
 const MESSAGES: usize = 10;
-const LATE: Duration = Duration::from_secs(60);
+const LATE: Duration = Duration::from_mins(1);
 const POLL: Duration = Duration::from_millis(20);
 
 /// The databases of a node: the path, the key of the format number, and the serialized number of another format.

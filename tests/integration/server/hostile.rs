@@ -23,7 +23,7 @@ use corpus::{Expected, Opening, Port};
 /// The buffer is small, so that slow clients are disconnected soon.
 const OVERLAY: &str = "[limits]\noutbox_bytes = 1048576\n";
 /// Maximum time until the server closes the connection: the login timeout, and some time for a busy machine.
-const CLOSED_WITHIN: Duration = Duration::from_secs(60);
+const CLOSED_WITHIN: Duration = Duration::from_mins(1);
 /// Maximum growth of the process in bytes after all hostile clients.
 const GROWTH: u64 = 64 << 20;
 

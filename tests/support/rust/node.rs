@@ -20,7 +20,7 @@ use crate::setup::{
 };
 
 /// Maximum time for a node to start, and to stop.
-pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_mins(2);
 /// Time between two checks of a condition that sends no notification.
 pub const POLL: Duration = Duration::from_millis(20);
 

@@ -13,9 +13,9 @@ use crate::host::{Plan, Site, TICK};
 use crate::server::Stage;
 
 /// Time limit for the faults and commands that have begun. They may wait for each other.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(5);
 /// Time limit after them.
-const HEALING_TIMEOUT: Duration = Duration::from_secs(60);
+const HEALING_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The first reason why the cluster is not as the operator wants it.
 fn disorder(site: &Site) -> Option<String> {

@@ -15,7 +15,7 @@ use crate::node_id::{Incarnation, NodeId};
 use crate::raft::tests::Ca;
 use crate::task::{BroadcastLocal, ClusterTask, Reply, ReportTrialLogin};
 
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// A task that runs in order.
 fn report(text: &str) -> ReportTrialLogin {

@@ -14,7 +14,7 @@ use crate::raft::transfers::{Refusal, SendError};
 use crate::wire;
 
 /// Timeout for one request. A broken connection is reported earlier.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A request to the member that needs the rows. `transfer` is a random number that the source chooses.
 #[derive(Debug, Clone, Serialize, Deserialize)]

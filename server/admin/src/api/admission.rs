@@ -38,7 +38,7 @@ const RATE_WINDOW: Duration = Duration::from_secs(1);
 const STRANGE_KEY_RATE: Rate = Rate::per_hour(3_600, 20);
 const STRANGE_KEY_DELAY: Duration = Duration::from_millis(500);
 /// How often the use of a key is stored.
-const USE_INTERVAL: Duration = Duration::from_secs(60);
+const USE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// How many permits a request takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

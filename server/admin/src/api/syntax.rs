@@ -16,7 +16,7 @@ pub(super) enum SyntaxError {
 
 /// The field that a segment of a route stands for.
 pub(super) fn parameter(segment: &str) -> Option<&str> {
-    segment.strip_prefix('{')?.strip_suffix('}')
+    segment.strip_circumfix('{', '}')
 }
 
 /// Whether the segments of a path fit those of a route.

@@ -36,7 +36,7 @@ const CONNECTIONS: usize = 16;
 /// Timeout for a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a connection may be silent, or not read its answer. The operator may be typing a password.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// An open admin socket. Dropping it closes the socket and removes its file.
 #[derive(Debug)]

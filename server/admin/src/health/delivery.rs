@@ -40,7 +40,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(20));
 /// After this time without a commit, a chat message bypasses the store.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_mins(1);
 /// Interval between two checks that a notification would reach anybody.
 const RECIPIENT_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// Limits the recipients if a directory's `admin_group` is huge.

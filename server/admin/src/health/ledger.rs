@@ -13,9 +13,9 @@ use althing_proto::time::Timestamp;
 use althing_services::conditions::Condition;
 
 /// A condition that returns within this time is flapping.
-const FLAPPING_PERIOD: Duration = Duration::from_secs(3600);
+const FLAPPING_PERIOD: Duration = Duration::from_hours(1);
 /// How long a resolved condition is kept, for its recipients and for nodes with an outdated copy.
-const RESOLVED_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+const RESOLVED_RETENTION: Duration = Duration::from_hours(7 * 24);
 /// Additional changes go into the next notification. Some chat services reject more than 2,000 characters, including the domain,
 /// and would reject every retry too.
 const MAX_TEXT_BYTES: usize = 1_700;

@@ -9,7 +9,7 @@ use crate::telemetry::queue::WriteStatus;
 /// A reader that has taken no line for this long has stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 /// How long a loss is listed after the log has recovered.
-const LOSS_LIFETIME: Duration = Duration::from_secs(3_600);
+const LOSS_LIFETIME: Duration = Duration::from_hours(1);
 
 /// The condition of the node called `node`, whose log has this status.
 pub(super) fn condition(status: &WriteStatus, node: &str) -> Option<Condition> {

@@ -26,10 +26,10 @@ use super::roles::{Roles, permits};
 /// How long the answer to the caller waits for the record.
 const ANSWER_DELAY: Duration = Duration::from_secs(1);
 /// How long a record waits for the store, and how many can wait.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(600);
+const RECORD_TIMEOUT: Duration = Duration::from_mins(10);
 const MAX_WAITING_RECORDS: usize = 1_024;
 /// How long unfinished work and failures are remembered, so that repeated calls do not flood the log, and how many.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+const REPEAT_INTERVAL: Duration = Duration::from_mins(1);
 const MAX_REMEMBERED: usize = 256;
 /// Maximum number of targets in a record, and of characters of each.
 const MAX_TARGETS: usize = 32;

@@ -17,7 +17,7 @@ use super::{Call, Entry, Error, ErrorKind, Operation, Role, Scope, Spec};
 
 pub(super) const TABLE: &[Entry] = &[Entry::of::<CreateConsoleLink>(), Entry::of::<EndConsoleSessions>()];
 
-const LINK_LIFETIME: Duration = Duration::from_secs(15 * 60);
+const LINK_LIFETIME: Duration = Duration::from_mins(15);
 
 /// A new secret of a link or a session.
 ///

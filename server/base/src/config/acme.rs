@@ -40,7 +40,7 @@ section! {
 
 /// `name` as it stands in a certificate: in A-labels and lower case. `None` if it is an IP address, a wildcard, or no name.
 pub fn dns_name(name: &str) -> Option<String> {
-    let name = idna::domain_to_ascii_strict(name.strip_suffix('.').unwrap_or(name)).ok()?;
+    let name = idna::domain_to_ascii_strict(name.trim_suffix('.')).ok()?;
     name.parse::<IpAddr>().is_err().then_some(name)
 }
 

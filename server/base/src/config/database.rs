@@ -46,7 +46,7 @@ impl Config {
             )),
             Some(Err(error)) => {
                 let what = error.to_string();
-                let what = what.strip_prefix("storage.url").unwrap_or(&what).trim_start_matches([':', ' ']);
+                let what = what.trim_prefix("storage.url").trim_start_matches([':', ' ']);
                 found.push(finding("storage.url", what, URL_FORM));
             }
             Some(Ok(())) => {}

@@ -22,7 +22,7 @@ pub fn directives(filter: &str) -> Result<String, String> {
 
 /// A single word that is no level is taken for a module, of which all is logged: there must be such a module.
 fn has_effect(directive: &str) -> bool {
-    let word = directive.strip_suffix('=').unwrap_or(directive);
+    let word = directive.trim_suffix('=');
     let is_word = !word.contains(['=', '[']);
     !is_word
         || word.parse::<LevelFilter>().is_ok()

@@ -230,7 +230,7 @@ impl Receipts {
     }
 }
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 
 /// That many days before `now`.
 fn days_before(now: Timestamp, days: u32) -> Timestamp {

@@ -31,7 +31,7 @@ pub fn is_pattern(pattern: &str) -> bool {
 /// Whether a result of [`origin_of`] matches a pattern. A wildcard stands for one or more labels.
 pub fn matches(pattern: &str, origin: &str) -> bool {
     let Some((scheme, suffix)) = pattern.split_once('*') else { return pattern == origin };
-    let labels = origin.strip_prefix(scheme).and_then(|rest| rest.strip_suffix(suffix));
+    let labels = origin.strip_circumfix(scheme, suffix);
     let is_label =
         |label: &str| !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     labels.is_some_and(|labels| labels.split('.').all(is_label))

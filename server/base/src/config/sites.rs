@@ -39,7 +39,7 @@ impl Described for Vec<Site> {
 impl Site {
     /// Whether `host`, in A-labels and without a port, is a spelling of this site's host.
     pub fn has_host(&self, host: &str) -> bool {
-        self.host.eq_ignore_ascii_case(host.strip_suffix('.').unwrap_or(host))
+        self.host.eq_ignore_ascii_case(host.trim_suffix('.'))
     }
 
     /// Whether an HTTP or WebSocket URL leads to this site's host, on any port.

@@ -54,7 +54,7 @@ impl Upload {
 
     /// When a file that is uploaded at `now` expires by an explicit `expiry_days`. `None`: never, or the key is not set.
     pub fn expires(&self, now: Timestamp) -> Option<Timestamp> {
-        const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+        const DAY: Duration = Duration::from_hours(24);
         self.expiry_days.filter(|days| *days > 0).map(|days| now.after(DAY * days))
     }
 }

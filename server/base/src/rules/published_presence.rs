@@ -21,13 +21,13 @@ use super::event_order::EventOrder;
 use super::privacy_rules::{Decision, Rules};
 
 /// A client counts as idle when this time has passed since its last message or presence.
-pub const IDLE_AFTER: Duration = Duration::from_secs(600);
+pub const IDLE_AFTER: Duration = Duration::from_mins(10);
 
 /// A client that is in use is disconnected for balance at most once in this time.
-const REBALANCE_INTERVAL: Duration = Duration::from_secs(3_600);
+const REBALANCE_INTERVAL: Duration = Duration::from_hours(1);
 
 /// How long a session that was moved as a used one keeps counting as used.
-const REBALANCE_MEMORY: Duration = Duration::from_secs(86_400);
+const REBALANCE_MEMORY: Duration = Duration::from_hours(24);
 
 /// What a session carries to its next node once it has been moved as a used one. This type never changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -43,11 +43,11 @@ use crate::config::read_pem;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same for a client that offers HTTP/2. Apple treats frequent new connections as an attack, and NAT gateways forget a silent
 /// one after four minutes.
-const HTTP2_IDLE_TIMEOUT: Duration = Duration::from_secs(180);
+const HTTP2_IDLE_TIMEOUT: Duration = Duration::from_mins(3);
 /// Maximum number of unused connections to one host.
 const MAX_IDLE_CONNECTIONS: usize = 256;
 /// Ends a connection attempt that has outlived its request, which has got another connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long an HTTP/2 connection with open requests may be silent before it is checked.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// The name of HTTP/2 in the TLS handshake (RFC 9113 §3.2).
@@ -521,7 +521,7 @@ mod tests {
     use super::*;
 
     const ALPN_HTTP1: &[u8] = b"http/1.1";
-    const DEADLINE: Duration = Duration::from_secs(60);
+    const DEADLINE: Duration = Duration::from_mins(1);
     const BURST: usize = 60;
 
     /// A server that speaks one protocol, and tells whether a request has `Host`.

@@ -23,7 +23,7 @@ use super::percent;
 use crate::config::Hidden;
 
 /// The validity of a URL that the server uses itself. The clock of the bucket may be ahead.
-pub const REQUEST_VALIDITY: Duration = Duration::from_secs(300);
+pub const REQUEST_VALIDITY: Duration = Duration::from_mins(5);
 
 /// Maximum size of the answer that describes an error.
 const MAX_ERROR_BYTES: usize = 16 * 1024;

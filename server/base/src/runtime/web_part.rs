@@ -40,7 +40,7 @@ impl Selection {
 
 /// Whether a list of entity tags contains `tag` (§13.1.2).
 fn has_tag(list: &str, tag: &str) -> bool {
-    list.split(',').map(str::trim).any(|one| one == "*" || one.strip_prefix("W/").unwrap_or(one) == tag)
+    list.split(',').map(str::trim).any(|one| one == "*" || one.trim_prefix("W/") == tag)
 }
 
 /// The requested bytes of a file.

@@ -28,9 +28,9 @@ pub(super) const LOGIN_PATH: &str = "/account/login";
 pub(super) const LOGOUT_PATH: &str = "/account/logout";
 const COOKIE: &str = "account";
 
-const SESSION_LIFETIME: Duration = Duration::from_secs(15 * 60);
+const SESSION_LIFETIME: Duration = Duration::from_mins(15);
 /// How long a login at the provider allows new device passwords.
-const FRESH_LOGIN_AGE: Duration = Duration::from_secs(5 * 60);
+const FRESH_LOGIN_AGE: Duration = Duration::from_mins(5);
 /// Changes by one user. Each costs a commit and an audit record.
 const CHANGE_RATE: Rate = Rate::per_hour(60, 100);
 

@@ -24,7 +24,7 @@ use crate::router::with;
 /// Concurrent downloads on a node: more than one user can start within [`MAX_DURATION`].
 const MAX_DOWNLOADS: usize = 8;
 const USER_RATE: Rate = Rate::per_hour(3, 3);
-const MAX_DURATION: Duration = Duration::from_secs(3_600);
+const MAX_DURATION: Duration = Duration::from_hours(1);
 
 pub(super) struct Limits {
     users: Limiter,

@@ -236,7 +236,7 @@ fn password_form_page(request: &Request<Incoming>) -> Option<String> {
         return None;
     }
     let path = request.uri().path().trim_end_matches('/');
-    match path.strip_prefix(HOME).unwrap_or(path) {
+    match path.trim_prefix(HOME) {
         sign_on::LINK_PATH => Some(path.to_owned()),
         // The query can name the domain.
         account::LOGIN_PATH => Some(match request.uri().query() {

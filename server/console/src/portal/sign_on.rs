@@ -36,11 +36,11 @@ use crate::syntax::url;
 use crate::{login, session};
 
 /// The time for a login at the provider, including a second factor, and for typing an old password.
-const LOGIN_LIFETIME: Duration = Duration::from_secs(15 * 60);
+const LOGIN_LIFETIME: Duration = Duration::from_mins(15);
 /// Each tab has its own cookie. Abandoned ones must not fill the request head.
 const MAX_ATTEMPTS: usize = 4;
 /// The account page issues lasting credentials, so a provider session that was left open is not enough (Core §3.1.2.1).
-const MAX_AUTHENTICATION_AGE: Duration = Duration::from_secs(5 * 60);
+const MAX_AUTHENTICATION_AGE: Duration = Duration::from_mins(5);
 const MAX_CHECK_ID_BYTES: usize = 80;
 
 const ATTEMPT_COOKIES: &str = "sso-";

@@ -16,7 +16,7 @@ use crate::core::context::NodeContext;
 const PARAMETER: &str = "result";
 
 /// Long enough to return to the page after installing an app.
-const RESULT_LIFETIME: Duration = Duration::from_secs(30 * 60);
+const RESULT_LIFETIME: Duration = Duration::from_mins(30);
 
 /// Maximum length of a typed text in a result, in characters. Proxies limit the length of URLs.
 const MAX_TEXT_CHARS: usize = 250;

@@ -24,10 +24,10 @@ use crate::core::context::NodeContext;
 use crate::core::why::{Event, Reason};
 
 /// The age at which a token is replaced, unless half of its lifetime is less.
-const ROTATION_AGE: Duration = Duration::from_secs(24 * 60 * 60);
+const ROTATION_AGE: Duration = Duration::from_hours(24);
 
 /// A login is not recorded if it changes nothing else and the last one was recorded less than this long ago.
-const LAST_LOGIN_PRECISION: Duration = Duration::from_secs(60 * 60);
+const LAST_LOGIN_PRECISION: Duration = Duration::from_hours(1);
 
 /// The answer to every token that is not valid (§4.2). Clients then use the password, and strangers learn nothing.
 const REFUSED: SaslCondition = SaslCondition::CredentialsExpired;
@@ -285,7 +285,7 @@ mod tests {
 
     use super::*;
 
-    const HOUR: Duration = Duration::from_secs(60 * 60);
+    const HOUR: Duration = Duration::from_hours(1);
     const LIFETIME: Duration = HOUR.saturating_mul(30 * 24);
 
     fn at(hour: u32) -> Timestamp {

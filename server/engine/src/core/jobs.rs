@@ -22,7 +22,7 @@ use super::housekeeping;
 /// How long a job may fail before this is logged. A few rounds fail whenever a cluster starts or elects a leader.
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
 /// Interval between two warnings about a job that keeps failing.
-const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+const WARNING_INTERVAL: Duration = Duration::from_mins(10);
 
 /// The shortest interval whose ticks coincide with those of other periodic checks.
 const TICK: Duration = Duration::from_millis(250);
@@ -252,7 +252,7 @@ mod tests {
 
     use super::*;
 
-    const MINUTE: Duration = Duration::from_secs(60);
+    const MINUTE: Duration = Duration::from_mins(1);
 
     /// The seconds at which rounds begin within 150 s. `result` gets the number of the round.
     async fn rounds(node: &NodeContext, job: Job, result: fn(usize) -> anyhow::Result<Next>) -> Vec<u64> {

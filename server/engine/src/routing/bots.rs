@@ -18,7 +18,7 @@ use crate::core::context::NodeContext;
 pub const QUOTA: InboxQuota = InboxQuota { messages: 5_000, bytes: 256 << 20 };
 /// Each sender gets a hundredth of it. Anybody can become a bot's contact, so strangers get as much.
 pub const SHARES: InboxShares = InboxShares { sender: 1, strangers: 100 };
-const EXPIRY: Duration = Duration::from_secs(24 * 3_600);
+const EXPIRY: Duration = Duration::from_hours(24);
 
 /// The bots at one moment, by their bare addresses.
 #[derive(Default)]

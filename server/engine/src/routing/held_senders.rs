@@ -25,7 +25,7 @@ use crate::core::pipeline::Effects;
 use crate::session::pressure::Pressure;
 
 /// How long errors wait for the client's next login. Time without a lease or a database does not count.
-const NEXT_LOGIN_TIMEOUT: Duration = Duration::from_secs(600);
+const NEXT_LOGIN_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// How long the hold continues after a new login with another resource, if the old connection seems open. It may be half-open, but
 /// may also belong to a second device. This time lets all nodes reconnect after an ordinary failover.

@@ -29,7 +29,7 @@ use crate::routing::servers::{self, sending};
 use crate::session::handle::ServerEvent;
 
 /// The time between two sweeps, unless a node is lost.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
 
 /// A session that ends removes its route before its row. The sweep leaves it this time.
 const ENDING_GRACE: Duration = Duration::from_secs(1);

@@ -271,7 +271,7 @@ fn rank(minutes: &[Minute], samples_of: fn(&Minute) -> &Vec<Sample>, count: usiz
 mod tests {
     use super::*;
 
-    const MINUTE: Duration = Duration::from_secs(60);
+    const MINUTE: Duration = Duration::from_mins(1);
 
     fn jid(name: &str) -> BareJid {
         BareJid::new(&format!("{name}@example.org")).unwrap()

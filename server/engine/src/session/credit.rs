@@ -23,7 +23,7 @@ const SILENCE: Duration = Duration::from_secs(1);
 const OVERDRAFT_FACTOR: usize = BURST_FACTOR / 2;
 
 /// The response to a request without a reservation is expected for this long.
-const UNTRACKED_RESPONSE_TIME: Duration = Duration::from_secs(60);
+const UNTRACKED_RESPONSE_TIME: Duration = Duration::from_mins(1);
 
 /// The kinds of requests, by the size of their responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

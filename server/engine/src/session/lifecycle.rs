@@ -22,7 +22,7 @@ const SHARE_DELAY: Duration = Duration::from_millis(500);
 const WAKE_CHECK_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// How long a session that has moved here while disconnected tries to load its data.
-const LOAD_TIMEOUT: Duration = Duration::from_secs(300);
+const LOAD_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// A connection is not closed for balance if its client has fewer seconds than this to resume the stream.
 const MIN_RESUME_SECONDS: u64 = 30;

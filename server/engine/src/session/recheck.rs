@@ -26,7 +26,7 @@ use crate::session::handle::{ClientConnection, EndReason, SessionHandle};
 use crate::session::{ending, sign_on};
 
 /// The delay between two passes over all sessions.
-const PASS_INTERVAL: Duration = Duration::from_secs(60);
+const PASS_INTERVAL: Duration = Duration::from_mins(1);
 /// The number of sessions in one request to the store, and the delay after it.
 const BATCH_SESSIONS: usize = 50;
 const BATCH_DELAY: Duration = Duration::from_millis(250);

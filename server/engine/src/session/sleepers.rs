@@ -39,7 +39,7 @@ const CONCURRENT_WAKEUPS: usize = 16;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval between two searches for ended sessions, while no node is lost.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
+const SWEEP_INTERVAL: Duration = Duration::from_mins(10);
 
 /// After the loss of a node, the clients that were connected have this long to come back by themselves.
 const SWEEP_DELAY: Duration = Duration::from_secs(3);

@@ -39,7 +39,7 @@ const MAX_PAGES: usize = 10;
 /// Number of messages in the first page when searching for an id. Most retractions are about a recent message.
 const FIRST_PAGE_MESSAGES: u32 = 50;
 /// The two copies of an imported message have at most this difference between their times.
-const MAX_COPY_SKEW: Duration = Duration::from_secs(60);
+const MAX_COPY_SKEW: Duration = Duration::from_mins(1);
 /// Number of tombstones that are stored concurrently.
 const CONCURRENT_TOMBSTONES: usize = 16;
 /// Each tombstone has a copy of the retraction's id, unless the id is longer than this.

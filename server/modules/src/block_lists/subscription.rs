@@ -30,7 +30,7 @@ const RESOURCE: &str = "block-lists";
 /// How long the service has for an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay after a failure doubles from one second up to this.
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
+const MAX_RETRY_DELAY: Duration = Duration::from_mins(5);
 /// The number of items that one request asks for. With their reasons, they have to fit into a stanza between servers.
 const PAGE_ITEMS: usize = 200;
 /// Maximum number of pages and of entries that are read of a list.

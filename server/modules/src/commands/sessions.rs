@@ -21,7 +21,7 @@ const MAX_SESSIONS: usize = 1_000;
 const MAX_SESSIONS_PER_ACCOUNT: usize = 10;
 
 /// Time without a request after which a command session ends.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(600);
+const SESSION_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// A command that waits for the next form.
 #[derive(Debug, Clone)]

@@ -28,7 +28,7 @@ const COOKIE_NAME: &str = "__Host-althing-login";
 const HANDOVER_COOKIE_NAME: &str = "__Host-althing-handover";
 
 /// Long enough to write the password down. The first login rotates the token to one with the usual lifetime.
-const LIFETIME: Duration = Duration::from_secs(10 * 60);
+const LIFETIME: Duration = Duration::from_mins(10);
 
 /// Whether a browser has sent the form from our own page. Another site could submit its own invitation (login CSRF), and
 /// `Origin` is `null` under the page's referrer policy.

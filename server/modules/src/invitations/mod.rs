@@ -56,7 +56,7 @@ pub use reset::create_reset_link;
 /// The module.
 pub(super) const MODULE: Invitations = Invitations;
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 
 /// How long an invitation is kept after it has expired, so that its page and the operator's list say what became of it.
 const KEPT_AFTER_EXPIRY: Duration = DAY.saturating_mul(30);

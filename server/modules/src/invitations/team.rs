@@ -18,7 +18,7 @@ use crate::pubsub::profile::PublishError;
 use crate::rooms::operator::{self, Change, Incarnation, RoomError, Update};
 
 /// A room's creation time comes from another node's clock, and advances by a microsecond with each commit.
-const CREATION_TIME_TOLERANCE: Duration = Duration::from_secs(60);
+const CREATION_TIME_TOLERANCE: Duration = Duration::from_mins(1);
 
 /// Why an invitee has no membership or no bookmark.
 #[derive(Debug, thiserror::Error)]

@@ -14,7 +14,7 @@ use althing_storage::{FindExpiredItems, ItemChoice, PubsubNode, ReadItems, Stora
 use super::store::StoredNode;
 
 /// Delay between two rounds.
-const ROUND_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const ROUND_INTERVAL: Duration = Duration::from_mins(10);
 /// Delay after each step of the search.
 const STEP_DELAY: Duration = Duration::from_millis(50);
 

@@ -44,7 +44,7 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(2);
 const CONTACT_BATCH_DELAY: Duration = Duration::from_millis(500);
 
 /// After this time, no notification of an earlier change than an item is on its way any more.
-const SETTLED_AFTER: Duration = Duration::from_secs(5 * 60);
+const SETTLED_AFTER: Duration = Duration::from_mins(5);
 
 /// The notification with the last item of a node, for `to`. `position` was read before the item. `None` if the item has expired or
 /// was deleted meanwhile.

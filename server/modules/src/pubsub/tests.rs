@@ -275,7 +275,7 @@ async fn publish_earlier(node: &Arc<NodeContext>, id: &str, age: Duration) {
 async fn expired_items_are_not_given_out_and_are_deleted_unread() {
     let node = node().await;
     create(&node, "n", &[("max_items", "max"), ("item_expire", "3600"), ("access_model", "open")]).await;
-    let hours = |hours: u64| Duration::from_secs(hours * 3_600);
+    let hours = Duration::from_hours;
     publish_earlier(&node, "old", hours(2)).await;
     assert!(last_items_for(&node, &owner(), &BareJid::new("c@localhost").unwrap()).await.is_empty());
     publish_earlier(&node, "new", hours(0)).await;

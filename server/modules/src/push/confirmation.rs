@@ -23,7 +23,7 @@ const CHECK_DELAY: Duration = SILENCE.saturating_add(Duration::from_millis(250))
 /// The least time between two checks of a device that is alive, but slow.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// After this time, such a device is no longer waited for.
-const MAX_WAIT: Duration = Duration::from_secs(600);
+const MAX_WAIT: Duration = Duration::from_mins(10);
 
 /// A device that was connected when a message was stored.
 pub(crate) struct Awaited<T> {

@@ -26,7 +26,7 @@ use super::web::{self, SubscriptionError, WEB_PUSH};
 use super::{PUBLISH_OPTIONS, PushService, Pushes};
 
 /// Timeout for the response of any service.
-pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
 
 const SERVICE_FIELD: &str = "service";
 const TOKEN_FIELD: &str = "device_id";

@@ -15,7 +15,7 @@ use althing_storage::{GetAccount, ListAccounts, StorageError};
 use super::remove_account;
 
 /// Pause between two rounds.
-const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
+const CLEANUP_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Number of accounts that are read from the store at a time.
 const ACCOUNTS_PER_PAGE: usize = 200;

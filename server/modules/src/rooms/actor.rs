@@ -72,7 +72,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(2);
 /// How long a step waits for components to read its stanzas. A bridge gets a copy of each event for each of its users.
 const COMPONENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// After that timeout, the room does not wait for components for this long, so a stuck one cannot hold up the other occupants.
-const COMPONENT_COOLDOWN: Duration = Duration::from_secs(60);
+const COMPONENT_COOLDOWN: Duration = Duration::from_mins(1);
 /// The minimum pause between two reports of activity to absent members.
 const ACTIVITY_PAUSE: Duration = Duration::from_millis(250);
 /// That pause is at least this long for each notified member, which limits the rate of a large room's notifications.

@@ -24,7 +24,7 @@ pub const BOT_COPY: &str = "urn:althing:bot:0";
 
 /// A group encrypts if one of this many last messages is encrypted, and is not older than [`RECENT_TIME`].
 const RECENT_MESSAGES: usize = 20;
-const RECENT_TIME: Duration = Duration::from_secs(30 * 24 * 3_600);
+const RECENT_TIME: Duration = Duration::from_hours(30 * 24);
 /// Chat markers and reactions fill pages too.
 const PAGE_MESSAGES: u32 = 100;
 const MAX_PAGES: usize = 3;

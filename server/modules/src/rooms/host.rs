@@ -26,7 +26,7 @@ const MAILBOX_BATCHES: usize = 256;
 /// A node runs at most this many rooms more than twice `rooms.per_node`, including empty ones and those of failed nodes.
 const SPARE_ROOMS: usize = 10_000;
 /// Without a membership change, the stored rooms are examined at this interval.
-const SCAN_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const SCAN_INTERVAL: Duration = Duration::from_mins(10);
 
 /// The mailboxes of the rooms.
 #[derive(Default)]

@@ -20,7 +20,7 @@ use althing_storage::{Answer, Command, GetStream, Query, Reply, StorageBackend, 
 const HASH: [u8; 32] = [7; 32];
 
 /// Longer than the store ever takes.
-const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// A store that refuses the next changes, as if it had no leader, and executes none while `held` is locked.
 struct Late {

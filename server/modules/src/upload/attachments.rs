@@ -25,9 +25,9 @@ use super::{deletion, http, listing, slot};
 const OUT_OF_BAND: &str = "jabber:x:oob";
 
 /// The time after an upload in which its message is sent.
-const SENDING_PERIOD: Duration = Duration::from_secs(3_600);
+const SENDING_PERIOD: Duration = Duration::from_hours(1);
 /// The clocks of the nodes that receive the file and the message can differ by this much.
-const CLOCK_SKEW: Duration = Duration::from_secs(60);
+const CLOCK_SKEW: Duration = Duration::from_mins(1);
 /// Maximum number of files that are deleted with one message.
 const MAX_LINKS: usize = 16;
 /// A file stays if one of its owner's archives has more pages than this for the period.

@@ -19,7 +19,7 @@ use super::slot::Slot;
 use super::{headers, media_type, slot};
 
 /// The validity of a URL for a download. It is used at once.
-const DOWNLOAD_VALIDITY: Duration = Duration::from_secs(300);
+const DOWNLOAD_VALIDITY: Duration = Duration::from_mins(5);
 
 /// The timeout for a request of the server to the bucket.
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -16,7 +16,7 @@ use althing_storage::ListAccounts;
 use super::service::{Granted, Service};
 
 /// How long the files of a test exist.
-const LIFETIME: Duration = Duration::from_secs(300);
+const LIFETIME: Duration = Duration::from_mins(5);
 
 /// Number of accounts that are read to find one for the test. Anonymous users cannot upload files.
 const ACCOUNTS: usize = 50;

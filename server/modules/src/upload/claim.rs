@@ -27,7 +27,7 @@ use super::files::{CLAIM_FILE, Files, ListedFile};
 use super::slot;
 
 /// How soon a restore into a running server is noticed.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// Delay after each query for records.
 const STEP_DELAY: Duration = Duration::from_millis(50);
 /// The number of accounts per domain from which the age of a store is estimated. A later estimate only keeps more files.

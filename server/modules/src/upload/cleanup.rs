@@ -26,11 +26,11 @@ use super::claim::{self, SurveyError};
 use super::{Uploads, expiry};
 
 /// Delay between two rounds.
-pub(super) const ROUND_INTERVAL: Duration = Duration::from_secs(10 * 60);
+pub(super) const ROUND_INTERVAL: Duration = Duration::from_mins(10);
 /// Delay after each step.
 const STEP_DELAY: Duration = Duration::from_millis(50);
 /// A file without a record may be new: it is recorded when it is complete.
-const GRACE_PERIOD: Duration = Duration::from_secs(60 * 60);
+const GRACE_PERIOD: Duration = Duration::from_hours(1);
 /// Maximum number of files in one change, during which the store makes no other.
 const FILES_PER_CHANGE: usize = 100;
 /// Number of simultaneous requests to the bucket. If none of them is answered, the round sends no more.

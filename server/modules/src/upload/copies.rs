@@ -42,7 +42,7 @@ const ATTEMPTS: usize = 3;
 /// Delay between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The time in which a majority has to copy a file, and one second more for each MiB.
-const MAJORITY_TIMEOUT: Duration = Duration::from_secs(60);
+const MAJORITY_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The nodes that keep copies. `None` on a single server, which makes no copies.
 pub(super) fn replicas(node: &NodeContext) -> Option<Vec<NodeId>> {

@@ -20,7 +20,7 @@ use althing_storage::{GetLongestUploadExpiry, RecordUploadExpiry, StorageError, 
 use super::{Uploads, remote};
 
 /// Delay between two comparisons of the setting with the stored one.
-const RECORD_INTERVAL: Duration = Duration::from_secs(60);
+const RECORD_INTERVAL: Duration = Duration::from_mins(1);
 /// How long another node may take to report its setting.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -24,7 +24,7 @@ const POLICY: HeaderValue = HeaderValue::from_static(
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
 /// How long others may keep a copy. After that, they ask whether the file still exists.
-const MAX_AGE: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_AGE: Duration = Duration::from_hours(24);
 
 /// The entity tag. The content of a file never changes, so it consists of the id.
 pub(super) fn etag(id: &UploadId) -> String {

@@ -31,7 +31,7 @@ pub(super) fn served(media_type: &str) -> String {
     }
     let is_plain = |parameter: &&str| {
         parameter.trim().split_once('=').is_some_and(|(name, value)| {
-            let quoted = value.strip_prefix('"').and_then(|value| value.strip_suffix('"'));
+            let quoted = value.strip_circumfix('"', '"');
             is_token(name) && is_token(quoted.unwrap_or(value))
         })
     };

@@ -20,16 +20,16 @@ use super::cleanup::ROUND_INTERVAL;
 use super::slot::Slot;
 
 /// The time after which a slot counts as empty if the bucket does not have its file.
-pub(super) const UNUSED_AFTER: Duration = Duration::from_secs(60 * 60);
+pub(super) const UNUSED_AFTER: Duration = Duration::from_hours(1);
 
 /// The time after which such a slot is forgotten. A bucket checks the signature only when an upload begins.
-pub(super) const CLOSED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
+pub(super) const CLOSED_AFTER: Duration = Duration::from_hours(24);
 
 /// The time for which a file counts towards the quota, unless `upload.expiry_days` is set.
 const COUNTING_PERIOD: Duration = Duration::from_secs(Settings::MIN_DEFAULT_DAYS as u64 * 24 * 60 * 60);
 
 /// How long the size of an owner's aged files is remembered. Determining it reads the records of all of the owner's files.
-const AGED_LIFETIME: Duration = Duration::from_secs(5 * 60);
+const AGED_LIFETIME: Duration = Duration::from_mins(5);
 
 /// The files that still exist, but no longer count. The store's sums include them, so the limit is raised by their size.
 #[derive(Default)]

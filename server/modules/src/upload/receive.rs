@@ -29,7 +29,7 @@ use super::writer::{self, Digest, FileWriter};
 use super::{Uploads, copies, quota};
 
 /// The time in which a client has to send the next bytes of a file.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Stores a file. The answer follows when it is on disk, in a cluster on those of a majority of the replicas, and recorded (§7:
 /// then the server is ready to serve it).

@@ -32,7 +32,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_DELAY: Duration = Duration::from_secs(5);
 /// After a round, the node rests four times as long as it has taken, within these limits.
 const MIN_ROUND_PAUSE: Duration = Duration::from_secs(1);
-const MAX_ROUND_PAUSE: Duration = Duration::from_secs(60);
+const MAX_ROUND_PAUSE: Duration = Duration::from_mins(1);
 /// Delay between two pages of the list of files.
 const STEP_DELAY: Duration = Duration::from_millis(20);
 /// Number of files that a round copies at the same time.
@@ -43,7 +43,7 @@ const PIECE_DELAY: Duration = Duration::from_millis(8);
 /// Calls of [`lacks`] that are closer than this belong to one change of the seats.
 const SERIES_GAP: Duration = Duration::from_secs(10);
 /// How long a node keeps copies like a replica after the last call of [`lacks`].
-const CANDIDATE_PERIOD: Duration = Duration::from_secs(120);
+const CANDIDATE_PERIOD: Duration = Duration::from_mins(2);
 /// How long [`lacks`] waits for a round.
 const ANSWER_DELAY: Duration = Duration::from_millis(600);
 

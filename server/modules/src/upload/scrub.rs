@@ -20,9 +20,9 @@ use super::writer::{self, Digest};
 use super::{Uploads, copies, http, slot};
 
 /// Delay between two searches for files that are due.
-const INTERVAL: Duration = Duration::from_secs(3_600);
+const INTERVAL: Duration = Duration::from_hours(1);
 /// Each file is verified this often. The time of its checksums records the last time.
-const VERIFICATION_PERIOD: Duration = Duration::from_secs(30 * 24 * 3_600);
+const VERIFICATION_PERIOD: Duration = Duration::from_hours(30 * 24);
 /// The rate at which files are read.
 const BYTES_PER_SECOND: f64 = (16 << 20) as f64;
 /// Delay between two pages of the list of files.

@@ -28,7 +28,7 @@ use super::media_type;
 pub const PATH: &str = "/upload/";
 
 /// The time in which the upload has to begin. §8 recommends 300 s.
-const SLOT_VALIDITY: Duration = Duration::from_secs(300);
+const SLOT_VALIDITY: Duration = Duration::from_mins(5);
 
 /// The purpose of the key. The number changes with the fields of [`Slot`].
 const KEY_PURPOSE: &[u8] = b"upload slots 1";

@@ -354,7 +354,7 @@ async fn files_after_lowering(settings: &[u32], is_recorded: bool) -> usize {
     site.node.configure(|config| config.upload.expiry_days = Some(1));
     expiry::record_setting(&site.node).await.unwrap();
     assert_eq!(cleanup::round(&site.node, site.node.now(), Duration::ZERO).await.unwrap(), 0);
-    let later = site.node.now().after(Duration::from_secs(2 * 24 * 60 * 60));
+    let later = site.node.now().after(Duration::from_hours(2 * 24));
     cleanup::round(&site.node, later, Duration::ZERO).await.unwrap();
     site.files()
 }

@@ -254,7 +254,7 @@ impl Pattern<'_> {
 fn wildcards(expression: &str) -> Option<Vec<String>> {
     let (start, rest) = expression.strip_prefix('^').map_or(("*", expression), |rest| ("", rest));
     let (end, rest) = rest.strip_suffix('$').map_or(("*", rest), |rest| ("", rest));
-    let alternatives = match rest.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')) {
+    let alternatives = match rest.strip_circumfix('(', ')') {
         Some(group) => group.split('|').collect(),
         None if rest == "..?" => vec![".", ".."],
         None => vec![rest],

@@ -28,7 +28,7 @@ pub(super) enum SilenceAction {
 }
 
 /// Interval for reading the configuration again if pings are disabled.
-const DISABLED_PING_INTERVAL: Duration = Duration::from_secs(600);
+const DISABLED_PING_INTERVAL: Duration = Duration::from_mins(10);
 
 /// PURE: measures how long a client has been silent, and decides what to do.
 struct Watch {

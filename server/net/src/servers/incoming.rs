@@ -61,7 +61,7 @@ const HANDOFF_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDOFF_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// After the peer has gone, its unhandled stanzas keep the connection counted for this long at most.
-const UNHANDLED_TIMEOUT: Duration = Duration::from_secs(60);
+const UNHANDLED_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A stream without stanzas is closed after this many times `federation.idle_timeout_s`. The peer should be first, since only it
 /// knows that no stanza is on its way.

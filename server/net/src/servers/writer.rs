@@ -38,7 +38,7 @@ const MAX_WAITING_STANZAS: usize = 64;
 const MAX_UNWRITTEN_BYTES: usize = 2 * 1024 * 1024;
 
 /// Time of silence after which whitespace is sent (RFC 6120 §4.6.1), so that firewalls keep the connection.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Delay of a new `<r/>` after an acknowledgement that has left stanzas unconfirmed.
 const REQUEST_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ const REQUEST_RETRY_DELAY: Duration = Duration::from_secs(1);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout of a single ping. It is long, because the stream has its own timeout, which any progress restarts.
-const PING_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
+const PING_TIMEOUT: Duration = Duration::from_hours(24);
 
 /// Starts the task for an authenticated stream.
 pub(super) fn start(

@@ -27,7 +27,7 @@ use althing_proto::jid::{BareJid, Jid};
 use outline::HashKey;
 
 /// Maximum duration of a watch.
-pub const MAX_DURATION: Duration = Duration::from_secs(3_600);
+pub const MAX_DURATION: Duration = Duration::from_hours(1);
 /// Maximum number of watches on a node.
 pub const MAX_WATCHES: usize = 16;
 /// A watch that nobody has read for this long is removed.

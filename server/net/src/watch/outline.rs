@@ -173,7 +173,7 @@ impl Outliner {
 }
 
 fn is_number(value: &str) -> bool {
-    let digits = value.strip_prefix('-').unwrap_or(value);
+    let digits = value.trim_prefix('-');
     (1..=MAX_DIGITS).contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_digit())
 }
 

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tracing::warn;
 
 /// The time between two warnings about the same mistake. Clients reconnect in a loop.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Maximum length of an origin in the log, in bytes. Strangers choose it.
 const MAX_ORIGIN_BYTES: usize = 300;

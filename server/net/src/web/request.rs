@@ -179,7 +179,7 @@ impl<'a> Fields<'a> {
 /// socket reports IPv4 clients as `::ffff:192.0.2.1`.
 fn forwarded_address(entry: &[u8]) -> Option<IpAddr> {
     let text = std::str::from_utf8(entry).ok()?.trim();
-    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    let bare = text.strip_circumfix('[', ']').unwrap_or(text);
     let address = bare.parse::<IpAddr>().or_else(|_| text.parse::<SocketAddr>().map(|socket| socket.ip()));
     Some(address.ok()?.to_canonical())
 }
@@ -224,13 +224,13 @@ fn websocket<'a, B>(config: &Config, request: &'a Request<B>) -> Result<&'a str,
 }
 
 pub(super) fn is_for_websocket(path: &str) -> bool {
-    let path = path.strip_suffix('/').unwrap_or(path);
+    let path = path.trim_suffix('/');
     path == WEBSOCKET_PATH || OTHER_WEBSOCKET_PATHS.contains(&path)
 }
 
 /// Whether a path is the one for BOSH. Many settings of clients have a slash at its end.
 pub(crate) fn is_for_bosh(path: &str) -> bool {
-    [BOSH_PATH, OTHER_BOSH_PATH].contains(&path.strip_suffix('/').unwrap_or(path))
+    [BOSH_PATH, OTHER_BOSH_PATH].contains(&path.trim_suffix('/'))
 }
 
 /// Whether a request comes from no web page, or from one that may open a stream.

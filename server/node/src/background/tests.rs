@@ -40,12 +40,12 @@ use althing_storage::{EmbeddedOptions, Storage};
 use super::{Node, expire_rows, remove_guests};
 use crate::tasks::NodeExecutor;
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 /// The age of the data by the node's clock. It is beyond all limits.
-const AGE: Duration = Duration::from_secs(100 * 86_400);
+const AGE: Duration = Duration::from_hours(100 * 24);
 /// Longer than the interval of any job.
-const ONE_ROUND: Duration = Duration::from_secs(11 * 60);
-const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+const ONE_ROUND: Duration = Duration::from_mins(11);
+const TEST_TIMEOUT: Duration = Duration::from_mins(2);
 const ROLLBACK_COPY: &str = "before-rollback-20300131T131500Z";
 const FILE: store::UploadId = [0xab; 16];
 

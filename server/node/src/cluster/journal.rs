@@ -86,7 +86,7 @@ impl Journal {
                     contact.is_lost = true;
                     let error =
                         member.lanes.iter().find_map(|lane| lane.ended.as_ref().or(lane.error.as_ref()));
-                    let error = error.map_or_else(String::new, ToString::to_string);
+                    let error = error.map_or_default(ToString::to_string);
                     events.push(Event::Lost { member: member.name.clone(), error });
                 }
             }

@@ -11,7 +11,7 @@ use althing_cluster::cluster::{Cluster, MemberView};
 /// Interval between two checks. A start that takes less logs nothing.
 const PERIOD: Duration = Duration::from_secs(3);
 /// Interval between two messages with the same reason.
-const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+const LOG_REPEAT_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Returns when the node serves for the first time.
 pub(crate) async fn log_waiting(cluster: Arc<Cluster>) {

@@ -51,7 +51,7 @@ use althing_proto::xml::Element;
 
 use support::{cluster, message};
 
-const LONG: Duration = Duration::from_secs(120);
+const LONG: Duration = Duration::from_mins(2);
 
 #[actix_rt::test]
 async fn messages_arrive_both_ways_once_and_in_order() {

@@ -41,7 +41,7 @@ use crate::plugin::Invocation;
 /// Maximum number of conversations that a plug-in runs concurrently on a node.
 pub(crate) const MAX_CONVERSATIONS: usize = 256;
 /// The time that a handler has for one message.
-pub(crate) const MESSAGE_TIME_LIMIT: Duration = Duration::from_secs(600);
+pub(crate) const MESSAGE_TIME_LIMIT: Duration = Duration::from_mins(10);
 const MAX_FAILURES: u32 = 3;
 /// The delay before a handler runs again. Each run may cost the operator a request to a language model.
 const RERUN_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));

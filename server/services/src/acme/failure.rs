@@ -13,7 +13,7 @@ const ERROR_NAMESPACE: &str = "urn:ietf:params:acme:error:";
 const MAX_TEXT_CHARS: usize = 500;
 
 /// The pause after a rate limit, if the authority names none.
-const RATE_LIMIT_DELAY: Duration = Duration::from_secs(60 * 60);
+const RATE_LIMIT_DELAY: Duration = Duration::from_hours(1);
 
 /// The effect of a failure on the order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

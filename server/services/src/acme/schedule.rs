@@ -15,19 +15,19 @@ use super::failure::{Failure, FailureKind};
 
 /// Delay after the first failure that is no refusal. It doubles with each further one.
 const FIRST_RETRY_DELAY: Duration = Duration::from_secs(5);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(60 * 60);
+const MAX_RETRY_DELAY: Duration = Duration::from_hours(1);
 
 /// Delay after the first refusal. It doubles with each further one, so no hour has more than the five failed validations that
 /// Let's Encrypt permits for a name.
-const FIRST_REFUSAL_DELAY: Duration = Duration::from_secs(2 * 60);
+const FIRST_REFUSAL_DELAY: Duration = Duration::from_mins(2);
 /// Let's Encrypt suspends a name that keeps failing more often than once a day.
-const MAX_REFUSAL_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_REFUSAL_DELAY: Duration = Duration::from_hours(24);
 
 /// How long a node that is up keeps its attempt when another node has become the first. Most attempts take a few seconds.
-const CLAIM_PERIOD: Duration = Duration::from_secs(60);
+const CLAIM_PERIOD: Duration = Duration::from_mins(1);
 
 /// A stored time that is further ahead of the clock than this was written by a node with a wrong clock.
-const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
+const MAX_CLOCK_SKEW: Duration = Duration::from_hours(1);
 
 /// Whether `now` is in the period from `since` to `until`. A period from a wrong clock must not stop renewals for years.
 fn is_within(now: Timestamp, since: Timestamp, until: Timestamp) -> bool {

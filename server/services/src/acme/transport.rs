@@ -21,7 +21,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_ANSWER_BYTES: usize = 48 << 10;
 
 /// The longest pause that an authority can demand. The limits of Let's Encrypt count a week.
-const MAX_RETRY_AFTER: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+const MAX_RETRY_AFTER: Duration = Duration::from_hours(7 * 24);
 
 /// The connection to an authority for one attempt.
 #[derive(Clone)]

@@ -47,7 +47,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time after which changes are released if the writer does not read on. They keep replaced tables on the data disk.
 const CHANGES_TIMEOUT: Duration = Duration::from_secs(280);
 /// How long the writer waits for an unavailable store before it starts over.
-const STORE_OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
+const STORE_OUTAGE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A number that is unique, but need not be secret.
 fn random() -> u64 {

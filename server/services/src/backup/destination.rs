@@ -24,7 +24,7 @@ pub(super) const ENCRYPTED_SUFFIX: &str = ".age";
 /// Follows that, for the file that describes the backup to the rotation.
 pub(super) const MANIFEST_SUFFIX: &str = ".json";
 /// A backup that is dated further ahead was made with a wrong clock.
-pub(super) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3_600);
+pub(super) const MAX_CLOCK_SKEW: Duration = Duration::from_hours(1);
 
 /// PURE: the name of a backup that begins at `now`.
 pub(super) fn dated_name(now: Timestamp) -> String {
@@ -33,7 +33,7 @@ pub(super) fn dated_name(now: Timestamp) -> String {
 
 /// PURE: whether this is the name of a backup, encrypted or not.
 pub(super) fn is_dated(name: &str) -> bool {
-    let name = name.strip_suffix(ENCRYPTED_SUFFIX).unwrap_or(name);
+    let name = name.trim_suffix(ENCRYPTED_SUFFIX);
     let fits = |(found, form): (u8, u8)| if form == b'0' { found.is_ascii_digit() } else { found == form };
     name.len() == DATED_NAME.len() && name.bytes().zip(DATED_NAME.bytes()).all(fits)
 }

@@ -20,13 +20,13 @@ use crate::conditions::{self, Condition, Severity, Topic};
 use crate::deployment::BackupJob;
 
 /// Interval at which a node looks for backups that were made through other nodes.
-const READ_INTERVAL: Duration = Duration::from_secs(60);
+const READ_INTERVAL: Duration = Duration::from_mins(1);
 /// The same with a schedule. Until every node has read a new result, the health list still has the old problem.
 const SCHEDULE_READ_INTERVAL: Duration = Duration::from_secs(5);
 /// The same limit as in the alert `AlthingBackupOld`.
-const MAX_AGE: Duration = Duration::from_secs(48 * 3_600);
+const MAX_AGE: Duration = Duration::from_hours(2 * 24);
 /// The age at which the newest point is overdue, if each minute should have one.
-const MAX_POINT_AGE: Duration = Duration::from_secs(300);
+const MAX_POINT_AGE: Duration = Duration::from_mins(5);
 /// Maximum number of deleted backups that the store lists.
 const MAX_DELETED: usize = 30;
 

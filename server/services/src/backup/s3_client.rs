@@ -47,7 +47,7 @@ const MAX_PARTS: usize = 10_000;
 const MAX_PAGES: usize = 1_000;
 
 /// The timeout for one attempt of a request, with its answer.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// A request gets additional time to send its body at this rate.
 const MIN_BYTES_PER_SECOND: u64 = 512 << 10;
@@ -86,7 +86,7 @@ fn retry_delays(elapsed: Duration) -> impl Iterator<Item = Duration> {
 }
 
 /// The credentials of a role are valid for 15 minutes or more, and a backup can take longer.
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(300);
+const RENEWAL_INTERVAL: Duration = Duration::from_mins(5);
 
 /// Why a request has failed.
 #[derive(Debug, thiserror::Error)]

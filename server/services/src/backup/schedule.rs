@@ -29,7 +29,7 @@ use super::writing::{Options, Source, Stage, Written, conclude};
 
 /// Interval at which the history is read, which is also how requests from other nodes arrive.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(6 * 3_600));
+const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_hours(6));
 pub(super) const CANCELLED: &str = "its node stopped, lost quorum or handed the schedule over";
 
 /// PURE: the first scheduled time after `time`.

@@ -10,7 +10,7 @@ use althing_proto::time::Timestamp;
 use super::node::NodeCertificate;
 use crate::conditions::{Condition, Severity, Topic};
 
-const WARNING_PERIOD: Duration = Duration::from_secs(14 * 24 * 3600);
+const WARNING_PERIOD: Duration = Duration::from_hours(14 * 24);
 
 /// Whether a certificate should have been renewed by `now`. Issuers renew short-lived ones with at least a third of the lifetime left.
 pub fn expires_soon(from: Timestamp, until: Timestamp, now: Timestamp) -> bool {

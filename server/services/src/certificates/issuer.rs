@@ -18,14 +18,14 @@ use time::OffsetDateTime;
 use althing_base::tls::certificate::{parse, read_key};
 use althing_proto::time::Timestamp;
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 /// How long a certificate is valid.
 const CERTIFICATE_VALIDITY: Duration = DAY.saturating_mul(90);
 /// The age at which it is replaced.
 const RENEWAL_AGE: Duration = DAY.saturating_mul(30);
 
 /// How long the certificate of a command is valid. It is checked only when a connection begins.
-const COMMAND_VALIDITY: Duration = Duration::from_secs(60 * 60);
+const COMMAND_VALIDITY: Duration = Duration::from_hours(1);
 
 /// A certificate and its key as PEM. They are never written to disk.
 pub(super) struct PemPair {

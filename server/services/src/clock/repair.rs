@@ -23,7 +23,7 @@ use super::{keeper_of, update};
 /// The interval at which the job checks whether a search is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A search that finds anything is repeated after this time. By then, all nodes have followed the correction.
-const REPEAT_DELAY: Duration = Duration::from_secs(60);
+const REPEAT_DELAY: Duration = Duration::from_mins(1);
 /// The delay between two pages, and between two steps in one archive.
 const STEP_DELAY: Duration = Duration::from_millis(20);
 

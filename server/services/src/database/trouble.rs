@@ -9,9 +9,9 @@ use althing_storage::postgres::Status;
 use crate::conditions::{Condition, Severity, Topic};
 
 /// A full disk accepts some writes after each vacuum, so the condition must outlast the gaps between rejections.
-const FULL_PERIOD: Duration = Duration::from_secs(60);
+const FULL_PERIOD: Duration = Duration::from_mins(1);
 /// How long lost commits are listed.
-const LOSS_PERIOD: Duration = Duration::from_secs(3600);
+const LOSS_PERIOD: Duration = Duration::from_hours(1);
 
 /// The recent incidents of the database.
 #[derive(Default)]

@@ -47,7 +47,7 @@ use round::Round;
 /// Interval at which a node reads the state of the directories.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum delay after a round that has failed.
-const RETRY_DELAY: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_mins(1);
 /// Delay after a failure of the store, which may have lost the report of a round.
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How often a starting node checks whether it has read its plug-ins.

@@ -24,7 +24,7 @@ use althing_storage::{PushSelection, StorageError};
 use super::accounts::are_too_many;
 
 /// The delay between two passes over all sessions.
-const PASS_INTERVAL: Duration = Duration::from_secs(60);
+const PASS_INTERVAL: Duration = Duration::from_mins(1);
 /// The delay after each request to a source.
 const REQUEST_DELAY: Duration = Duration::from_millis(200);
 

@@ -30,7 +30,7 @@ use crate::{deployment, file_systems, state_file};
 const NAME: &str = "forecast";
 /// The [`Trends`], in the data directory.
 const FILE: &str = "growth.json";
-const INTERVAL: Duration = Duration::from_secs(60);
+const INTERVAL: Duration = Duration::from_mins(1);
 /// The interval until the database has reported its size.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const DAY_MS: u64 = 86_400_000;

@@ -20,9 +20,9 @@ use crate::sign_on::unlinked;
 /// How soon a changed mapping is noticed.
 const TICK: Duration = Duration::from_secs(1);
 /// Maximum time between two rounds. A shorter `refresh_interval_s` applies too.
-const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(600);
+const MAX_ROUND_INTERVAL: Duration = Duration::from_mins(10);
 /// Maximum time between two rounds while there is a condition, so that it clears soon after its fix.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+const RECHECK_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The last round of a domain.
 struct LastRound {

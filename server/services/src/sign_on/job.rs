@@ -40,7 +40,7 @@ const MAX_ROUND_TIME: Duration = Duration::from_secs(30);
 /// Enough for 100,000 accounts an hour at one second each.
 const CONCURRENT_ACCOUNTS: usize = 32;
 /// How long a provider's response waits for the store, for example during an election. It cannot be requested again.
-const STORE_RETRY_TIME: Duration = Duration::from_secs(300);
+const STORE_RETRY_TIME: Duration = Duration::from_mins(5);
 /// A provider that refuses this token is responding again.
 const PROBE_TOKEN: &str = "althing-availability-probe";
 

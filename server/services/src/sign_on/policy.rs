@@ -18,7 +18,7 @@ use althing_engine::auth::sources::oidc::{RefreshReport, Refreshed, RefusalCause
 use althing_proto::time::Timestamp;
 use althing_storage::{Person, ProviderGrant, SignOn, Suspension, SuspensionReason};
 
-pub(super) const DAY: Duration = Duration::from_secs(86_400);
+pub(super) const DAY: Duration = Duration::from_hours(24);
 /// How long an account works without a confirmation, and how early a periodic login is announced. It covers a weekend.
 const GRACE_PERIOD: Duration = DAY.saturating_mul(3);
 /// How many times in a refresh interval a failing account is retried while it is suspended.

@@ -18,9 +18,9 @@ use crate::directory::accounts::max_leavers;
 /// The unit of the backoff during an outage.
 const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum backoff between real tokens while the provider refuses the probe, but keeps losing them.
-const MAX_LOSS_BACKOFF: Duration = Duration::from_secs(3_600);
+const MAX_LOSS_BACKOFF: Duration = Duration::from_hours(1);
 /// A real token is risked after this time even if the probe fails, in case the provider mishandles only the probe.
-const MAX_PROBE_TIME: Duration = Duration::from_secs(6 * 3_600);
+const MAX_PROBE_TIME: Duration = Duration::from_hours(6);
 
 /// A domain's state on the node that runs the job. A successor rebuilds it.
 #[derive(Default)]
@@ -173,7 +173,7 @@ mod tests {
     use super::super::policy::DAY;
     use super::*;
 
-    const PERIOD: Duration = Duration::from_secs(180);
+    const PERIOD: Duration = Duration::from_mins(3);
 
     fn step() -> Step {
         Step::refused("grant", "", "")

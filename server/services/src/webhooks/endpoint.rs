@@ -25,7 +25,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_BODY_BYTES: usize = 64 * 1024;
 const BODY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long requests are also signed with the previous secret.
-const PREVIOUS_SECRET_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+const PREVIOUS_SECRET_LIFETIME: Duration = Duration::from_hours(24);
 
 /// Why an endpoint has not accepted a request. No text has the path of the URL, which may be a secret.
 #[derive(Debug, thiserror::Error)]

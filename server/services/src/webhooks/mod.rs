@@ -29,7 +29,7 @@ use sender::Oldest;
 /// Interval between two checks whether nodes have come or gone.
 const HOSTS_INTERVAL: Duration = Duration::from_millis(500);
 /// A webhook with an older pending event raises a health condition.
-const MAX_HEALTHY_LAG: Duration = Duration::from_secs(60);
+const MAX_HEALTHY_LAG: Duration = Duration::from_mins(1);
 
 /// The stored webhooks. A load only wakes [`supervise`], which owns the senders and retries its own reads.
 pub static TABLE: CachedTable = CachedTable::new("webhook_list", Duration::from_secs(30), |node| {

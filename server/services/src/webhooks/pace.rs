@@ -17,7 +17,7 @@ const ATTEMPTS: [Form; 10] = [Whole, Whole, Whole, Probe, Whole, Whole, Whole, N
 const SUSPECT_REQUESTS: u32 = 100;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(60));
 /// A mistaken `Retry-After`, such as a Unix time, must not stop a webhook permanently.
-pub const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
+pub const MAX_RETRY_AFTER: Duration = Duration::from_hours(1);
 
 /// How a request presents its events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]

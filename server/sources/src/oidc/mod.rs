@@ -40,11 +40,11 @@ use response::{Cause, Doubts, Failure, Tokens};
 pub use response::{ErrorCodes, RefusalCause};
 
 /// Metadata of this age is read again for a login.
-const METADATA_AGE: Duration = Duration::from_secs(5 * 60);
+const METADATA_AGE: Duration = Duration::from_mins(5);
 /// Minimum time between two reads of the metadata, also after a failure: anybody can begin a login.
 const MIN_READ_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a login's rejected client secret is reported. The next login may reach another node.
-const REJECTION_REPORT_TIME: Duration = Duration::from_secs(3_600);
+const REJECTION_REPORT_TIME: Duration = Duration::from_hours(1);
 
 /// A login in progress. It must be kept secret, and bound to the browser (RFC 9700 §2.1.1).
 #[derive(Clone, Serialize, Deserialize)]

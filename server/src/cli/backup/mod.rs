@@ -202,10 +202,7 @@ fn report(written: &Written, path: &Path, args: &BackupArgs) {
     if args.keep.is_some() || bucket_address(path).is_some() {
         note(format_args!("written to {}", written.location));
     }
-    let when = written
-        .head
-        .index
-        .map_or_else(String::new, |index| format!(", as of entry {index} of the store group"));
+    let when = written.head.index.map_or_default(|index| format!(", as of entry {index} of the store group"));
     let state = if written.is_complete() { "whole" } else { "written" };
     note(format_args!("{}: {state}{when}", counted(&written.totals)));
     let left_out = if args.no_files { written.uploads.files.len() as u64 } else { 0 };

@@ -17,7 +17,7 @@ use crate::cli::console::Format;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the command waits while no backup is running.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) fn run_now(options: &NodeOptions, format: Format) -> anyhow::Result<()> {
     let run = request(options)?;

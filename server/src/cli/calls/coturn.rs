@@ -37,7 +37,7 @@ const DENIED_V6: [&str; 8] = [
 /// The whole file.
 pub(super) fn configuration(realm: &str, secret: &str, addresses: &Addresses) -> String {
     let [first_port, last_port] = RELAY_PORTS;
-    let nat = addresses.nat.map_or_else(String::new, |Nat { public, private }| {
+    let nat = addresses.nat.map_or_default(|Nat { public, private }| {
         format!("# This machine is behind NAT.\nexternal-ip={public}/{private}\n")
     });
     let range = |network: IpNet| format!("{}-{}", network.network(), network.broadcast());

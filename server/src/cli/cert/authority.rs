@@ -21,7 +21,7 @@ use althing_base::config::read_pem;
 
 use crate::cli::node_user::share;
 
-pub(super) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+pub(super) const DAY: Duration = Duration::from_hours(24);
 /// Validity of a CA's certificate in days.
 pub(super) const CA_DAYS: u32 = 3650;
 /// A certificate that is valid for fewer days than this is replaced.

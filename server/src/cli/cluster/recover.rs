@@ -18,7 +18,7 @@ use crate::cli::console::Format;
 /// Interval between two requests to the node that starts again.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for that start.
-const START_TIMEOUT: Duration = Duration::from_secs(300);
+const START_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Arguments of `althing cluster recover`.
 #[derive(Debug, Args)]

@@ -38,7 +38,7 @@ const DEMO_PASSWORD: &str = "althing-demo";
 /// Maximum number of nodes.
 const MAX_NODES: usize = 9;
 /// Timeout for all nodes to become ready.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_mins(1);
 /// Delay before a node of a cluster that has ended is started again.
 const RESTART_DELAY: Duration = Duration::from_secs(5);
 /// A node that fails sooner than this after its start is not restarted, because it would probably fail again.

@@ -389,7 +389,7 @@ fn print_list(only: Option<&str>, common: &CommonOptions) -> anyhow::Result<()> 
 
 /// `althing plugin new`.
 fn create_files(name: &str, format: Format) -> anyhow::Result<()> {
-    let name = name.strip_suffix(".js").unwrap_or(name);
+    let name = name.trim_suffix(".js");
     let is_valid = name.len() <= 64
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.chars().all(|character| character.is_ascii_alphanumeric() || "-_.".contains(character));

@@ -11,9 +11,9 @@ use crate::cli::invite::parse_seconds;
 use crate::cli::local_time::LocalZone;
 
 /// A time without a zone that is further ahead than this was probably read from a wall clock east of Greenwich.
-const MAX_CLOCK_ERROR: Duration = Duration::from_secs(5 * 60);
+const MAX_CLOCK_ERROR: Duration = Duration::from_mins(5);
 /// No zone is further ahead of UTC. Scripts use later times to select the newest point.
-const MAX_ZONE_OFFSET: Duration = Duration::from_secs(14 * 3_600);
+const MAX_ZONE_OFFSET: Duration = Duration::from_hours(14);
 
 /// The time that the operator has requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +76,7 @@ fn to_offset(zone: &str) -> Option<String> {
     }
 
     let (hours, minutes) = zone.split_at_checked("+01".len())?;
-    let minutes = if minutes.is_empty() { "00" } else { minutes.strip_prefix(':').unwrap_or(minutes) };
+    let minutes = if minutes.is_empty() { "00" } else { minutes.trim_prefix(':') };
     Some(format!("{hours}:{minutes}"))
 }
 

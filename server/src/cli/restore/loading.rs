@@ -23,7 +23,7 @@ use crate::cli::connection::Connection;
 use crate::cli::permanent::permanent;
 
 /// How long a restore waits for an unavailable store, since it would have to start over.
-const OUTAGE_TIMEOUT: Duration = Duration::from_secs(600);
+const OUTAGE_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Storing a row takes about as long as this many bytes. Texts precede their small index rows, so bytes alone would mislead.
 const ROW_COST_BYTES: u64 = 400;

@@ -19,7 +19,7 @@ const MAX_REPORT_BYTES: usize = 16 << 10;
 /// Maximum number of reports in a page.
 const MAX_PAGE_REPORTS: usize = 50;
 /// In a full queue, a report of this age gives way to a new one. So a flood erases no recent report.
-const REPLACEABLE_AGE: Duration = Duration::from_secs(30 * 24 * 3_600);
+const REPLACEABLE_AGE: Duration = Duration::from_hours(30 * 24);
 
 fn counts_key() -> Vec<u8> {
     vec![REPORTS.kind()]

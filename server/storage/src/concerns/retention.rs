@@ -20,7 +20,7 @@ pub(crate) const ROWS: &[Keyspace] = &[SHARES];
 const NO_PERMANENT_STORE: &[u8] = b"<no-permanent-store";
 
 /// An inbox with overdue messages that are kept is examined at least this often.
-const MAX_REVIEW_DELAY: Duration = Duration::from_secs(7 * 24 * 3_600);
+const MAX_REVIEW_DELAY: Duration = Duration::from_hours(7 * 24);
 
 /// Maximum number of users that one query examines.
 const MAX_LOOK: u32 = 1_000;

@@ -503,8 +503,7 @@ pub(crate) mod tests {
         ];
         assert_golden!(Answer, answers);
         let row = StreamRow::changed(None, &StreamChange::Began(record)).unwrap();
-        let hex: String =
-            althing_cluster::wire::encode(&row).unwrap().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = data_encoding::HEXLOWER.encode(&althing_cluster::wire::encode(&row).unwrap());
         assert_eq!(hex, golden("KEYfb2c0107090000000000"));
     }
 }

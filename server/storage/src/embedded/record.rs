@@ -213,7 +213,7 @@ fn list_keys(batch: &Batch, is_backed_up: KeyFilter) -> Result<Vec<u8>, Fault> {
 
 /// The value of a change that sets a row to `value`, or deletes it.
 fn tagged_value(value: Option<&[u8]>) -> Vec<u8> {
-    value.map_or_else(Vec::new, |value| [&[1], value].concat())
+    value.map_or_default(|value| [&[1], value].concat())
 }
 
 /// Changed rows that are being read. `None` once the rows are being replaced.

@@ -117,7 +117,7 @@ impl Undo {
                 self.held_bytes += size;
                 self.held.insert(key.to_vec(), old);
             } else {
-                let value = old.map_or_else(Vec::new, |old| [&[1], old.as_ref()].concat());
+                let value = old.map_or_default(|old| [&[1], old.as_ref()].concat());
                 self.spill.insert(self.spill_key(key), value)?;
                 self.spilled = true;
             }

@@ -17,7 +17,7 @@ use super::options::PostgresOptions;
 /// Number of rows that one round trip fetches.
 const PAGE_ROWS: usize = 200;
 /// The time for one round trip, in which the server may have to read or sort a large table.
-const TIMEOUT: Duration = Duration::from_secs(3_600);
+const TIMEOUT: Duration = Duration::from_hours(1);
 /// The transaction waits while its rows are stored, and its queries scan whole tables.
 const SETTINGS: &str = "SET LOCAL idle_in_transaction_session_timeout = 0; SET LOCAL statement_timeout = 0; \
                         SET LOCAL lock_timeout = '1min'; SET LOCAL enable_seqscan TO DEFAULT; \

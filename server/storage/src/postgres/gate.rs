@@ -9,10 +9,10 @@ use tokio::sync::Notify;
 use super::error::DatabaseError;
 
 /// The gate opens after this time even if the database is still unavailable.
-const MAX_HOLD: Duration = Duration::from_secs(180);
+const MAX_HOLD: Duration = Duration::from_mins(3);
 
 /// After an outage, deadlines stay suspended for as long as it lasted, up to this time: queues drain, and clients reconnect.
-const MAX_GRACE: Duration = Duration::from_secs(60);
+const MAX_GRACE: Duration = Duration::from_mins(1);
 
 /// See the module documentation. Only the writer thread closes and opens it.
 #[derive(Debug, Default)]

@@ -24,7 +24,7 @@ const GROUP: usize = 32;
 const SHORT_SNAPSHOTS: usize = 2;
 
 /// An idle thread wakes up this often, for nothing.
-const IDLE_TIME: Duration = Duration::from_secs(3_600);
+const IDLE_TIME: Duration = Duration::from_hours(1);
 
 /// Time between two attempts to open a connection, if there is none and no query waits.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

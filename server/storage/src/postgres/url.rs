@@ -263,7 +263,7 @@ fn translate(pairs: &mut Pairs) -> Result<(), UrlError> {
 
 fn take_hosts(pairs: &mut Pairs) -> Result<Vec<Host>, UrlError> {
     let mut list = |key: &str| -> Vec<String> {
-        pairs.remove(key).map_or_else(Vec::new, |list| list.split(',').map(str::to_owned).collect())
+        pairs.remove(key).map_or_default(|list| list.split(',').map(str::to_owned).collect())
     };
     let (names, addresses, ports) = (list("host"), list("hostaddr"), list("port"));
     let count = names.len().max(addresses.len()).max(1);

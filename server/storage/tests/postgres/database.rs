@@ -15,7 +15,7 @@ use crate::conformance::{account, jid};
 use crate::server::{self, Server};
 
 /// How long a test waits for a condition.
-pub const DEADLINE: Duration = Duration::from_secs(60);
+pub const DEADLINE: Duration = Duration::from_mins(1);
 
 /// The ID of the cluster in most tests.
 pub const OWNER: u128 = 7;

@@ -14,7 +14,7 @@ use crate::report::{Effect, Kind};
 /// Number of changed rows of a room in one entry.
 const ROOM_ROWS_PER_ENTRY: usize = 50;
 /// How long one import waits for destroyed rooms in total, and how often it checks them.
-const DESTRUCTION_TIMEOUT: Duration = Duration::from_secs(60);
+const DESTRUCTION_TIMEOUT: Duration = Duration::from_mins(1);
 const DESTRUCTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 const CHANGED_ROOM: &str = "the source has changed the settings or the affiliations of the room, which replace those \

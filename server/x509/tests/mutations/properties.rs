@@ -20,7 +20,7 @@ pub(crate) const VALID: [&[u8]; 3] = [
     include_bytes!("../../../../proto/fuzz/seeds/x509_chain/valid_wildcard_ca"),
 ];
 /// The age of the root at verification. The seeds do not depend on the real clock, so they never need renewal.
-const AGE: Duration = Duration::from_secs(10 * 86_400);
+const AGE: Duration = Duration::from_hours(10 * 24);
 
 /// Returns at least one certificate. Bytes that are not DER become the last one.
 fn split(mut bytes: &[u8]) -> Vec<CertificateDer<'_>> {

@@ -103,7 +103,7 @@ fn rust_tests(text: &str) -> Vec<RustTest<'_>> {
 
 /// The name of the function that begins on this line.
 fn function(line: &str) -> Option<&str> {
-    let rest = line.strip_prefix("async ").unwrap_or(line).strip_prefix("fn ")?;
+    let rest = line.trim_prefix("async ").strip_prefix("fn ")?;
     rest.split('(').next()
 }
 

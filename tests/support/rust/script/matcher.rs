@@ -174,7 +174,7 @@ fn value(expected: &str, got: &str, captures: &mut Captures, path: &str) -> Resu
     if expected == "{any}" || expected == "{any?}" {
         return Ok(());
     }
-    if let Some(name) = expected.strip_prefix("{=").and_then(|rest| rest.strip_suffix('}')) {
+    if let Some(name) = expected.strip_circumfix("{=", '}') {
         captures.set(name, got);
         return Ok(());
     }

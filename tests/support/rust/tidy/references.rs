@@ -209,7 +209,7 @@ fn field(argument: &str) -> Option<(&str, Option<&str>)> {
 }
 
 fn quoted(value: &str) -> Option<&str> {
-    value.strip_prefix('"')?.strip_suffix('"')
+    value.strip_circumfix('"', '"')
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ const CALL_WAIT: Duration = Duration::from_secs(10);
 /// How long a result waits for the next call.
 const RESULT_LIFETIME: Duration = Duration::from_secs(30);
 /// Timeout for all parts together.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
+const CHECK_TIMEOUT: Duration = Duration::from_mins(10);
 /// Timeout for a request to the node, and how long failed deletions are retried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -19,7 +19,7 @@ use super::check::Verdict;
 use crate::operations::console::{self, new_secret};
 use crate::operations::prelude::*;
 
-const LINK_LIFETIME: Duration = Duration::from_secs(600);
+const LINK_LIFETIME: Duration = Duration::from_mins(10);
 /// One more check ends the oldest.
 const MAX_TRIALS: usize = 16;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,7 +8,7 @@ use althing_proto::time::Timestamp;
 use crate::operations::prelude::*;
 
 /// A date is today's in some time zone while the time is this close to its noon in UTC.
-const MAX_DISTANCE_FROM_NOON: Duration = Duration::from_secs(26 * 3_600);
+const MAX_DISTANCE_FROM_NOON: Duration = Duration::from_hours(26);
 
 /// Confirm the clock
 ///

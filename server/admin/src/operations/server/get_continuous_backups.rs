@@ -19,9 +19,9 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(15);
 /// The same with `cached`. A console page allows two seconds.
 const CACHED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The age at which `cached` starts a new listing even without a new point.
-const REFRESH_AGE: Duration = Duration::from_secs(60);
+const REFRESH_AGE: Duration = Duration::from_mins(1);
 /// Up to this age, `cached` returns the last listing while the next one is in progress.
-const MAX_CACHED_AGE: Duration = Duration::from_secs(120);
+const MAX_CACHED_AGE: Duration = Duration::from_mins(2);
 
 /// Get the state of the continuous backups
 ///

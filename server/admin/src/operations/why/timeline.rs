@@ -10,7 +10,7 @@ use super::{Answer, Explanation, MAX_RECORDS, WhyNode, WhyNodeState, WhyRecord};
 use crate::operations::values::Time;
 
 /// Equal records of several nodes become one if they began within this time, as they do on one node.
-const MERGE_WINDOW: Duration = Duration::from_secs(3600);
+const MERGE_WINDOW: Duration = Duration::from_hours(1);
 
 /// Two records of one stanza are at most this far apart.
 const SAME_STANZA_WINDOW: Duration = Duration::from_secs(10);

@@ -9,11 +9,11 @@ use althing_storage::PushFailure;
 /// The delay before the next attempt is a quarter of the time since the first failure, within these limits.
 pub(super) const MIN_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The longest delay before a retry, whatever the service asks for.
-pub const MAX_RETRY_DELAY: Duration = Duration::from_secs(3_600);
+pub const MAX_RETRY_DELAY: Duration = Duration::from_hours(1);
 
 /// A registration ends after failures over this time, and in this many attempts. The time alone also passes while the server is
 /// stopped.
-const MAX_FAILING_TIME: Duration = Duration::from_secs(7 * 24 * 3_600);
+const MAX_FAILING_TIME: Duration = Duration::from_hours(7 * 24);
 const MIN_ATTEMPTS: u32 = 50;
 
 /// Why a service has not accepted a notification.

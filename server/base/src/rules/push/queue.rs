@@ -25,7 +25,7 @@ const FRESH_TIME: Duration = Duration::from_secs(1);
 /// A call older than this no longer rings, and is shown as an ordinary message.
 const RING_TIME: Duration = Duration::from_secs(30);
 /// After this time, a failing notification leaves memory. It is then retried from the store, without naming its conversation.
-const MAX_WAITING_TIME: Duration = Duration::from_secs(3_600);
+const MAX_WAITING_TIME: Duration = Duration::from_hours(1);
 
 /// The type of a device's push service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -20,7 +20,7 @@ const MAX_READING_TIME: Duration = Duration::from_secs(15);
 /// A stored message normally reaches the outboxes of its sessions within this time.
 const DELIVERY_TIME: Duration = Duration::from_secs(2);
 /// A device is in use for this long after its user has read or written something.
-const USE_TIME: Duration = Duration::from_secs(60);
+const USE_TIME: Duration = Duration::from_mins(1);
 
 /// The state of a session's outbox.
 #[derive(Debug, Clone, Copy, Default)]

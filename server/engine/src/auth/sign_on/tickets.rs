@@ -17,7 +17,7 @@ const PREFIX: &str = "althing-ticket.";
 const RANDOM_BYTES: usize = 32;
 
 /// Long enough to load the web chat on a slow line.
-pub const LIFETIME: Duration = Duration::from_secs(120);
+pub const LIFETIME: Duration = Duration::from_mins(2);
 
 /// Issues a ticket. Returns `None` if the login with `identity` has been revoked, or the node is not ready.
 pub async fn issue(

@@ -36,7 +36,7 @@ pub use stanzas::{describe_answer, describe_error, describe_invalid};
 use super::context::NodeContext;
 use ring::Cause;
 
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+const EXPIRY_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Removes expired records, also if nobody asks for them.
 pub async fn expire(node: Arc<NodeContext>) {

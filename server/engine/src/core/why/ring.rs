@@ -24,7 +24,7 @@ const REMOTE_SHARDS: usize = 32;
 const UNAUTHENTICATED_SHARDS: usize = 32;
 
 /// A repeated event after this time starts a new record. A timeline thus shows when something happened, and each record expires.
-const MERGE_WINDOW: Duration = Duration::from_secs(3600);
+const MERGE_WINDOW: Duration = Duration::from_hours(1);
 
 /// Who has caused an event.
 #[derive(Debug, Clone, Copy, Hash)]

@@ -28,7 +28,7 @@ use crate::session::outbox::Outbox;
 use crate::session::pressure::Pressure;
 
 const WAITS: Interest = Interest::iq_get("urn:waits", At::SERVER);
-const LONG: Duration = Duration::from_secs(600);
+const LONG: Duration = Duration::from_mins(10);
 
 /// Answers in a background job that waits for a permit of `gate`.
 fn answer_behind(gate: &'static Semaphore, packet: &Packet) -> Outcome {

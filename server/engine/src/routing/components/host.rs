@@ -35,7 +35,7 @@ use crate::routing::drive;
 const DETACH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The interval for a component that needs no ticks.
-const NEVER: Duration = Duration::from_secs(24 * 3_600);
+const NEVER: Duration = Duration::from_hours(24);
 
 /// Attaches a component of this process, and runs it in a background task.
 ///

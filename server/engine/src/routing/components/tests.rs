@@ -25,7 +25,7 @@ use crate::routing;
 use crate::routing::components::to_component;
 use crate::routing::drive;
 
-const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Sends each message back to its sender, one for each permit.
 struct Echo {

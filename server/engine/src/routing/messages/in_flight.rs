@@ -17,7 +17,7 @@ use althing_proto::jid::{BareJid, Jid};
 const BURST_GAP: Duration = Duration::from_secs(1);
 
 /// How long that is remembered. No attempt to store a message takes longer.
-const GIVEN_UP_RETENTION: Duration = Duration::from_secs(60);
+const GIVEN_UP_RETENTION: Duration = Duration::from_mins(1);
 
 /// The messages of this node that are being stored, or whose notifications are unanswered. [`StorePermits`] and the links limit
 /// their number.

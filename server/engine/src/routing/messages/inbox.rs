@@ -46,7 +46,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long after a restore a client may still try to read its archive after a lost message. Conversations asks by time instead once its
 /// last message is five days old.
-const LOST_ID_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
+const LOST_ID_LIFETIME: Duration = Duration::from_hours(7 * 24);
 
 /// The number of locks that accounts are distributed to by a hash.
 const CLAIM_LOCKS: usize = 1_024;

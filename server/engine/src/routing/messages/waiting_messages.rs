@@ -66,7 +66,7 @@ pub fn spawn_find_next_recipient(node: &Arc<NodeContext>, entry: Arc<Entry>) {
 const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the release of a message is retried while the store is unavailable, and the pause between two attempts.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
+const RELEASE_TIMEOUT: Duration = Duration::from_mins(2);
 const RELEASE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The number of attempts to bring the route table up to date while the cluster does not answer.

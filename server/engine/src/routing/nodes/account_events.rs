@@ -263,7 +263,7 @@ mod account_tests {
             push: Some(push),
         };
         let bytes = encode(&change).unwrap();
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = data_encoding::HEXLOWER.encode(&bytes);
         let push: String =
             change.push.iter().flat_map(Stanza::to_standalone).map(|byte| format!("{byte:02x}")).collect();
         let golden = format!("fb2c01036140620301043c782f3e01{:02x}{push}", push.len() / 2);

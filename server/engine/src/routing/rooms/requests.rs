@@ -55,7 +55,7 @@ const BATCH_BYTES: usize = 128 << 10;
 /// How long one attempt waits for the room's node.
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 /// After this time, a request is not sent again. It is much longer than it takes to declare a node down.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A request to a room. Nodes of different releases exchange it: fields never change, and new cases are added at the end.

@@ -14,7 +14,7 @@ use althing_proto::jid::DomainRef;
 use althing_proto::stream::server::Pair;
 
 /// How long a refusal is listed after the last attempt.
-const LIFETIME: Duration = Duration::from_secs(3_600);
+const LIFETIME: Duration = Duration::from_hours(1);
 /// Maximum number of listed domain pairs.
 const MAX_REFUSALS: usize = 100;
 

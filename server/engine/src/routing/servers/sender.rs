@@ -40,11 +40,11 @@ use crate::routing::rooms::failed_answer;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after the first failure. Each further pause is twice as long.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
+const MAX_BACKOFF: Duration = Duration::from_mins(1);
 /// A new stanza shortens the pause to this, so that no request fails without an attempt.
 const BACKOFF_FOR_NEW_STANZAS: Duration = Duration::from_secs(8);
 /// How long a sender without stanzas tries to reach a server that is lost.
-const LOST_RETRY_TIMEOUT: Duration = Duration::from_secs(3600);
+const LOST_RETRY_TIMEOUT: Duration = Duration::from_hours(1);
 /// How long a sender without work and without a stream stays, so that the next stanza needs no new claim.
 const IDLE_SENDER_LIFETIME: Duration = Duration::from_secs(5);
 /// How long a leaving sender continues to send, and the timeout of each later step.

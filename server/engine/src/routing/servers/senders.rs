@@ -45,7 +45,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval between two looks for rows that were committed but not announced.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// The same while federation is off.
-const DISABLED_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+const DISABLED_SWEEP_INTERVAL: Duration = Duration::from_mins(1);
 /// Maximum number of outboxes in one task.
 const OUTBOXES_PER_TASK: usize = 500;
 /// How long a stopping node waits until the senders have its stanzas, and then until its own senders have ended.

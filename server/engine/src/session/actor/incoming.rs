@@ -148,7 +148,7 @@ impl Session {
             return Effects::new();
         }
         self.alone = matches!(incoming.share, OtherReceivers::Alone);
-        self.queue_behind_background_jobs(incoming).map_or_else(Vec::new, |stanza| self.pass_once(stanza))
+        self.queue_behind_background_jobs(incoming).map_or_default(|stanza| self.pass_once(stanza))
     }
 
     /// Passes a stanza through the modules, unless it is a message that the session has already received.

@@ -25,7 +25,7 @@ const DISPLAYED: &str = "urn:xmpp:mds:displayed:0";
 /// Maximum number of the latest messages that are searched for alerts, apart from stored ones.
 const MAX_EXAMINED: usize = 256;
 /// How long a call may ring and negotiate its media, during which a reconnection would disturb it.
-const CALL_SETUP_TIME: Duration = Duration::from_secs(120);
+const CALL_SETUP_TIME: Duration = Duration::from_mins(2);
 
 impl Outbox {
     /// Passes the stanzas except presence that the client has not acknowledged or was not sent to `read`, the oldest first.

@@ -14,7 +14,7 @@ use althing_proto::stanza_id::StanzaId;
 pub const MAX_COPIES: usize = 1_024;
 
 /// How long a copy is remembered at least. A session without a connection usually ends after a few minutes.
-const MIN_AGE: Duration = Duration::from_secs(3_600);
+const MIN_AGE: Duration = Duration::from_hours(1);
 
 /// How far a copy has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

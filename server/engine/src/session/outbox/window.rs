@@ -505,7 +505,7 @@ mod tests {
     use crate::session::stream::resend_buffer::{MAX_REPEAT_DELAY, REQUEST_DELAY, STANZAS_PER_REQUEST};
 
     const AT: Option<Timestamp> = Some(Timestamp::from_millis(7));
-    const ACK_TIMEOUT: Duration = Duration::from_secs(60);
+    const ACK_TIMEOUT: Duration = Duration::from_mins(1);
 
     fn outbox() -> Outbox {
         Outbox::new(100_000, Arc::new(Pressure::new(1)), Framing::Tcp, Waiting::for_tests())

@@ -8,10 +8,10 @@ use std::time::Duration;
 use althing_base::config::Config;
 
 /// A device has this long to come back after it is woken, or half of its sleep.
-const WAKE_TIME: Duration = Duration::from_secs(300);
+const WAKE_TIME: Duration = Duration::from_mins(5);
 
 /// Interval between two checks whether the device of a sleeping session can still be woken.
-const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
+const CHECK_INTERVAL: Duration = Duration::from_hours(1);
 
 /// The times of a session without a connection, from the loss of the connection on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

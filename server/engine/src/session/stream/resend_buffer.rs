@@ -22,7 +22,7 @@ pub(crate) const STANZAS_PER_REQUEST: usize = 16;
 pub(crate) const REQUEST_DELAY: Duration = Duration::from_secs(1);
 
 /// Requests to an idle client that miscounts are repeated with exponential backoff, up to this delay.
-pub(crate) const MAX_REPEAT_DELAY: Duration = Duration::from_secs(120);
+pub(crate) const MAX_REPEAT_DELAY: Duration = Duration::from_mins(2);
 
 /// An `<r/>` that the client has not responded to.
 #[derive(Debug, Clone, Copy)]

@@ -392,7 +392,7 @@ mod tests {
         );
         handed.index = BindIndex(7);
         let bytes = wire::encode(&handed).unwrap();
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = data_encoding::HEXLOWER.encode(&bytes);
         let golden = format!(
             "070504{}fb2c01020301043c6d2f3e0106000001043c702f3e00010361406201fb2c0101010200010101090101{}010101{}",
             "01".repeat(32),

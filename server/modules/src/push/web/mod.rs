@@ -46,15 +46,15 @@ const MAX_CONTENT_BYTES: usize = 2_560;
 /// The content is padded to a multiple of this, which hides the length of short texts.
 const PADDING_BYTES: usize = 256;
 /// The delay after the status 429 without `Retry-After`.
-const THROTTLED_DELAY: Duration = Duration::from_secs(60);
+const THROTTLED_DELAY: Duration = Duration::from_mins(1);
 /// The services that replace a stored push with a later one of its topic, at no cost. Google passes only 20 pushes with a topic in
 /// a row, and then one every three minutes.
 const TOPIC_ORIGINS: [&str; 2] = ["https://*.push.services.mozilla.com", "https://*.push.apple.com"];
 
 /// RFC 8292 §2 allows a day. Half of that tolerates a wrong clock.
-const TOKEN_LIFETIME: Duration = Duration::from_secs(12 * 3_600);
+const TOKEN_LIFETIME: Duration = Duration::from_hours(12);
 /// Apple asks that a token be used for at least an hour.
-const TOKEN_REUSE: Duration = Duration::from_secs(2 * 3_600);
+const TOKEN_REUSE: Duration = Duration::from_hours(2);
 /// Users can make up origins that match a wildcard.
 const MAX_TOKENS: usize = 256;
 

@@ -12,7 +12,7 @@ use althing_storage::{RoomChange, RoomHead};
 use super::STEP_ROWS;
 
 /// How long events are kept. A client that repeats a message later than this is not recognized.
-const RETENTION: Duration = Duration::from_secs(5 * 60);
+const RETENTION: Duration = Duration::from_mins(5);
 /// The same for a room that does not exist any more.
 const RETENTION_AFTER_END: Duration = Duration::from_secs(5);
 /// Older events are deleted earlier if all together have more bytes.

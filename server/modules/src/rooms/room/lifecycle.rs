@@ -26,8 +26,8 @@ use crate::rooms::options::{FORM_TYPE, Options, PREFIX};
 use crate::rooms::subscriptions::Node;
 
 /// A new room that its owner has not configured opens with the default configuration after this time (§10.1.1).
-const LOCK_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-const DAY: Duration = Duration::from_secs(24 * 3_600);
+const LOCK_TIMEOUT: Duration = Duration::from_mins(5);
+const DAY: Duration = Duration::from_hours(24);
 
 /// The part of a room that rarely changes. It is stored as JSON, so fields can be added.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

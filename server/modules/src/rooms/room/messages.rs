@@ -38,7 +38,7 @@ pub(crate) const MAX_HISTORY_BYTES: usize = 320 << 10;
 /// Maximum number of old messages that one step deletes.
 pub(super) const DELETIONS_PER_STEP: u64 = 500;
 /// Expired messages are deleted when the oldest has been expired for this long, so that a room is not started for each of them.
-pub(crate) const EXPIRY_SLACK: Duration = Duration::from_secs(24 * 3_600);
+pub(crate) const EXPIRY_SLACK: Duration = Duration::from_hours(24);
 
 fn is_default(account: &AccountId) -> bool {
     *account == AccountId::default()

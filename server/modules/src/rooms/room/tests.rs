@@ -16,7 +16,7 @@ use crate::rooms::{search, stored};
 
 const ENTER: &str = "<x xmlns='http://jabber.org/protocol/muc'/>";
 const MARKER: &str = "<displayed xmlns='urn:xmpp:chat-markers:0' id='1'/>";
-const DAY: Duration = Duration::from_secs(24 * 3_600);
+const DAY: Duration = Duration::from_hours(24);
 
 /// A room, and the clients that have written to it.
 struct Fixture {
@@ -209,7 +209,7 @@ async fn a_room_that_its_owner_does_not_configure_opens_by_itself() {
     let mut fixture = Fixture::new(|_| ());
     assert!(fixture.enter("owner").await.contains("code='201'"));
     assert!(fixture.enter("guest").await.contains("<item-not-found"));
-    fixture.wait(Duration::from_secs(5 * 60)).await;
+    fixture.wait(Duration::from_mins(5)).await;
     assert!(fixture.enter("guest").await.contains("<subject"));
 }
 
@@ -487,7 +487,7 @@ async fn all_fields_of_all_forms_have_their_registered_types() {
     assert_eq!(forms.len(), 6, "{read}");
     for field in forms.iter().flat_map(|form| &form.fields) {
         let var = field.var.as_deref().unwrap();
-        let name = var.strip_prefix("muc#roomconfig_").unwrap_or(var);
+        let name = var.trim_prefix("muc#roomconfig_");
         let registered = TYPES.iter().find(|(_, names)| names.split_whitespace().any(|other| other == name));
         assert_eq!(field.kind.map(FieldKind::name), registered.map(|(kind, _)| *kind), "{var}");
         let is_offered = |value| field.options.iter().any(|(_, option)| option == value);

@@ -22,7 +22,7 @@ const SEARCH_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The pauses after closed connections have not helped.
 const PAUSES: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3_600));
 /// A node that returns within this time does not count as added. Otherwise one that keeps restarting would end every pause.
-const NODE_MEMORY: Duration = Duration::from_secs(3_600);
+const NODE_MEMORY: Duration = Duration::from_hours(1);
 
 /// In a cluster with at most this many sessions, each node keeps [`KEPT_SESSIONS`]: they cost too little.
 const SMALL_CLUSTER_SESSIONS: usize = 200;

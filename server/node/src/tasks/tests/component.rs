@@ -21,7 +21,7 @@ use althing_proto::stream::error::StreamCondition;
 
 use super::support::{Client, Node, cluster, message};
 
-const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// A component that passes each stanza to the test. It needs a permit for each one.
 struct Gateway {

@@ -31,7 +31,7 @@ use althing_proto::stream::Framing;
 use super::log::Log;
 use super::support::{Node, cluster_with, message};
 
-pub(super) const LONG: Duration = Duration::from_secs(600);
+pub(super) const LONG: Duration = Duration::from_mins(10);
 
 /// A lease that is granted for `time` from now on.
 pub(super) fn granted(close: Duration, time: Duration) -> Lease {

@@ -19,7 +19,7 @@ use super::log::Log;
 use super::support::{Client, Node, cluster, message};
 
 /// Timeout for what must happen.
-const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Stores a message for `user@localhost` that is pending for the session `bind`.
 pub(super) async fn store_pending_message(node: &Node, user: &str, bind: BindIndex, number: usize) {

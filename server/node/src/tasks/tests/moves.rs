@@ -15,7 +15,7 @@ use althing_proto::stream::management::Count;
 use super::support::{Client, Node, cluster, connection, message};
 
 /// Timeout for what must happen.
-const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Sends many other tasks between the nodes. This takes longer than a change of the route table and a stanza.
 async fn some_time(nodes: &[Node]) {

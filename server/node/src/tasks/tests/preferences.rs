@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::support::{cluster, message};
 
 /// Timeout for what must happen.
-const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// XEP-0441, XEP-0313 §3.5: a session adds the id of the archive only to messages that are archived, according to the current
 /// preferences of the account, on whatever node they were set.

@@ -20,7 +20,7 @@ use super::support::{Client, Node, cluster, message};
 use crate::stop::{self, SESSIONS_PER_ENDING_GROUP};
 
 /// Timeout for what must happen.
-const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_mins(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Sessions of the users `s0`, `s1` and so on, each with the id of its stream.

@@ -28,7 +28,7 @@ use super::contacts::befriend;
 use super::support::{Client, Node, cluster, cluster_with, message};
 
 /// Timeout for transferring sessions to other nodes.
-const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Number of rounds in each race.
 const ROUNDS: usize = 25;

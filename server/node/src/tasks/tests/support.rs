@@ -41,7 +41,7 @@ use super::store::ObservedStore;
 use crate::tasks::NodeExecutor;
 
 /// Timeout for what must happen.
-const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Executes tasks and records their kinds.
 pub(crate) struct Counting {

@@ -17,10 +17,10 @@ use crate::backup::destination::{Destination, MAX_CLOCK_SKEW, dated_name, is_dat
 use crate::backup::s3_client::is_denied;
 
 /// A point that is older than this, compared with the requested time, gets a note.
-const EXPECTED_DISTANCE: Duration = Duration::from_secs(120);
+const EXPECTED_DISTANCE: Duration = Duration::from_mins(2);
 
 /// The same for the newest point, compared with the present.
-const EXPECTED_AGE: Duration = Duration::from_secs(2 * 3_600);
+const EXPECTED_AGE: Duration = Duration::from_hours(2);
 
 /// The points of one chain.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -28,8 +28,8 @@ use crate::backup::encryption::Keys;
 use crate::backup::file::Reader;
 use world::{Node, Rows, SharedBucket, World, content};
 
-const MINUTE: Duration = Duration::from_secs(60);
-const DAY: Duration = Duration::from_secs(86_400);
+const MINUTE: Duration = Duration::from_mins(1);
+const DAY: Duration = Duration::from_hours(24);
 
 type Shared = Rc<RefCell<World>>;
 

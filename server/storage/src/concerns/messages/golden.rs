@@ -27,7 +27,7 @@ fn recipient() -> DeliverySession {
 fn golden_bytes_of_rows() {
     fn golden<T: Serialize>(value: &T, golden: &str) {
         let bytes = wire::encode(value).unwrap();
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = data_encoding::HEXLOWER.encode(&bytes);
         assert_eq!(hex, golden);
     }
     let head = MailboxTotals {

@@ -115,7 +115,7 @@ async fn a_sender_among_many_keeps_its_count(storage: Storage) {
 fn golden_bytes() {
     let (stamp, xml) = (Timestamp::from_millis(5), "x".into());
     let message = StoreMessage { id: id(1), stamp, xml, owners: Vec::new(), name: None };
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let hex = |bytes: &[u8]| data_encoding::HEXLOWER.encode(bytes);
     let inner = hex(&Command::from(message.clone()).encode().unwrap()[2..]);
     let command = Command::from(StoreOfflineMessage { message, handled: None, shares: SHARES });
     assert_eq!(command.since(), 4);

@@ -12,14 +12,14 @@ use crate::space::DiskSpace;
 
 /// After a pass, the next one waits this many times as long as it took, up to [`MAX_PAUSE`].
 const PAUSE_FACTOR: u32 = 10;
-const MAX_PAUSE: Duration = Duration::from_secs(5 * 60);
+const MAX_PAUSE: Duration = Duration::from_mins(5);
 
 /// A nearly full disk is used only if its free space has not shrunk for this long. While something else fills it, a merge could run
 /// out of space, which would end the node.
 const STEADY_TIME: Duration = Duration::from_secs(5);
 
 /// Time between two log lines of a pass.
-const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+const REPORT_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Runs until the sender of `stop` is dropped.
 pub(super) fn run(lsm: &Lsm, space: &DiskSpace, stop: &Receiver<()>) -> Result<(), Fault> {

@@ -201,7 +201,7 @@ mod tests {
         state.apply(SessionChange::Directed(jid("m@d/n")));
         state.enter_remote_room(&jid("m@d/n"));
         let bytes = wire::encode(state.remote()).unwrap();
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = data_encoding::HEXLOWER.encode(&bytes);
         assert_eq!(hex, "010701036340640301056340642f720501036d4064056d40642f6e00");
     }
 }

@@ -12,8 +12,8 @@ use althing_proto::time::Timestamp;
 
 use super::{Balance, Class, NodeSessions, Outcome, PerClass, ROUND_INTERVAL, Survey};
 
-pub(super) const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3_600);
+pub(super) const MINUTE: Duration = Duration::from_mins(1);
+const HOUR: Duration = Duration::from_hours(1);
 /// With the embedded store, the first nodes are replicas.
 const REPLICAS: usize = 3;
 /// The rounds after which a client that has not resumed counts as absent.

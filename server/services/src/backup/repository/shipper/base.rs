@@ -27,9 +27,9 @@ use crate::backup::schedule::slot_after;
 /// A chain with pieces is replaced at the first `backup.time` after this age, which makes a week.
 const CHAIN_AGE: Duration = Duration::from_secs((6 * 24 + 12) * 3_600);
 /// How long the steps of a base may fail before it starts over.
-const MAX_FAILING_TIME: Duration = Duration::from_secs(240);
+const MAX_FAILING_TIME: Duration = Duration::from_mins(4);
 /// The longest delay before a base starts over, while there is no current chain.
-const MAX_URGENT_DELAY: Duration = Duration::from_secs(600);
+const MAX_URGENT_DELAY: Duration = Duration::from_mins(10);
 
 impl State {
     /// PURE: when the next base is due. It is in the past if one was missed.

@@ -12,9 +12,9 @@ use crate::backup::repository::objects::Objects;
 use crate::backup::repository::state::Task;
 
 /// The interval at which all entries of the current chain are looked for. Its last one is looked for before each piece.
-const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
+const CHECK_INTERVAL: Duration = Duration::from_hours(1);
 /// How long damage is reported.
-const INCIDENT_TIME: Duration = Duration::from_secs(24 * 3_600);
+const INCIDENT_TIME: Duration = Duration::from_hours(24);
 
 /// PURE: a chain of this server that no writer of this store has begun.
 fn chain_of_other_copy(own: &[ChainName], last_begun: Option<ChainName>) -> Option<ChainName> {

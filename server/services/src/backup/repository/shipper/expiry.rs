@@ -21,9 +21,9 @@ use crate::backup::repository::objects::Objects;
 use crate::backup::repository::state::Task;
 use crate::backup::s3_client::is_unanswered;
 
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(3 * 3_600);
+const EXPIRY_INTERVAL: Duration = Duration::from_hours(3);
 /// The delay after a failure. Object Lock refuses deletions for days.
-const EXPIRY_RETRY_DELAY: Duration = Duration::from_secs(600);
+const EXPIRY_RETRY_DELAY: Duration = Duration::from_mins(10);
 /// Number of objects that one step deletes.
 const DELETIONS_PER_STEP: usize = 32;
 /// Number of chains that the state remembers. It is stored every minute, and operators delete the oldest chains.

@@ -22,7 +22,7 @@ use crate::backup::writing::uploaded_files;
 /// How long a point waits for its uploaded files. The others are listed as missing, and follow.
 const FILE_BUDGET: Duration = Duration::from_secs(10);
 /// The interval at which files that no node has are looked for again. Unreadable ones are retried with each piece.
-const LOST_RETRY_INTERVAL: Duration = Duration::from_secs(3_600);
+const LOST_RETRY_INTERVAL: Duration = Duration::from_hours(1);
 /// Maximum number of files in one list.
 const LIST_FILES: usize = 50_000;
 /// Maximum number of files in a batch.

@@ -12,9 +12,9 @@ use crate::backup::repository::objects::Objects;
 use crate::backup::repository::state::{ForeignChains, Relation, Task};
 
 /// The interval at which the destination is searched for foreign chains.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(3_600);
+const SEARCH_INTERVAL: Duration = Duration::from_hours(1);
 /// The delay after a failed search.
-const SEARCH_RETRY_DELAY: Duration = Duration::from_secs(600);
+const SEARCH_RETRY_DELAY: Duration = Duration::from_mins(10);
 /// The interval at which a waiting server checks whether it is still unused.
 const USE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 

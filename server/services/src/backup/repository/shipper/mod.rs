@@ -39,9 +39,9 @@ use files::Backlog;
 /// The delay before a failed step is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The delays before a failed base starts over.
-const BASE_RETRY_DELAYS: Backoff = Backoff::new(RETRY_DELAY, Duration::from_secs(6 * 3_600));
+const BASE_RETRY_DELAYS: Backoff = Backoff::new(RETRY_DELAY, Duration::from_hours(6));
 /// The interval at which the destination is opened again, to read its credentials.
-const REOPEN_INTERVAL: Duration = Duration::from_secs(600);
+const REOPEN_INTERVAL: Duration = Duration::from_mins(10);
 /// The history would not keep more records.
 const MAX_UNRECORDED: usize = 60;
 /// Longer problems are truncated.

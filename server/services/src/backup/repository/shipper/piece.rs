@@ -19,7 +19,7 @@ use crate::backup::repository::objects::Objects;
 use crate::backup::repository::packing::{Packer, files_in};
 use crate::backup::repository::state::Task;
 
-const PIECE_INTERVAL: Duration = Duration::from_secs(60);
+const PIECE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// PURE: a hash that changes with the settings of the server.
 pub(super) fn settings_hash(header: &Header) -> anyhow::Result<Hash> {

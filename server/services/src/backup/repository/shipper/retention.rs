@@ -77,7 +77,7 @@ mod tests {
     use super::*;
     use crate::backup::file::{Head, Totals};
 
-    const DAY: Duration = Duration::from_secs(86_400);
+    const DAY: Duration = Duration::from_hours(24);
 
     fn day(number: u32) -> Timestamp {
         Timestamp::from_millis(0).after(DAY * number)

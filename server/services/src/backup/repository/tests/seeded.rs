@@ -20,7 +20,7 @@ const ROUNDS: usize = 250;
 /// The error of a clock that has jumped. A run never catches up with it.
 const JUMP_MS: i64 = 400 * 86_400_000;
 /// The period that [`config`] keeps restorable.
-const PERIOD: Duration = Duration::from_secs(2 * 86_400);
+const PERIOD: Duration = Duration::from_hours(2 * 24);
 
 /// A copy of the server that writes to the same destination.
 struct ClonedServer {

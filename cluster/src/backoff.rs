@@ -64,7 +64,8 @@ mod tests {
         #[test]
         fn delays_double_up_to_the_maximum_until_a_reset(first in 1..10_000_u64, more in 0..100_000_000_u64) {
             let (first, max) = (Duration::from_millis(first), Duration::from_millis(first + more));
-            let (mut backoff, mut expected) = (Backoff::new(first, max), first);
+            let mut backoff = Backoff::new(first, max);
+            let mut expected = first;
             for _ in 0..70 {
                 prop_assert_eq!(backoff.next_delay(), expected);
                 expected = max.min(expected * 2);

@@ -242,16 +242,19 @@ impl Cluster {
 
     /// The group `store`.
     pub fn store_log(&self) -> Arc<dyn StoreLog> {
-        let (group, routes) = (self.parts.store_group.clone(), self.parts.route_group.clone());
-        let (table, low, links) =
-            (self.parts.table.clone(), self.parts.low.clone(), self.parts.links.clone());
+        let group = self.parts.store_group.clone();
+        let routes = self.parts.route_group.clone();
+        let table = self.parts.table.clone();
+        let low = self.parts.low.clone();
+        let links = self.parts.links.clone();
         Arc::new(store::ClusterStore { group, routes, node: self.node(), table, low, links })
     }
 
     /// Closes the links to a peer that was declared down, and connects to it again. Tasks that it has not accepted
     /// are dropped, because the sessions for which they were meant have ended.
     pub fn redial(&self, node: NodeId) {
-        let (links, table) = (self.parts.links.clone(), self.parts.table.clone());
+        let links = self.parts.links.clone();
+        let table = self.parts.table.clone();
         if let (Some(runtime), Some(peer)) = (self.consensus_runtime(), links.peer(node)) {
             runtime.spawn(async move {
                 // If the node is up again, its new tasks are for existing sessions and must stay.
@@ -354,7 +357,8 @@ impl std::fmt::Debug for Cluster {
 impl Parts {
     async fn leave(&self) {
         self.end_incarnation(|_| true).await;
-        let (routes, store) = (self.route_group.raft.clone(), self.store_group.raft.clone());
+        let routes = self.route_group.raft.clone();
+        let store = self.store_group.raft.clone();
         // An error means that the group has stopped already. If a shutdown were dropped, the next request to openraft would panic.
         bounded("ending the routes", boxed::spawn(async move { routes.shutdown().await })).await;
         bounded("ending the store", boxed::spawn(async move { store.shutdown().await })).await;

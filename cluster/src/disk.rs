@@ -227,7 +227,8 @@ pub(crate) mod tests {
 
     #[test]
     fn a_node_is_gone_since_it_was_first_missed_until_it_is_back() {
-        let (nodes, one) = (LowNodes::default(), NodeId::new(1));
+        let nodes = LowNodes::default();
+        let one = NodeId::new(1);
         let at = Duration::from_secs;
         nodes.set([], [one], at(10));
         nodes.set([one], [one, NodeId::new(2)], at(15));

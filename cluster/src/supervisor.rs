@@ -46,7 +46,8 @@ impl Supervisor {
 
     /// Wraps a critical task that may return: its work is finite, or it ends with its queue or Raft group. If it panics, the node fails.
     pub fn finite<F: Future>(&self, name: &'static str, task: F) -> impl Future<Output = ()> + use<F> {
-        let (supervisor, task) = (self.clone(), Box::pin(task));
+        let supervisor = self.clone();
+        let task = Box::pin(task);
         async move {
             if let Err(panic) = catch_panic(name, task).await {
                 supervisor.fail(format!("critical {panic}. Restart the node, and report this bug"));
@@ -72,7 +73,8 @@ impl Supervisor {
 
 /// Runs a task that is safe to repeat. After each panic, `start` is called again, with backoff.
 pub async fn restarting<F: Future<Output = ()>>(name: &'static str, mut start: impl FnMut() -> F) {
-    let (mut backoff, mut started) = (RESTART_BACKOFF, Instant::now());
+    let mut backoff = RESTART_BACKOFF;
+    let mut started = Instant::now();
     while catch_panic(name, Box::pin(start())).await.is_err() {
         if started.elapsed() > MAX_RESTART_DELAY {
             backoff.reset();
@@ -139,7 +141,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_task_restarts_with_backoff_that_a_long_run_resets() {
-        let (began, mut starts) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut starts = Vec::new();
         let task = restarting("expiry", || {
             starts.push(began.elapsed().as_secs());
             let attempt = starts.len();

@@ -174,7 +174,8 @@ impl Info {
         out.extend(ended(self.features.iter().map(String::as_str)));
         out.push(0x1c);
         let identities = self.identities.iter().map(|identity| {
-            let (lang, name) = (identity.lang.as_deref(), identity.name.as_deref());
+            let lang = identity.lang.as_deref();
+            let name = identity.name.as_deref();
             let parts = [&identity.category, &identity.kind, lang.unwrap_or(""), name.unwrap_or("")];
             joined(parts, Some(0x1e))
         });
@@ -407,7 +408,8 @@ mod tests {
                 Form::result().typed("urn:x").with(crate::form::Field::text("os").value("a").value("b")),
             ],
         };
-        let (honest, joined) = (info(&["a", "b+notify"]), info(&["a<b+notify"]));
+        let honest = info(&["a", "b+notify"]);
+        let joined = info(&["a<b+notify"]);
         let hash = honest.verification();
         assert_eq!(joined.verification(), hash);
         assert!(honest.is_proven_by(&hash) && !joined.is_proven_by(&hash) && !honest.is_proven_by("x"));

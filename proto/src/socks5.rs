@@ -147,7 +147,8 @@ mod tests {
     #[test]
     fn the_hash_is_that_of_the_example_in_section_7() {
         let jid = |text: &str| Jid::new(text).unwrap();
-        let (requester, target) = (jid("requester@example.com/foo"), jid("room@conference.example.net/Tget"));
+        let requester = jid("requester@example.com/foo");
+        let target = jid("room@conference.example.net/Tget");
         let bytes = request("416781edf1ae50bad01cb8509ba35b43952bc345");
         let Ok(Parsed::Complete(parsed)) = parse_request(&bytes) else { panic!("refused") };
         assert_eq!(parsed.hash, StreamHash::new("yia72g3v49j7", &requester, &target));
@@ -179,7 +180,8 @@ mod tests {
             let greeting = [&[5_u8, methods.len() as u8 + 1][..], &methods[..], &[0][..]].concat();
             prop_assert_eq!(parse_greeting(&greeting), Ok(Parsed::Complete(())));
             for length in 0..greeting.len() {
-                let (parsed, rest) = (parse_greeting(&greeting[..length]), 1..=greeting.len() - length);
+                let parsed = parse_greeting(&greeting[..length]);
+                let rest = 1..=greeting.len() - length;
                 prop_assert!(matches!(parsed, Ok(Parsed::Missing(more)) if rest.contains(&more)));
             }
             let digits = hash.map(|byte| format!("{byte:02x}")).concat();
@@ -188,7 +190,8 @@ mod tests {
             let expected = Request { hash: StreamHash(hash), reply };
             prop_assert_eq!(parse_request(&bytes), Ok(Parsed::Complete(expected)));
             for length in 0..bytes.len() {
-                let (parsed, rest) = (parse_request(&bytes[..length]), 1..=bytes.len() - length);
+                let parsed = parse_request(&bytes[..length]);
+                let rest = 1..=bytes.len() - length;
                 prop_assert!(matches!(parsed, Ok(Parsed::Missing(more)) if rest.contains(&more)));
             }
         }

@@ -94,7 +94,8 @@ impl FromStr for StanzaId {
     /// Parses the text form and accepts no other notation, because ids from clients are compared as text.
     fn from_str(text: &str) -> Result<Self, NoStanzaId> {
         // No branch depends on a digit: they are random, so the processor could not predict it.
-        let (mut number, mut is_valid) = (0_u128, text.len() == 2 * Self::BYTES);
+        let mut number = 0_u128;
+        let mut is_valid = text.len() == 2 * Self::BYTES;
         for byte in text.bytes() {
             is_valid &= byte.is_ascii_digit() | (b'a'..=b'f').contains(&byte);
             number = number << 4 | u128::from((byte & 15) + 9 * (byte >> 6));

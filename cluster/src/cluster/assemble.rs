@@ -80,7 +80,8 @@ async fn open_storage(
     replica: Arc<dyn Replica>,
     votes: Gate,
 ) -> Result<Storage, ClusterError> {
-    let (dir, gate) = (config.dir.join("routes"), votes.clone());
+    let dir = config.dir.join("routes");
+    let gate = votes.clone();
     let (mut route_machine, mut route_log) =
         open(move || Ok((RouteStateMachine::open(&dir)?, LogStore::open(&dir, log_options(), gate)?)))
             .await?;
@@ -94,11 +95,12 @@ async fn open_storage(
     if let Some(recovery) = open(move || Recovery::read(&dir)).await? {
         // A database names its cluster, and has the only copy of the rows.
         if let Some(cluster) = identity.cluster().filter(|cluster| !cluster.has_external_store()) {
-            let (identity, cluster) = (identity.clone(), cluster.recovered(config.fresh));
+            let identity = identity.clone();
+            let cluster = cluster.recovered(config.fresh);
             open(move || identity.store(cluster)).await?;
         }
-        let (node, member) =
-            (config.node, Member { name: config.name.clone(), address: config.address.clone() });
+        let node = config.node;
+        let member = Member { name: config.name.clone(), address: config.address.clone() };
         let routes =
             sole_voter::take_routes(&mut route_log, &mut route_machine, recovery.table(), node, &member);
         routes.await.map_err(ClusterError::of)?;
@@ -150,7 +152,8 @@ pub(crate) async fn assemble(
     let links =
         Links::start(runtimes, hello, config.tls.clone(), set, listener, executor, Some(late.clone()));
     let links = Arc::new(links);
-    let (dir, peers) = (config.dir.clone(), links.clone());
+    let dir = config.dir.clone();
+    let peers = links.clone();
     boxed::spawn(restarting("peer_versions", move || versions::remember(dir.clone(), peers.clone())));
     let lease = Lease::new(config.lease);
 
@@ -162,10 +165,12 @@ pub(crate) async fn assemble(
     let member_requests = Arc::new(Deferred::<Arc<Controller>>::default());
     let disks = DiskReports { disk: replica.disk(), low: Arc::default() };
     let gate = |least| Gate::new(disks.disk.clone(), least);
-    let (routes_gate, store_gate) = (gate(SpaceLevel::Routes), gate(SpaceLevel::Low));
+    let routes_gate = gate(SpaceLevel::Routes);
+    let store_gate = gate(SpaceLevel::Low);
     let Storage { route_log, mut route_machine, store_log, store_machine } =
         open_storage(&config, &identity, replica.clone(), routes_gate.clone()).await?;
-    let (table, events) = (route_machine.routes(), route_machine.events());
+    let table = route_machine.routes();
+    let events = route_machine.events();
     if !store_log.has_segments() {
         links.supervisor().incidents().report(Incident::LogFormat, "", "");
     }
@@ -245,7 +250,8 @@ pub(crate) async fn assemble(
             late.set(Groups { routes: route_service, store: store_service, receiver, members: discovery });
         },
     );
-    let (proposer, barrier) = (parts.route_group.proposer.clone(), parts.route_group.barrier.clone());
+    let proposer = parts.route_group.proposer.clone();
+    let barrier = parts.route_group.barrier.clone();
     let routes = Arc::new(RaftRoutes::new(links, table, proposer, barrier));
     Ok(Assembled { parts, controller, routes, events, waiting })
 }
@@ -260,7 +266,8 @@ fn background(
     serve_discovery: impl FnOnce(Arc<dyn LaneService>),
 ) -> watch::Receiver<String> {
     let Parts { links, table, route_group, store_group, lease, leaving, external, .. } = parts.clone();
-    let (node, supervisor) = (config.node, links.supervisor().clone());
+    let node = config.node;
+    let supervisor = links.supervisor().clone();
     boxed::spawn(supervisor.finite("routes_disk", yield_when_low(route_group.clone(), node, disk.clone())));
     boxed::spawn(supervisor.finite("store_disk", yield_when_low(store_group.clone(), node, disk.clone())));
     // With an external store, the leader of `store` has no work to spread.
@@ -314,7 +321,8 @@ fn background(
         fresh: config.fresh,
         status,
     };
-    let (mut applied, peers) = (table.watch(), links.clone());
+    let mut applied = table.watch();
+    let peers = links.clone();
     boxed::spawn(supervisor.finite("applied_index", async move {
         loop {
             peers.set_applied(*applied.borrow_and_update());

@@ -10,7 +10,8 @@ use crate::routes::{NodeState, RouteCommand};
 /// `NodeLeft` if the other nodes have executed everything that this one had for them. Otherwise `NodeDown`, so that they
 /// treat the stop as a crash.
 pub(super) fn last_command(links: &Links, table: &AppliedRoutes) -> RouteCommand {
-    let (node, incarnation) = (links.node(), links.incarnation());
+    let node = links.node();
+    let incarnation = links.incarnation();
     let lacks_tasks = |peer: NodeId| {
         matches!(table.node(peer), Some(NodeState::Up(_)))
             && links.status(peer).iter().any(|lane| lane.lane == Lane::Tasks && lane.waiting > 0)

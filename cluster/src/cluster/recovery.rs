@@ -143,14 +143,16 @@ impl Cluster {
     /// [`RecoveryError`].
     pub async fn survey_recovery(&self) -> Result<RecoverySurvey, RecoveryError> {
         self.ensure_without_lease()?;
-        let (own, store) = (self.node(), self.parts.store_group.numbers());
+        let own = self.node();
+        let store = self.parts.store_group.numbers();
         let is_member = *self.controller.membership_state.borrow() == MembershipState::Member;
         let has_copy = is_member && self.store_log().is_replica();
         let cluster = self.parts.identity.cluster().filter(|_| has_copy).ok_or(RecoveryError::NoReplica)?;
         let members: Vec<MemberView> = self.members().into_iter().filter(|member| member.id != own).collect();
         let found =
             join_all(members.iter().map(|member| self.remains_of(member, cluster, &store.voters))).await;
-        let (mut others, mut running) = (Vec::new(), BTreeSet::from([own]));
+        let mut others = Vec::new();
+        let mut running = BTreeSet::from([own]);
         for (member, remains) in members.into_iter().zip(found) {
             let remains = remains?;
             if matches!(remains, Remains::Spare | Remains::Replica) {
@@ -174,7 +176,8 @@ impl Cluster {
     /// [`RecoveryError`].
     pub async fn begin_recovery(&self) -> Result<RecoverySurvey, RecoveryError> {
         let survey = self.survey_recovery().await?;
-        let (state, store) = (self.controller.state(), self.parts.store_group.numbers());
+        let state = self.controller.state();
+        let store = self.parts.store_group.numbers();
         let known =
             state.members.keys().chain(state.states.keys()).chain(&store.voters).chain(&store.learners);
         let metadata = &state.metadata;
@@ -183,7 +186,8 @@ impl Cluster {
             version: metadata.version,
             replicas: metadata.replicas,
         };
-        let (path, bytes) = (self.parts.dir.join(FILE), wire::encode(&recovery).map_err(io::Error::other)?);
+        let path = self.parts.dir.join(FILE);
+        let bytes = wire::encode(&recovery).map_err(io::Error::other)?;
         blocking::run(move || replace(&path, &bytes)).await??;
         self.parts.recovering.send_replace(true);
         Ok(survey)

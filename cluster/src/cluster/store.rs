@@ -156,7 +156,8 @@ fn spread(replicas: Vec<NodeId>, turn: usize, is_spared: impl Fn(NodeId) -> bool
 impl Cluster {
     /// Starts the background task that finds the leader of `store` while this node has no replica.
     pub(super) fn follow_store_leader(&self) {
-        let (store, search) = (self.store_log(), self.parts.store_group.search.clone());
+        let store = self.store_log();
+        let search = self.parts.store_group.search.clone();
         let voters = move || (!store.is_replica()).then(|| store.replicas());
         if let Some(runtime) = self.consensus_runtime() {
             let search = search.run::<StoreGroup>(self.parts.links.clone(), voters);

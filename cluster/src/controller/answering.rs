@@ -84,7 +84,8 @@ impl Controller {
 
     /// The reason why the wanted members do not vote in both groups yet.
     async fn seats_wait(&self, state: &ClusterState) -> Option<String> {
-        let (seated, staying) = (&state.metadata.seats, state.staying());
+        let seated = &state.metadata.seats;
+        let staying = state.staying();
         let wanted = seats::wanted(state, seated);
         if wanted != *seated || seated.is_empty() {
             let Some(report) = self.store_report().await else { return Some(NO_STORE.to_owned()) };

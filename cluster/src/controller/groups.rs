@@ -141,7 +141,8 @@ impl Controller {
                 };
             }
             Step::Change(change) => {
-                let (label, shown) = (group.name().label(), change.in_words(view));
+                let label = group.name().label();
+                let shown = change.in_words(view);
                 let changed =
                     timeout(STEP_TIMEOUT, group.change(change)).await.map_err(|error| error.to_string());
                 match changed.and_then(|changed| changed.map_err(|error| error.to_string())) {

@@ -48,8 +48,10 @@ impl Controller {
         asked: &mut BTreeMap<NodeId, Duration>,
         (absences, gone): (&mut Absences, &mut BTreeMap<NodeId, Duration>),
     ) -> Result<(), ControllerError> {
-        let (state, now) = (self.current_state().await?, boot_time());
-        let (metadata, routes) = (&state.metadata, self.route_members.view());
+        let state = self.current_state().await?;
+        let now = boot_time();
+        let metadata = &state.metadata;
+        let routes = self.route_members.view();
         let version = self.common_version(&state);
         if version > metadata.version {
             let replicas = seats::first_replicas(routes.voters.len());

@@ -193,7 +193,8 @@ impl Controller {
         if self.was_ready.load(Ordering::Relaxed) || !self.parts.lease.holds() {
             return false;
         }
-        let (state, own) = (self.state(), self.own());
+        let state = self.state();
+        let own = self.own();
         let seated = &state.metadata.seats;
         // Until a change is complete, the former voters are needed too, and one of them may be gone.
         let has_seat = seated.contains(&own)
@@ -210,7 +211,8 @@ impl Controller {
 
     /// As [`Cluster::may_stop_alone`](crate::cluster::Cluster::may_stop_alone).
     pub(crate) fn may_stop_alone(&self) -> bool {
-        let (state, own) = (self.state(), self.own());
+        let state = self.state();
+        let own = self.own();
         let majorities = [self.parts.routes.majorities(), self.parts.store.majorities()].concat();
         let has_served = self.served_at().is_some() || self.was_ready.load(Ordering::Relaxed);
         let votes = majorities.iter().any(|voters| voters.contains(&own));
@@ -219,7 +221,8 @@ impl Controller {
 
     /// The members besides `node` that have only just gone down, and so may be about to come up again.
     fn returning(&self, state: &ClusterState, node: NodeId) -> Vec<NodeId> {
-        let (down_since, now) = (self.down_since.lock(), boot_time());
+        let down_since = self.down_since.lock();
+        let now = boot_time();
         let is_recent = |other: &NodeId| {
             down_since.get(other).is_none_or(|since| now.saturating_sub(*since) < RETURN_GRACE)
         };
@@ -250,7 +253,8 @@ impl Controller {
     /// Applies the cluster metadata to this node.
     async fn follow(&self) {
         loop {
-            let (state, links) = (self.state(), &self.parts.links);
+            let state = self.state();
+            let links = &self.parts.links;
             links.set_agreed(state.metadata.version);
             let is_gone = |node: &NodeId| state.is_removed(*node) && !state.members.contains_key(node);
             links.peers().into_iter().filter(is_gone).for_each(|node| links.forget(node));
@@ -267,11 +271,13 @@ impl Controller {
             if !self.parts.table.is_retiring(self.own()) {
                 continue;
             }
-            let (state, own) = (self.state(), self.own());
+            let state = self.state();
+            let own = self.own();
             if state.is_removed(own) {
                 continue;
             }
-            let (seats, membership_state) = (&state.metadata.seats, *self.membership_state.borrow());
+            let seats = &state.metadata.seats;
+            let membership_state = *self.membership_state.borrow();
             let votes = seats.contains(&own) || self.route_members.view().votes(own);
             if membership_state == MembershipState::Retired && !state.is_up(own) {
                 let removal = NodeDown { node: own, incarnation: LAST_INCARNATION };

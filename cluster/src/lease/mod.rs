@@ -75,7 +75,8 @@ impl Lease {
     }
 
     fn with(rule: Option<Mutex<Rule>>, suspend_at: u64, state: LeaseState) -> Self {
-        let (suspend_at, state) = (AtomicU64::new(suspend_at), watch::Sender::new(state));
+        let suspend_at = AtomicU64::new(suspend_at);
+        let state = watch::Sender::new(state);
         Lease { shared: Arc::new(Shared { rule, suspend_at, losses: AtomicU64::new(0), state }) }
     }
 

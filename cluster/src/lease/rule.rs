@@ -150,8 +150,11 @@ mod tests {
         #[test]
         fn it_never_holds_longer_than_the_times_allow_and_lost_is_lost(steps in steps()) {
             let times = LeaseTimes::default();
-            let (mut rule, mut now) = (Rule::new(times), SECOND * 1_000);
-            let (mut last_sent, mut seen_lost, mut began) = (None::<Duration>, true, Duration::ZERO);
+            let mut rule = Rule::new(times);
+            let mut now = SECOND * 1_000;
+            let mut last_sent = None::<Duration>;
+            let mut seen_lost = true;
+            let mut began = Duration::ZERO;
             for step in steps {
                 match step {
                     Step::Pass(time) => now += Duration::from_millis(time),

@@ -54,7 +54,9 @@ async fn exchange(
     (name, address): (&str, &str),
     body: Bytes,
 ) -> Result<(Hello, Bytes), DiscoveryError> {
-    let (ours, lane, silence) = (context.hello(), Lane::Discovery, context.times.silence);
+    let ours = context.hello();
+    let lane = Lane::Discovery;
+    let silence = context.times.silence;
     let called_from = context.callers.last(name).map(|call| call.ip);
     let target = Target { name, address, called_from, reached: None };
     let Dialed { mut writer, mut source, theirs, .. } = dial(context, &ours, lane, target).await?;

@@ -221,7 +221,8 @@ impl FrameReader {
         let mut header = &header[..];
         let length = usize::try_from(header.get_u32()).unwrap_or(usize::MAX);
         let version = header.get_u16();
-        let (lane, kind) = (header.get_u8(), header.get_u8());
+        let lane = header.get_u8();
+        let kind = header.get_u8();
         let id = header.get_u64();
         let lane = Lane::from_byte(lane).ok_or(FrameError::Lane(lane))?;
         let kind = FrameKind::from_byte(kind).ok_or(FrameError::Kind(kind))?;
@@ -266,7 +267,8 @@ mod tests {
     }
 
     fn read(pieces: &[&[u8]]) -> Result<Vec<Frame>, FrameError> {
-        let (mut reader, mut found) = (FrameReader::new(1 << 20), Vec::new());
+        let mut reader = FrameReader::new(1 << 20);
+        let mut found = Vec::new();
         for piece in pieces {
             reader.buffer().extend_from_slice(piece);
             while let Some(frame) = reader.next_frame()? {

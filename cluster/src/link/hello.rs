@@ -128,7 +128,8 @@ mod tests {
     use crate::wire;
 
     fn hello(cluster: u128, min: u16, max: u16) -> Hello {
-        let (cluster, node) = (ClusterId(cluster), NodeId::new(1));
+        let cluster = ClusterId(cluster);
+        let node = NodeId::new(1);
         Hello { cluster, node, name: "a".to_owned(), incarnation: Incarnation(2), min, max }
     }
 
@@ -148,7 +149,8 @@ mod tests {
     #[test]
     fn no_cluster_agrees_with_nothing_but_the_version() {
         for (ours, theirs) in [(0, 0), (0, 1), (1, 0)] {
-            let (ours, theirs) = (hello(ours, 1, 1), hello(theirs, 1, 1));
+            let ours = hello(ours, 1, 1);
+            let theirs = hello(theirs, 1, 1);
             assert_eq!(ours.agree(&theirs), Err(Refusal::NoCluster));
             assert_eq!(ours.agree_on_version(&theirs), Ok(1));
         }

@@ -311,7 +311,8 @@ impl Links {
     /// has answered. `None` if no address can show it, because the peer was never reached, has an open connection to
     /// this node, or has called as a later process, which may be elsewhere.
     pub fn process_address(&self, node: NodeId) -> Option<SocketAddr> {
-        let (callers, name) = (&self.context.as_ref()?.callers, self.peer(node)?.name);
+        let callers = &self.context.as_ref()?.callers;
+        let name = self.peer(node)?.name;
         let peers = self.peers.read();
         let reached = peers.get(&node)?.lines.iter().filter_map(|(line, _)| line.reached());
         let reached = reached.max_by_key(|reached| reached.incarnation)?;

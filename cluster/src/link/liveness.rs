@@ -125,7 +125,8 @@ impl Liveness {
     }
 
     fn record_received(&self) {
-        let (mut own, now) = (self.own.lock(), Instant::now());
+        let mut own = self.own.lock();
+        let now = Instant::now();
         (own.received, own.expecting_since) = (now, None);
         self.contact.lock().received = now;
     }
@@ -143,7 +144,8 @@ impl Liveness {
     /// Returns whether the connection must write now: its frames if it has any, and otherwise a heartbeat. It `is_busy` while tasks or
     /// requests on it are unanswered.
     pub(crate) fn begin_write(&self, has_frames: bool, is_busy: bool) -> bool {
-        let (mut own, now) = (self.own.lock(), Instant::now());
+        let mut own = self.own.lock();
+        let now = Instant::now();
         let is_check_due = now >= own.next_check;
         if is_check_due {
             own.next_check = tick::next(self.times.heartbeat);
@@ -208,8 +210,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_sender_of_a_slow_frame_gets_heartbeats() {
         let contacts = Contacts::default();
-        let (_routes, snapshot) =
-            (connect(&contacts, 1, Lane::Routes), connect(&contacts, 1, Lane::Snapshot));
+        let _routes = connect(&contacts, 1, Lane::Routes);
+        let snapshot = connect(&contacts, 1, Lane::Snapshot);
         let (mut peer, socket) = duplex(64);
         peer.write_all(&[0; 3]).await.unwrap();
         assert!(snapshot.read_frame(&mut FrameSource::new(socket)).now_or_never().is_none());
@@ -221,9 +223,10 @@ mod tests {
         for (incarnation, is_expecting, beating_s, closed_s) in
             [(1, false, 10, 12), (1, true, 10, 2), (2, false, 10, 2), (1, false, 200, 122)]
         {
-            let (contacts, began) = (Contacts::default(), Instant::now());
-            let (routes, tasks) =
-                (connect(&contacts, incarnation, Lane::Routes), connect(&contacts, 1, Lane::Tasks));
+            let contacts = Contacts::default();
+            let began = Instant::now();
+            let routes = connect(&contacts, incarnation, Lane::Routes);
+            let tasks = connect(&contacts, 1, Lane::Tasks);
             if is_expecting {
                 tasks.expect_response();
             }

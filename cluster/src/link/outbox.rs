@@ -45,7 +45,8 @@ pub(crate) struct Outbox<W> {
 impl<W> Outbox<W> {
     /// An empty outbox whose first sequence number is `first`, at least 1.
     pub(crate) fn new(lane: Lane, first: u64, limits: OutboxLimits) -> Self {
-        let (next, sent) = (first.max(1), first.max(1) - 1);
+        let next = first.max(1);
+        let sent = first.max(1) - 1;
         Outbox { lane, limits, next, sent, sent_ever: sent, entries: BTreeMap::new(), bytes: 0, resent: 0 }
     }
 

@@ -378,7 +378,9 @@ impl Accepted<'_> {
         if self.sender.inbox.lock().arrived(frame.id, true) != Arrival::Run {
             return;
         }
-        let (sender, lane, service) = (self.sender.clone(), self.lane, self.server.service.clone());
+        let sender = self.sender.clone();
+        let lane = self.lane;
+        let service = self.server.service.clone();
         tokio::spawn(async move {
             let result = match service {
                 Some(service) => service.answer(sender.node, lane, frame.body).await,
@@ -394,7 +396,8 @@ impl Accepted<'_> {
         W: AsyncWrite + Unpin,
     {
         let context = &self.server.context;
-        let (mut out, mut deferred_until) = (BytesMut::new(), None);
+        let mut out = BytesMut::new();
+        let mut deferred_until = None;
         loop {
             out.clear();
             let is_busy = {

@@ -265,7 +265,8 @@ mod tests {
 
     #[test]
     fn a_node_gets_in_moves_or_takes_the_place_of_its_name() {
-        let (one, two) = (NodeId::new(1), NodeId::new(2));
+        let one = NodeId::new(1);
+        let two = NodeId::new(2);
         let mut view = view(&[(1, "a-1"), (3, "a-3")]);
         let at = |address| member("a-1", address);
         let put = Placement::Put { replaced: BTreeSet::new() };

@@ -279,7 +279,8 @@ mod tests {
     }
 
     fn bootstrap(disk: &Arc<Disk>) -> Bootstrap {
-        let (name, address) = ("a-0".to_owned(), "h:1".to_owned());
+        let name = "a-0".to_owned();
+        let address = "h:1".to_owned();
         Bootstrap {
             own: NodeAddress { node: NodeId::new(1), name: name.clone(), address: address.clone() },
             incarnation: Incarnation(1),

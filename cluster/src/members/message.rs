@@ -97,7 +97,9 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let (node, name, address) = (NodeId::new(5), "a".to_owned(), "b:1".to_owned());
+        let node = NodeId::new(5);
+        let name = "a".to_owned();
+        let address = "b:1".to_owned();
         let leader = NodeAddress { node, name: name.clone(), address: address.clone() };
         let incarnation = Incarnation(2);
         let join = Join { cluster: ClusterId(3), group: GroupName::Store, address, incarnation };

@@ -216,7 +216,10 @@ fn cluster_of(
         match &found {
             // After a recovery, the node learns the present ID when it asks to join.
             Some((one, first)) if !first.has_origin_of(*cluster) => {
-                let (one, first, other, second) = (one.clone(), *first, name.clone(), *cluster);
+                let one = one.clone();
+                let first = *first;
+                let other = name.clone();
+                let second = *cluster;
                 return Err(PlanError::TwoClusters { one, first, other, second });
             }
             Some(_) => {}

@@ -140,7 +140,8 @@ mod tests {
 
     #[test]
     fn a_process_that_comes_up_again_while_it_stops_counts_for_no_majority() {
-        let (mut state, other) = (ClusterState::of(3, "WPU"), NodeId::new(1));
+        let mut state = ClusterState::of(3, "WPU");
+        let other = NodeId::new(1);
         state.states.insert(other, NodeState::Up(Incarnation(2)));
         let groups = [quorum(&["012"], "012")];
         state.extend_permissions(|_, _| false);

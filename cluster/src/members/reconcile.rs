@@ -115,14 +115,16 @@ mod tests {
 
     fn store(letters: &str, [members, voters, fit]: [&str; 3], is_quiet: bool) -> Step {
         let state = ClusterState::of(3, letters);
-        let (view, quorum) = (view(&state, members, voters), Quorum { voters: Vec::new(), fit: nodes(fit) });
+        let view = view(&state, members, voters);
+        let quorum = Quorum { voters: Vec::new(), fit: nodes(fit) };
         let wanted = seats::wanted(&state, &view.voters);
         LeaderView { view: &view, quorum: &quorum, state: &state }.store_step(&wanted, is_quiet)
     }
 
     fn routes(letters: &str, voters: &str, fit: &str) -> Step {
         let state = ClusterState::of(3, letters);
-        let (view, quorum) = (view(&state, "01234", voters), Quorum { voters: Vec::new(), fit: nodes(fit) });
+        let view = view(&state, "01234", voters);
+        let quorum = Quorum { voters: Vec::new(), fit: nodes(fit) };
         LeaderView { view: &view, quorum: &quorum, state: &state }.routes_step()
     }
 
@@ -169,8 +171,8 @@ mod tests {
             metadata: crate::routes::ClusterMetadata::default(),
             ..ClusterState::of(3, "uuuu")
         };
-        let (mut view, quorum) =
-            (view(&state, "0123", "012"), Quorum { voters: Vec::new(), fit: nodes("0123") });
+        let mut view = view(&state, "0123", "012");
+        let quorum = Quorum { voters: Vec::new(), fit: nodes("0123") };
         let step = |view: &GroupView| {
             LeaderView { view, quorum: &quorum, state: &state }.store_step(&view.voters, true)
         };

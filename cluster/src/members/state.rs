@@ -108,7 +108,8 @@ impl ClusterState {
             .metadata
             .amend(crate::routes::Amend::Version { version: crate::link::hello::VERSION_MAX, replicas });
         for (letter, number) in letters.chars().zip(0..) {
-            let (node, incarnation) = (NodeId::new(number), Incarnation(1));
+            let node = NodeId::new(number);
+            let incarnation = Incarnation(1);
             state.members.insert(node, Member { name: format!("a-{number}"), address: String::new() });
             if letter.is_ascii_uppercase() {
                 state.metadata.seats.insert(node);

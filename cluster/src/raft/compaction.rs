@@ -260,7 +260,8 @@ impl Compaction {
     /// Keeps the entries after `after` for a member that gets a snapshot. Returns the number of the retention.
     fn retain_for(&mut self, member: NodeId, after: u64) -> u64 {
         self.last_number += 1;
-        let (number, snapshot_bytes) = (self.last_number, Arc::default());
+        let number = self.last_number;
+        let snapshot_bytes = Arc::default();
         self.retentions
             .insert(member, LogRetention { number, after, snapshot_bytes, began_at: None, progressed: None });
         number
@@ -271,7 +272,8 @@ impl Compaction {
     }
 
     fn decide(&mut self, facts: &Facts) -> Steps {
-        let (limits, mut released) = (self.limits, Vec::new());
+        let limits = self.limits;
+        let mut released = Vec::new();
         self.retentions.retain(|member, retention| {
             let release = retention.advance(facts.matched.get(member).copied(), facts, &limits);
             released.extend(release.map(|why| (*member, why)));
@@ -561,7 +563,8 @@ impl<C: Group, M: RaftStateMachine<C>> Compactor<C, M> {
     }
 
     fn report(&self, member: NodeId, why: Release) {
-        let (group, member) = (C::NAME, self.links.name(member));
+        let group = C::NAME;
+        let member = self.links.name(member);
         match why {
             Release::CaughtUp => tracing::info!(group, member, "a member has caught up after its snapshot"),
             Release::Unused => {}
@@ -586,7 +589,8 @@ mod tests {
 
     /// A log whose entries have 100 bytes each.
     fn facts(last: u64, snapshot: u64) -> Facts {
-        let (appended_bytes, spare_bytes) = (last * 100, u64::MAX);
+        let appended_bytes = last * 100;
+        let spare_bytes = u64::MAX;
         Facts { last, applied: last, snapshot, appended_bytes, spare_bytes, ..Facts::default() }
     }
 

@@ -107,7 +107,8 @@ impl Elections {
 
     /// Records a vote for this node. The voter has heard no leader for a while, unless a leader has just released it.
     pub(crate) fn record_vote(&self, term: u64, is_transfer: bool) {
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         let follows_transfer =
             state.transfer_at.is_some_and(|at| now < at + self.timeout * MAX_PATIENCE_IN_ELECTIONS);
         let since =

@@ -84,7 +84,8 @@ mod tests {
 
     #[test]
     fn the_spare_followers_change_only_when_one_overtakes_another() {
-        let (mut logs, nodes) = (FollowerLogs::default(), [0, 1, 2, 3, 4].map(NodeId::new));
+        let mut logs = FollowerLogs::default();
+        let nodes = [0, 1, 2, 3, 4].map(NodeId::new);
         let spares = |logs: &FollowerLogs| Vec::from_iter((1..5).filter(|id| logs.is_spare(nodes[*id])));
         logs.set_voters(nodes, 0);
         assert_eq!(spares(&logs), [0; 0], "no follower has answered yet");

@@ -114,7 +114,8 @@ pub struct GroupHandle<C: Group, M: RaftStateMachine<C>> {
 
 impl<C: Group, M: RaftStateMachine<C>> Clone for GroupHandle<C, M> {
     fn clone(&self) -> Self {
-        let (raft, proposer) = (self.raft.clone(), self.proposer.clone());
+        let raft = self.raft.clone();
+        let proposer = self.proposer.clone();
         let leader_changes = self.leader_changes.clone();
         GroupHandle {
             raft,
@@ -239,8 +240,10 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         };
         let answers = OwnAnswers::new(links.node(), start);
         machine.tell_answers(answers.clone());
-        let (loss, appended_bytes) = (log.loss(), log.appended_bytes());
-        let (flushes, deferral) = (log.flushes(), log.deferral());
+        let loss = log.loss();
+        let appended_bytes = log.appended_bytes();
+        let flushes = log.flushes();
+        let deferral = log.deferral();
         let flush_times = log.flush_times();
         let files = log.files();
         let raft = Raft::new(links.node(), Arc::new(config), network, log, machine);

@@ -207,7 +207,8 @@ impl<C: Group, M: RaftStateMachine<C>> Leader<C, M> {
 
     /// Waits until `is_so` accepts the leader that this node knows.
     async fn until(&self, is_so: impl Fn(Option<NodeId>) -> bool) {
-        let (mut metrics, mut found) = (self.raft.server_metrics(), self.search.watch());
+        let mut metrics = self.raft.server_metrics();
+        let mut found = self.search.watch();
         while !is_so(self.id()) {
             let is_running = tokio::select! {
                 changed = metrics.changed() => changed.is_ok(),

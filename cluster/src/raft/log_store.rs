@@ -141,7 +141,8 @@ impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
     /// Opens a log that may lack entries. Also returns the first missing index.
     fn open_with_gap(dir: &Path, options: LogOptions, gate: Gate) -> io::Result<(Self, Option<u64>)> {
         LogStore::try_open(dir, options, gate).map_err(|error| {
-            let (text, dir) = (error.to_string(), dir.display().to_string());
+            let text = error.to_string();
+            let dir = dir.display().to_string();
             if text.contains(&dir) {
                 return error;
             }
@@ -359,7 +360,8 @@ impl<C: RaftTypeConfig<Entry: Clone>> Shared<C> {
         range: std::ops::Range<u64>,
         limit: usize,
     ) -> io::Result<(Vec<(u64, (C::Entry, usize))>, bool)> {
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         for entry in self.disk.read(range) {
             // A limited read ends before a damaged entry, so that an error is always about the first one.
             if bytes > limit || (entry.is_err() && limit < usize::MAX && !rows.is_empty()) {
@@ -452,7 +454,8 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for LogStore<C> {
                 state.last = Some(id);
             }
         }
-        let (committed, may_defer) = (self.unsent.take(), self.deferral.is_allowed());
+        let committed = self.unsent.take();
+        let may_defer = self.deferral.is_allowed();
         self.send(Job::Append { committed, rows, append, may_defer, flushed }).await
     }
 
@@ -469,7 +472,8 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for LogStore<C> {
     }
 
     async fn purge(&mut self, id: LogIdOf<C>) -> io::Result<()> {
-        let (through, marker) = (id.index, encode(&id)?);
+        let through = id.index;
+        let marker = encode(&id)?;
         // An installed snapshot can make this node a voter without an entry.
         self.deferral.suspend_through(through);
         {

@@ -110,8 +110,10 @@ impl<C: Group, S: Spool<C>> RaftNetworkFactory<C> for Network<S> {
 
     async fn new_client(&mut self, target: NodeId, node: &Member) -> PeerClient<S> {
         dial::<C>(&self.links, target, node);
-        let (snapshots, pacing) = (self.snapshots.clone(), self.pacing.clone());
-        let (links, elections) = (self.links.clone(), self.elections.clone());
+        let snapshots = self.snapshots.clone();
+        let pacing = self.pacing.clone();
+        let links = self.links.clone();
+        let elections = self.elections.clone();
         PeerClient { links, target, snapshots, pacing, elections, followers: self.followers.clone() }
     }
 }
@@ -187,10 +189,12 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for PeerClient<S> {
         option: RPCOption,
     ) -> Result<AppendResult<C>, RPCError<C>> {
         let ttl = option.soft_ttl().max(REPLY_TIMEOUT);
-        let (own, target) = (self.own(), self.target);
+        let own = self.own();
+        let target = self.target;
         let failed = |e| error(e, RPCTypes::AppendEntries, own, target, ttl);
-        let (previous, last, term) =
-            (rpc.prev_log_id.clone(), rpc.last_log_id(), rpc.vote.leader_id().term());
+        let previous = rpc.prev_log_id.clone();
+        let last = rpc.last_log_id();
+        let term = rpc.vote.leader_id().term();
         if self.snapshots.compaction.lock().is_blocking_purge(previous.as_ref().map(|id| id.index)) {
             return Err(Unreachable::new(&std::io::Error::other(
                 "the member's next entries are being purged",
@@ -223,7 +227,8 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for PeerClient<S> {
     where
         R: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
-        let (followers, target) = (Arc::clone(&self.followers), self.target);
+        let followers = Arc::clone(&self.followers);
+        let target = self.target;
         let requests =
             Box::pin(self.pacing.pace(target, requests, move || followers.lock().is_spare(target)));
         stream_append_sequential(self, requests, option)
@@ -232,7 +237,8 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for PeerClient<S> {
     async fn vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
         let ttl = option.soft_ttl().max(REPLY_TIMEOUT);
         let failed = |e| error(e, RPCTypes::Vote, self.own(), self.target, ttl);
-        let (term, is_transfer) = (rpc.vote.leader_id().term(), rpc.leadership_transfer_from.is_some());
+        let term = rpc.vote.leader_id().term();
+        let is_transfer = rpc.leadership_transfer_from.is_some();
         self.elections.record_election(term);
         let ballot = Ballot::of(&rpc);
         let request = match rpc.leadership_transfer_from {
@@ -301,7 +307,8 @@ impl<S> PeerClient<S> {
     /// Informs a node that it has lost acknowledged entries, so that its process ends: such a voter cannot be
     /// trusted.
     async fn refuse<C: Group>(&self, lost: u64) -> LinkError {
-        let (group, member) = (C::NAME, self.target);
+        let group = C::NAME;
+        let member = self.target;
         tracing::error!(
             group,
             %member,
@@ -353,7 +360,8 @@ impl<S> PeerClient<S> {
             self.snapshots.failures.fetch_add(1, Ordering::Relaxed);
         }
         if paces.lock().failed(self.target, why, boot_time()) {
-            let (group, member) = (C::NAME, self.links.name(self.target));
+            let group = C::NAME;
+            let member = self.links.name(self.target);
             tracing::warn!(
                 group,
                 member,
@@ -433,11 +441,13 @@ impl<S> PeerClient<S> {
             self.ask::<C>(length).await?;
         }
         let last = Bytes::from(wire::encode(&(vote, meta)).map_err(LinkError::from)?);
-        let (group, member) = (C::NAME, self.links.name(self.target));
+        let group = C::NAME;
+        let member = self.links.name(self.target);
         // The time identifies the transfer. openraft sends one snapshot to a node at a time, so two transfers never
         // begin at the same moment.
         let transfer = u64::try_from(boot_time().as_nanos()).unwrap_or(u64::MAX);
-        let (mut offset, mut reported) = (0, Instant::now());
+        let mut offset = 0;
+        let mut reported = Instant::now();
         loop {
             attempt.record_progress(TransferStage::Copying, offset, length);
             if reported.elapsed() >= REPORT_INTERVAL {
@@ -474,7 +484,8 @@ impl<S> PeerClient<S> {
         total: u64,
         attempt: &Attempt,
     ) -> Result<Bytes, SendError> {
-        let (transfer, request) = (last.transfer, SnapshotRequest::Piece(last));
+        let transfer = last.transfer;
+        let request = SnapshotRequest::Piece(last);
         let stall = self.snapshots.compaction.lock().limits.stall;
         let is_unanswered = AtomicBool::new(true);
         let reply = async {
@@ -487,8 +498,11 @@ impl<S> PeerClient<S> {
             reply
         };
         let follow = async {
-            let (group, member) = (C::NAME, self.links.name(self.target));
-            let (mut bytes, mut progressed, mut reported) = (0, Instant::now(), Instant::now());
+            let group = C::NAME;
+            let member = self.links.name(self.target);
+            let mut bytes = 0;
+            let mut progressed = Instant::now();
+            let mut reported = Instant::now();
             while progressed.elapsed() < stall {
                 tokio::time::sleep(INSTALLATION_POLL).await;
                 match self.ask_installation::<C>(transfer).await {
@@ -551,7 +565,8 @@ impl<S> PeerClient<S> {
         let file = created.await??;
         let written = file.written();
         held.set_snapshot_bytes(Arc::clone(&written));
-        let (group, member) = (C::NAME, self.links.name(self.target));
+        let group = C::NAME;
+        let member = self.links.name(self.target);
         let reported = AtomicU64::new(0);
         let report = || {
             let bytes = written.load(Ordering::Relaxed);

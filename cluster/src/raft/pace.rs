@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn the_operator_is_told_once_of_each_member_and_anew_when_it_has_had_one() {
-        let (mut paces, now) = (Paces::default(), Duration::from_secs(5));
+        let mut paces = Paces::default();
+        let now = Duration::from_secs(5);
         assert!(!paces.failed(ONE, Failure::Away, now), "that is known");
         let mut told = || paces.failed(ONE, Failure::Other, now);
         assert_eq!([told(), told(), told()], [true, false, false]);
@@ -135,7 +136,8 @@ mod tests {
 
     #[test]
     fn a_size_is_believed_for_a_while() {
-        let (mut paces, now) = (Paces::default(), Duration::from_secs(5));
+        let mut paces = Paces::default();
+        let now = Duration::from_secs(5);
         assert_eq!(paces.size(now), 0);
         paces.measured(7, now);
         assert_eq!((paces.size(now), paces.size(now + SIZE_LIFETIME)), (7, 0));

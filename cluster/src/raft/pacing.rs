@@ -257,7 +257,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_spare_follower_gets_batches_unless_a_read_waits() {
-        let (pacing, began) = (Pacing::lazy(), Instant::now());
+        let pacing = Pacing::lazy();
+        let began = Instant::now();
         let mut follower = Follower::spare(&pacing);
         assert!(!follower.gets_immediately((2, 5, 7)));
         assert_eq!((follower.sent.next().await, began.elapsed()), (Some((2, 5, 7)), BATCH_INTERVAL));
@@ -269,7 +270,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_write_goes_to_the_spare_follower() {
-        let (pacing, began) = (Pacing::lazy(), Instant::now());
+        let pacing = Pacing::lazy();
+        let began = Instant::now();
         let mut follower = Follower::spare(&pacing);
         pacing.hedge(tokio::time::sleep(HEDGE_DELAY / 5)).await;
         assert!(!follower.gets_immediately((2, 2, 3)));

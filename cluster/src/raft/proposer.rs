@@ -133,7 +133,8 @@ impl<C: Group> Proposer<C> {
         on_batch: OnBatch,
     ) -> Self {
         let (jobs, queue) = mpsc::channel(QUEUE);
-        let (own, supervisor) = (Proposer { jobs }, leader.links.supervisor().clone());
+        let own = Proposer { jobs };
+        let supervisor = leader.links.supervisor().clone();
         let worker = Worker { leader, answers, number: 0, applied, on_batch };
         tokio::spawn(supervisor.finite("raft_writes", worker.run(queue, own.jobs.downgrade())));
         own
@@ -233,7 +234,8 @@ fn expected_commands(previous: usize, queued: usize) -> usize {
 
 impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
     async fn run(mut self, mut queue: mpsc::Receiver<Job<C>>, own: mpsc::WeakSender<Job<C>>) {
-        let (mut held, mut previous) = (None::<Job<C>>, 0);
+        let mut held = None::<Job<C>>;
+        let mut previous = 0;
         loop {
             let expected = expected_commands(previous, queue.len() + usize::from(held.is_some()));
             let mut gathers_until = None;
@@ -245,7 +247,9 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
                 },
             };
             let mut gathered = Gathered::new();
-            let (mut bytes, mut urgent, due) = (0, 0, Instant::now() + UNHURRIED_WAIT);
+            let mut bytes = 0;
+            let mut urgent = 0;
+            let due = Instant::now() + UNHURRIED_WAIT;
             let mut next = Some(first);
             while let Some(job) = next.take() {
                 bytes += C::size(&job.command);
@@ -276,7 +280,8 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
     }
 
     async fn submit(&mut self, gathered: Gathered<C>, own: &mpsc::WeakSender<Job<C>>) {
-        let (began, count) = (Instant::now(), gathered.commands.len());
+        let began = Instant::now();
+        let count = gathered.commands.len();
         self.number += 1;
         let batch = match C::batch(self.answers.origin(self.number), gathered.commands) {
             Ok(batch) => batch,
@@ -297,7 +302,9 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
         };
         let took = began.elapsed();
         (self.on_batch)(count, took);
-        let (waiting, applied, own) = (gathered.waiting, self.applied.clone(), own.clone());
+        let waiting = gathered.waiting;
+        let applied = self.applied.clone();
+        let own = own.clone();
         // The next batch need not wait until this one is applied here.
         tokio::spawn(async move {
             if let Some(mut applied) = applied
@@ -313,7 +320,8 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
                 {
                     // There is no deadline, because otherwise the table would keep a session that nobody has. An
                     // error means that the node stops.
-                    let (urgency, stage) = (Urgency::Now, Stage::default());
+                    let urgency = Urgency::Now;
+                    let stage = Stage::default();
                     let _ = jobs.send(Job { command, urgency, stage, until: None, reply: None }).await;
                 }
             }

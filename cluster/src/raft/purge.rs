@@ -13,7 +13,8 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
     /// # Errors
     /// The reason why the group has stopped.
     pub(crate) async fn purge_start(&self) -> Result<(), GroupError> {
-        let (wait, trigger) = (self.raft.wait(None), self.raft.trigger());
+        let wait = self.raft.wait(None);
+        let trigger = self.raft.trigger();
         // Entry 0 has the first members. Entry 1 is the first one of a leader.
         let applied = wait.metrics(|now| now.last_applied.as_ref().is_some_and(|id| id.index > 0), "applied");
         if applied.await.map_err(failed)?.purged.is_some() {

@@ -48,7 +48,8 @@ impl RaftRoutes {
     /// Changes a session of this node. The change is repeated, because otherwise the table would stay wrong. After
     /// all attempts, a node without a leader has lost its lease, and its routes with it.
     async fn change(&self, index: BindIndex, command: impl Into<RouteCommand>) -> Result<(), RouteError> {
-        let (command, incarnation) = (command.into(), self.links.incarnation());
+        let command = command.into();
+        let incarnation = self.links.incarnation();
         let mut left = ATTEMPTS;
         loop {
             left -= 1;
@@ -66,7 +67,8 @@ impl RaftRoutes {
 #[async_trait]
 impl Routes for RaftRoutes {
     async fn bind(&self, jid: &FullJid) -> Result<Bound, RouteError> {
-        let (node, incarnation) = (self.links.node(), self.links.incarnation());
+        let node = self.links.node();
+        let incarnation = self.links.incarnation();
         let bind = Bind { jid: jid.clone(), node, incarnation };
         let reply = self.proposer.propose(Urgency::Now, bind.into(), CHANGE_TIMEOUT).await;
         match reply.map_err(|error| RouteError::Unavailable(error.to_string()))? {

@@ -46,7 +46,8 @@ pub(crate) struct Ballot<C: RaftTypeConfig> {
 
 impl<C: RaftTypeConfig> Ballot<C> {
     pub(crate) fn of(request: &VoteRequest<C>) -> Self {
-        let (vote, last_log_id) = (request.vote.clone(), request.last_log_id.clone());
+        let vote = request.vote.clone();
+        let last_log_id = request.last_log_id.clone();
         Ballot { vote, last_log_id, is_transfer: request.leadership_transfer_from.is_some() }
     }
 

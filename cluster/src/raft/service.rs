@@ -140,7 +140,8 @@ where
         if is_known || self.hears.swap(true, Ordering::Relaxed) {
             return;
         }
-        let (raft, hears) = (self.raft.clone(), Arc::clone(&self.hears));
+        let raft = self.raft.clone();
+        let hears = Arc::clone(&self.hears);
         tokio::spawn(async move {
             let rpc =
                 AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
@@ -319,7 +320,9 @@ where
         *self.received.lock() = Some(received.clone());
         // The installation continues even if nobody waits for it any more.
         let taking = Arc::clone(&self.takes_in);
-        let (raft, spool, file) = (self.raft.clone(), self.spool.clone(), path(transfer));
+        let raft = self.raft.clone();
+        let spool = self.spool.clone();
+        let file = path(transfer);
         let Received { progress, outcome, .. } = received;
         let install = async move {
             let _taking = taking;

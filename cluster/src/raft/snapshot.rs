@@ -104,7 +104,8 @@ mod tests {
     use crate::routes::{BindIndex, RouteCommand};
 
     fn filled(sessions: usize) -> RouteTable {
-        let (node, incarnation) = (NodeId::new(1), Incarnation(1));
+        let node = NodeId::new(1);
+        let incarnation = Incarnation(1);
         let mut table = RouteTable::default();
         table.apply(BindIndex(0), NodeUp { node, incarnation }.into());
         for at in 1..=sessions {

@@ -484,7 +484,8 @@ impl Snapshots {
             Err(error) if error.kind() == io::ErrorKind::NotFound => (None, None),
             Err(error) => return Err(error),
         };
-        let (dir, current) = (dir.to_owned(), Mutex::new(current));
+        let dir = dir.to_owned();
+        let current = Mutex::new(current);
         Ok((Snapshots { dir, current, writing: Mutex::new(()), gate: Mutex::default() }, table))
     }
 

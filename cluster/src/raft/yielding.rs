@@ -171,7 +171,8 @@ mod tests {
 
     #[test]
     fn an_heir_has_space_and_is_there_and_near() {
-        let (lately, long_ago) = (MAX_SILENCE - Duration::from_millis(1), MAX_SILENCE);
+        let lately = MAX_SILENCE - Duration::from_millis(1);
+        let long_ago = MAX_SILENCE;
         assert!(may_lead(false, lately, MAX_LAG - 1));
         assert!(!may_lead(true, lately, 0), "its disk is low too");
         assert!(!may_lead(false, long_ago, 0), "it is gone");

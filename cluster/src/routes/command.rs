@@ -354,7 +354,8 @@ mod tests {
 
     fn samples() -> Vec<(&'static str, RouteCommand)> {
         let jid = FullJid::new("j@d/r").unwrap();
-        let (node, incarnation) = (NodeId::new(5), Incarnation(2));
+        let node = NodeId::new(5);
+        let incarnation = Incarnation(2);
         let index = BindIndex(7);
         vec![
             ("01056a40642f720502", Bind { jid: jid.clone(), node, incarnation }.into()),

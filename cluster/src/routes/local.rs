@@ -167,7 +167,8 @@ mod tests {
             routes.bind(&jid).await.unwrap().index
         };
         // Microseconds since 1970, in the year 2026.
-        let (earlier, later) = (bind(1_795_000_000_000_000).await, bind(1_795_000_001_000_000).await);
+        let earlier = bind(1_795_000_000_000_000).await;
+        let later = bind(1_795_000_001_000_000).await;
         assert!(earlier < later);
         assert!(later.log_index() > 1_795_000_001_000_000, "nothing is cut off");
     }

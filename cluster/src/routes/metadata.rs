@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let (node, leave) = (NodeId::new(5), Leave { incarnation: Incarnation(2), permitted: true });
+        let node = NodeId::new(5);
+        let leave = Leave { incarnation: Incarnation(2), permitted: true };
         let mut metadata = ClusterMetadata::default();
         for (amend, golden) in [
             (Amend::Forget(node), &[6_u8, 5][..]),

@@ -114,7 +114,9 @@ mod tests {
         const KEY: Key = 7;
         let mut shard = Shard::default();
         for (at, jid, node) in [(1, "a@d/1", 1), (2, "b@d/1", 1), (3, "a@d/2", 2), (4, "b@d/2", 1)] {
-            let (node, incarnation, index) = (NodeId::new(node), Incarnation(1), BindIndex(at));
+            let node = NodeId::new(node);
+            let incarnation = Incarnation(1);
+            let index = BindIndex(at);
             let route = Route { node, incarnation, index, priority: None, resumable_until: None };
             shard.insert(KEY, FullJid::new(jid).unwrap(), route);
         }

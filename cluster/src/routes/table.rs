@@ -389,7 +389,8 @@ mod tests {
         let mut table = table();
         apply(&mut table, 1, bind("a@b/c"));
         apply(&mut table, 2, bind("a@b/c"));
-        let (full, index) = (jid("a@b/c"), BindIndex(1));
+        let full = jid("a@b/c");
+        let index = BindIndex(1);
         let before = table.locate(&full);
         let stale: [RouteCommand; 5] = [
             Unbind { jid: full.clone(), index }.into(),
@@ -407,7 +408,8 @@ mod tests {
     #[test]
     fn of_two_resumers_one_wins_and_the_priority_stays() {
         let mut table = table();
-        let (full, index) = (jid("a@b/c"), BindIndex(1));
+        let full = jid("a@b/c");
+        let index = BindIndex(1);
         apply(&mut table, 1, bind("a@b/c"));
         apply(&mut table, 2, Priority { jid: full.clone(), index, priority: Some(3) });
         apply(&mut table, 3, Detach { jid: full.clone(), index, until: 100 });
@@ -424,7 +426,8 @@ mod tests {
     #[test]
     fn a_session_detached_anew_outlives_its_first_expiry() {
         let mut table = table();
-        let (full, index) = (jid("a@b/c"), BindIndex(1));
+        let full = jid("a@b/c");
+        let index = BindIndex(1);
         apply(&mut table, 1, bind("a@b/c"));
         apply(&mut table, 2, Detach { jid: full.clone(), index, until: 100 });
         apply(&mut table, 3, Detach { jid: full.clone(), index, until: 200 });

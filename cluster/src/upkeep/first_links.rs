@@ -37,7 +37,8 @@ impl FirstLinks {
 
     /// The missing links, as text for the operator; `None` if the node is not waiting for any.
     pub(crate) fn missing(&self) -> Option<String> {
-        let (is_serving, nodes) = (self.lease.holds(), self.table.nodes());
+        let is_serving = self.lease.holds();
+        let nodes = self.table.nodes();
         let up = nodes.iter().filter(|(_, state)| matches!(state, NodeState::Up(_))).map(|(node, _)| *node);
         let unlinked = up.filter(|node| *node != self.links.node() && !self.links.is_connected(*node));
         let names: Vec<_> = unlinked.map(|node| self.links.name(node)).collect();
@@ -79,7 +80,8 @@ mod tests {
 
     #[test]
     fn the_wait_ends_permanently_with_the_last_link_or_the_timeout() {
-        let (unlinked, start) = (["pod-4".to_owned()], Instant::now());
+        let unlinked = ["pod-4".to_owned()];
+        let start = Instant::now();
         for (still_unlinked, later) in [(&[][..], start), (&unlinked[..], start + MAX_WAIT)] {
             let mut wait = Wait::new("pod-3:5275", start);
             // The other node comes up at the same moment as this one.

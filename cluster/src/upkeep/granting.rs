@@ -67,7 +67,8 @@ impl Granting {
     /// Updates the state from the group. Returns the time at which a majority last confirmed this node as the leader;
     /// `None` while it is not the leader.
     fn look(&self, state: &mut State) -> Option<Duration> {
-        let (boot, now) = (boot_time(), Instant::now());
+        let boot = boot_time();
+        let now = Instant::now();
         let leads = self.routes.leadership();
         let acked = leads.and_then(|leads| now.checked_sub(leads.acked?));
         let acked = state.acks.look(acked, boot, now);

@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn a_node_that_is_gone_is_not_low_for_ever() {
-        let (mut reports, at) = (LowSpaceReports::default(), Duration::from_secs);
+        let mut reports = LowSpaceReports::default();
+        let at = Duration::from_secs;
         let [one, two, three] = [1, 2, 3].map(NodeId::new);
         reports.record(one, true, at(1_000));
         reports.record(two, true, at(1_000));

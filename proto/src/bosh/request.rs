@@ -89,7 +89,8 @@ pub(super) fn payload(mut request: &[u8], limits: Limits, may_skip: bool) -> Res
     if request.len() > most {
         return Err(too_large());
     }
-    let (mut reader, mut payload) = (reader(limits), Vec::new());
+    let mut reader = reader(limits);
+    let mut payload = Vec::new();
     root(&mut reader, &mut request)?;
     reader.set_skipping(may_skip);
     let mut discarded = 0;

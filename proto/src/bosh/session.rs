@@ -170,7 +170,8 @@ impl<T: PartialEq> Session<T> {
             Ok(read) => read,
             Err(refusal) => return self.refuse(requester, refusal, now),
         };
-        let (rid, digest) = (head.rid, digest(&payload));
+        let rid = head.rid;
+        let digest = digest(&payload);
         if !payload.is_empty() && rid == self.next - 1 && matches!(self.phase, Phase::Open) {
             // A page that is loaded again continues with the first rid whose answer it has not seen. §14.3 covers only exact
             // copies. But no later request is processed yet, so these stanzas keep their order, and none is processed twice.

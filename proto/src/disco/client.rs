@@ -42,7 +42,8 @@ impl ClientCapabilities {
 
     /// XEP-0115 §4. In the old format, without `hash`, the version is no hash.
     fn from_verification(element: &Element) -> Option<Self> {
-        let (node, version) = (element.attr("node")?, element.attr("ver")?);
+        let node = element.attr("node")?;
+        let version = element.attr("ver")?;
         let is_hash = element.attr("hash") == Some("sha-1");
         let hash = is_hash.then(|| CapabilityHash::Verification(version.to_owned()));
         Some(ClientCapabilities { node: format!("{node}#{version}"), hash })
@@ -158,7 +159,8 @@ mod tests {
 
     #[test]
     fn an_answer_is_compared_with_its_hash() {
-        let (honest, other) = (answer("<feature var='a+notify'/>"), answer("<feature var='b+notify'/>"));
+        let honest = answer("<feature var='a+notify'/>");
+        let other = answer("<feature var='b+notify'/>");
         for function in ["sha-256", "sha-512"] {
             let hash = hash_of(&honest, function);
             assert!(hash.is_of(&honest, None) && !hash.is_of(&other, None), "{function}");

@@ -86,7 +86,8 @@ impl<R: BufRead> Tokens<R> {
                 other => other?,
             };
             let length = buffer.iter().take_while(|byte| is_wanted(**byte)).count();
-            let (taken, next) = (&buffer[..length], buffer.get(length).copied());
+            let taken = &buffer[..length];
+            let next = buffer.get(length).copied();
             if self.bytes.len() <= RECORD_BYTES {
                 self.bytes.extend_from_slice(taken);
             }

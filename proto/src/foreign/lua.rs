@@ -137,7 +137,8 @@ impl Value {
 
 /// Parses the statements `return VALUE` and `item(VALUE)` of a record. Damage is the last result.
 pub fn parse(record: &RawRecord) -> Vec<Result<Value, Damage>> {
-    let (mut scanner, mut results) = (Scanner::new(record, b"--"), Vec::new());
+    let mut scanner = Scanner::new(record, b"--");
+    let mut results = Vec::new();
     while scanner.peek().is_some() && !matches!(results.last(), Some(Err(_))) {
         results.push(statement(&mut scanner));
     }
@@ -185,7 +186,8 @@ fn value(scanner: &mut Scanner<'_>, depth: usize) -> Result<Value, Damage> {
 
 fn table(scanner: &mut Scanner<'_>, depth: usize) -> Result<Value, Damage> {
     scanner.expect("{")?;
-    let (mut table, mut length) = (Table::default(), 0.0);
+    let mut table = Table::default();
+    let mut length = 0.0;
     while !scanner.accept("}") {
         let key = key(scanner, depth)?.unwrap_or_else(|| {
             length += 1.0;

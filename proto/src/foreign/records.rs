@@ -51,7 +51,8 @@ impl<R: BufRead> Records<R> {
 
     fn read(&mut self) -> Result<Option<RawRecord>, Damage> {
         let mut record = RawRecord { line: self.line, offset: self.offset, bytes: Vec::new() };
-        let (mut is_line_start, mut fits) = (false, true);
+        let mut is_line_start = false;
+        let mut fits = true;
         loop {
             self.fill()?;
             if self.piece.is_empty() || (is_line_start && self.piece.starts_with(self.start)) {

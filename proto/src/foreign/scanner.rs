@@ -79,7 +79,8 @@ impl<'a> Scanner<'a> {
 
     /// Takes the text between the next byte and its repetition. `escape` reads what follows a backslash.
     pub(super) fn take_quoted(&mut self, escape: fn(&mut Self) -> Option<u8>) -> Result<Vec<u8>, Damage> {
-        let (quote, mut text) = (self.take_byte(), Vec::new());
+        let quote = self.take_byte();
+        let mut text = Vec::new();
         loop {
             text.extend(self.take_while(usize::MAX, |byte| Some(byte) != quote && !b"\\\n".contains(&byte)));
             if matches!(self.rest.first(), None | Some(b'\n')) {

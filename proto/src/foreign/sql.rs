@@ -64,7 +64,8 @@ impl Dialect {
                 token => drop(dump.read_message(&token).ok()??),
             }
         };
-        let (mut previous, mut has_statement) = (first, false);
+        let mut previous = first;
+        let mut has_statement = false;
         // The first sign decides, because the text after it may be misread. So may values.
         while let Ok(Some(token)) = dump.read_token()
             && !dump.has_mysql_syntax
@@ -287,7 +288,8 @@ impl<R: BufRead> Dump<R> {
 
     /// The tokens up to the end of the statement. The actions of a rule are statements in parentheses.
     fn read_rest(&mut self) -> Result<Vec<Token>, Damage> {
-        let (has_rules, mut depth) = (self.dialect == Dialect::Postgres, 0_usize);
+        let has_rules = self.dialect == Dialect::Postgres;
+        let mut depth = 0_usize;
         self.read_until(|token| {
             match token {
                 Token::Mark(b'(') if has_rules => depth += 1,
@@ -451,7 +453,8 @@ impl<R: BufRead> Dump<R> {
 
     /// Reads a command of psql, after its backslash. Others than those of `pg_dump` could bring rows from elsewhere.
     fn read_command(&mut self) -> Result<Option<Item>, Damage> {
-        let (number, line) = (self.line, self.read_line_start()?);
+        let number = self.line;
+        let line = self.read_line_start()?;
         let line = String::from_utf8_lossy(&line).to_lowercase();
         match line.split_once(' ') {
             Some(("c" | "connect", database)) => {
@@ -579,7 +582,8 @@ impl<R: BufRead> Dump<R> {
 
     /// Skips comments. The content of a conditional comment, `/*!40101 SET NAMES utf8mb4 */`, is read as tokens.
     fn read_token(&mut self) -> Result<Option<Token>, Damage> {
-        let (is_mysql, is_postgres) = (self.dialect == Dialect::Mysql, self.dialect == Dialect::Postgres);
+        let is_mysql = self.dialect == Dialect::Mysql;
+        let is_postgres = self.dialect == Dialect::Postgres;
         while let Some(byte) = self.read_byte()? {
             let token = match (byte, self.peek()?) {
                 (b'\n', _) if self.dialect == Dialect::Hsqldb => Token::Mark(b';'),
@@ -619,7 +623,8 @@ impl<R: BufRead> Dump<R> {
                     continue;
                 }
                 _ if is_in_word(byte) => {
-                    let (mut word, is_number) = (vec![byte], byte.is_ascii_digit() || byte == b'-');
+                    let mut word = vec![byte];
+                    let is_number = byte.is_ascii_digit() || byte == b'-';
                     self.read_while(&mut word, |byte| is_in_word(byte) || (is_number && byte == b'.'))?;
                     Token::Word(word)
                 }
@@ -670,7 +675,8 @@ impl<R: BufRead> Dump<R> {
 
     /// Reads what follows an opening quote. With `has_escapes`, a backslash can hide a quote.
     fn read_quoted(&mut self, quote: u8, has_escapes: bool) -> Result<Vec<u8>, Damage> {
-        let (mut bytes, mut has_backslash) = (Vec::new(), false);
+        let mut bytes = Vec::new();
+        let mut has_backslash = false;
         loop {
             self.read_while(&mut bytes, |byte| byte != quote && byte != b'\\' && byte != b'\n')?;
             let byte = self.need_byte()?;
@@ -745,7 +751,8 @@ impl<R: BufRead> Dump<R> {
     }
 
     fn buffer(&mut self) -> Result<&[u8], Damage> {
-        let (line, dialect) = (self.line, self.dialect);
+        let line = self.line;
+        let dialect = self.dialect;
         self.input.fill_buf().map_err(|error| unreadable(line, dialect, &error))
     }
 
@@ -818,7 +825,8 @@ fn unescape(mut text: &[u8], dialect: Dialect) -> Vec<u8> {
         && let Some(&letter) = text.get(position + 1)
     {
         bytes.extend_from_slice(&text[..position]);
-        let (escape, mut length) = (&text[position + 1..], 1);
+        let escape = &text[position + 1..];
+        let mut length = 1;
         let byte = match (dialect, letter) {
             (_, b'b') => 0x08,
             (_, b'n') => b'\n',
@@ -887,7 +895,9 @@ pub fn decode_bytea(value: &[u8]) -> Option<Vec<u8>> {
 
 /// `body` follows the opening parenthesis of a table definition.
 fn columns(body: &[Token], dialect: Dialect) -> Vec<Column> {
-    let (mut definitions, mut depth, mut start) = (Vec::new(), 0_usize, 0);
+    let mut definitions = Vec::new();
+    let mut depth = 0_usize;
+    let mut start = 0;
     for (position, token) in body.iter().enumerate() {
         match token {
             Token::Mark(b'(') => depth += 1,

@@ -64,7 +64,9 @@ impl Jid {
 
     /// Recognises the usual addresses, which consist of characters that no rule changes or refuses.
     fn already_prepared(text: &str) -> Option<Self> {
-        let (mut at, mut slash, mut previous) = (None, None, b'@');
+        let mut at = None;
+        let mut slash = None;
+        let mut previous = b'@';
         // No part and no label of such a short address is too long.
         let bytes = (text.len() < 64).then_some(text.bytes())?;
         for (position, byte) in (0..).zip(bytes) {
@@ -92,7 +94,8 @@ impl Jid {
 
     /// Joins the parts of an address.
     pub fn from_parts(node: Option<&NodeRef>, domain: &DomainRef, resource: Option<&ResourceRef>) -> Self {
-        let (node, domain) = (node.map(NodeRef::as_str), domain.as_str());
+        let node = node.map(NodeRef::as_str);
+        let domain = domain.as_str();
         let resource = resource.map(ResourceRef::as_str);
         let length = node.map_or(0, |node| node.len() + 1) + domain.len();
         let mut text =

@@ -284,7 +284,8 @@ impl NodeConfig {
             form.fields.remove(0);
         }
         let answers = form.read(submission)?;
-        let (mut config, given) = (self.clone(), |var: &str| submission.field(var).is_some());
+        let mut config = self.clone();
+        let given = |var: &str| submission.field(var).is_some();
         for (var, text) in [
             ("pubsub#title", &mut config.title),
             ("pubsub#description", &mut config.description),

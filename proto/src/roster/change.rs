@@ -154,7 +154,8 @@ fn check_text(name: Option<&str>, groups: &[String]) -> Result<(), RosterError> 
 /// request that the owner has given up.
 fn remove(item: Option<RosterItem>) -> Result<RosterOutcome, RosterError> {
     let item = item.filter(|item| item.listed).ok_or(RosterError::UnknownItem)?;
-    let (old, cancel) = (item.state(), item.cancellations().collect());
+    let old = item.state();
+    let cancel = item.cancellations().collect();
     let presence = PresenceChange { contact_lost: old.from, owner_lost: old.to, ..PresenceChange::default() };
     Ok(RosterOutcome { push: true, cancel, presence, ..quiet(None) })
 }

@@ -30,7 +30,8 @@ mod tests {
     #[test]
     fn names_are_told_from_those_of_accounts() {
         let mut entropy = Entropy::from_seed([7; 32]);
-        let (one, other) = (name(&mut entropy), name(&mut entropy));
+        let one = name(&mut entropy);
+        let other = name(&mut entropy);
         assert!(is_name(&one) && is_name(&other) && one != other);
         assert!(!is_name("anonymous-") && !is_name("anonymous-kim") && !is_name(&one.to_uppercase()));
     }

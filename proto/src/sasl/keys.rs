@@ -150,7 +150,8 @@ impl Credentials {
     /// Derives the keys of another password for `hashes`, with the same salts and iteration counts. `None` if these or the password
     /// cannot be used. Like [`Credentials::derive`], it must not run on an event loop.
     pub fn with_password(&self, password: &str, hashes: &[Hash]) -> Option<Credentials> {
-        let (prepared, mut derived) = (prepare_password(password).ok()?, Credentials::default());
+        let prepared = prepare_password(password).ok()?;
+        let mut derived = Credentials::default();
         for &hash in hashes {
             let keys = self.keys(hash);
             let iterations =

@@ -308,7 +308,8 @@ mod tests {
     #[test]
     fn binding_and_mechanism_must_fit() {
         let tls = exporter();
-        let (scram, plus) = (Mechanism::ScramSha256, Mechanism::ScramSha256Plus);
+        let scram = Mechanism::ScramSha256;
+        let plus = Mechanism::ScramSha256Plus;
         assert_eq!(refused(scram, true, Some(&tls), "y,,n=u,r=c"), SaslCondition::NotAuthorized);
         assert!(ScramStart::read(scram, false, Some(&tls), "s", b"y,,n=u,r=c").is_ok());
         assert!(ScramStart::read(scram, true, Some(&tls), "s", b"n,,n=u,r=c").is_ok());

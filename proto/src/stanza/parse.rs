@@ -60,7 +60,8 @@ impl Stanza {
         {
             return Err(refuse(element, error));
         }
-        let (element, wire) = (Arc::new(element), OnceLock::new());
+        let element = Arc::new(element);
+        let wire = OnceLock::new();
         Ok(Stanza { inner: Arc::new(Inner { kind, from, to, element, wire, original: None }) })
     }
 

@@ -164,7 +164,8 @@ impl FrameReader {
     /// Checks the first two bytes of a frame.
     fn check_start(&self) -> Result<(), Violation> {
         let [first, second, ..] = self.head;
-        let (last, opcode) = (first & 0x80 != 0, first & 0x0F);
+        let last = first & 0x80 != 0;
+        let opcode = first & 0x0F;
         let wrong = |text| Err(violation(PROTOCOL_ERROR, text));
         if first & 0x70 != 0 {
             return wrong("no extension was agreed on");
@@ -349,7 +350,9 @@ mod tests {
 
     /// Reads `bytes` in pieces of this size and describes the results.
     fn read(bytes: &[u8], piece: usize, limit: usize) -> Result<Vec<String>, Violation> {
-        let (mut reader, mut events, mut text) = (FrameReader::default(), Vec::new(), Vec::new());
+        let mut reader = FrameReader::default();
+        let mut events = Vec::new();
+        let mut text = Vec::new();
         let mut chunk = [0; 64];
         for mut input in bytes.chunks(piece) {
             while let Some(frame) = reader.next(&mut input, limit, &mut chunk)? {
@@ -430,7 +433,8 @@ mod tests {
                 bytes.iter().enumerate().map(|(at, byte)| if at == 1 { byte | 0x80 } else { *byte }).collect();
             for bytes in [bytes, masked] {
                 let say = |piece| {
-                    let (mut reader, mut events) = (FrameReader::default(), Vec::new());
+                    let mut reader = FrameReader::default();
+                    let mut events = Vec::new();
                     let mut chunk = [0; 16];
                     for mut input in bytes.chunks(piece) {
                         loop {

@@ -210,7 +210,8 @@ impl StreamMachine {
             self.config = config;
         } else if self.config.limits_after != config.limits_after || self.config.idle != config.idle {
             // The features after the login announce these limits (XEP-0478), so they must be up to date.
-            let (limits_after, idle) = (config.limits_after, config.idle);
+            let limits_after = config.limits_after;
+            let idle = config.idle;
             let begun = StreamConfig::clone(&self.config);
             self.config = Arc::new(StreamConfig { limits_after, idle, ..begun });
         }

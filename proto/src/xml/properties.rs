@@ -393,7 +393,8 @@ fn both_tokenizers_agree_on_a_header() {
 
 #[test]
 fn long_tokens_are_skipped_and_skipping_has_a_limit() {
-    let (limits, long) = (Limits::AFTER_LOGIN, "x".repeat(70_000));
+    let limits = Limits::AFTER_LOGIN;
+    let long = "x".repeat(70_000);
     let with_size = |bytes: usize| format!("<m id='1'>{}</m>", "x".repeat(bytes - 14));
     let largest = 16 * limits.stanza_bytes;
     for element in [
@@ -413,7 +414,8 @@ fn long_tokens_are_skipped_and_skipping_has_a_limit() {
 #[test]
 fn stanzas_that_grow_beyond_the_limits_of_their_stream_are_read_again() {
     let limits = Limits { depth: Limits::MAX_DEPTH, ..Limits::AFTER_LOGIN };
-    let (pairs, long) = ((Limits::MAX_DEPTH - 2) / 2, "u".repeat(256));
+    let pairs = (Limits::MAX_DEPTH - 2) / 2;
+    let long = "u".repeat(256);
     for content in [
         format!("<a b=\"{}\"/>", "'".repeat(60_000)),
         format!("<a xmlns:n='{long}'>{}</a>", "<n:a/>".repeat(4_000)),

@@ -678,7 +678,8 @@ mod tests {
         let stream =
             format!("<s xmlns='x'>{request}<m>{request}</m> {}<m/></s>", request.replace('\'', "\""));
         let events = |size| {
-            let (mut reader, mut events) = (StreamReader::new(Limits::BEFORE_LOGIN), Vec::new());
+            let mut reader = StreamReader::new(Limits::BEFORE_LOGIN);
+            let mut events = Vec::new();
             for mut bytes in stream.as_bytes().chunks(size) {
                 while let Some(event) = reader.next(&mut bytes).unwrap() {
                     events.push(format!("{event:?}"));

@@ -187,7 +187,8 @@ impl Reloader {
         if let Some(tls) = &tls
             && !tls.is_valid(althing_base::runtime::clock::now())
         {
-            let (from, until) = (tls.not_before.to_xep0082(), tls.not_after.to_xep0082());
+            let from = tls.not_before.to_xep0082();
+            let until = tls.not_after.to_xep0082();
             bail!("[tls]: the certificate is only valid from {from} to {until}");
         }
 
@@ -254,9 +255,11 @@ impl Reloader {
 
 /// Reports the ineffective settings as health conditions. `restart` has the changed keys that need a restart.
 fn report_settings(node: &NodeContext, restart: &[String]) {
-    let (config, mut found) = (node.config(), Vec::new());
+    let config = node.config();
+    let mut found = Vec::new();
     for warning in config.warnings() {
-        let (summary, fix) = (warning.to_string(), "Unless this is intended, change the configuration.");
+        let summary = warning.to_string();
+        let fix = "Unless this is intended, change the configuration.";
         // One key can have several warnings.
         let subject = format!("{}: {}", warning.key, warning.what());
         found.push(Condition::new(Topic::Configuration, Severity::Notice, summary, fix).about(subject));

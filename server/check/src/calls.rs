@@ -124,7 +124,8 @@ pub(super) async fn check(checklist: &Checklist, domain: &DomainSetup) -> Vec<Fi
 
 /// Tests each address of a service.
 async fn test(checklist: &Checklist, service: &Service<'_>) -> Vec<Finding> {
-    let (step, host) = (service.step(), a_label(service.host));
+    let step = service.step();
+    let host = a_label(service.host);
     if service.is_udp && service.has_tls() {
         let finding = Verdict::Warning.of(step, format!("{host} needs DTLS, which clients do not support"));
         return vec![finding.with_cure("Set transport = \"tcp\" in services.external.")];
@@ -140,7 +141,8 @@ async fn test(checklist: &Checklist, service: &Service<'_>) -> Vec<Finding> {
         ))];
     }
     let visits = addresses.into_iter().map(|address| async move {
-        let (port, transport) = (service.port, service.transport());
+        let port = service.port;
+        let transport = service.transport();
         let mut finding = Box::pin(visit(checklist, service, address)).await.unwrap_or_else(|error| {
             let cure = format!(
                 "Start the {step} server, and open {transport} port {port} in the firewall.{}",
@@ -197,7 +199,8 @@ async fn allocate(link: &mut Link, service: &Service<'_>, address: SocketAddr) -
         if response.refusal.as_ref().is_none_or(|refusal| refusal.code != expected) {
             break;
         }
-        let (realm, nonce) = (response.realm.unwrap_or_default(), response.nonce.unwrap_or_default());
+        let realm = response.realm.unwrap_or_default();
+        let nonce = response.nonce.unwrap_or_default();
         has_realm = !realm.is_empty();
         // RFC 8489 §9.2.2.
         let key = md5::compute([username.as_bytes(), realm.as_slice(), password.as_bytes()].join(&b':')).0;

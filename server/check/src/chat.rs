@@ -71,7 +71,8 @@ impl<'a> Chat<'a> {
                 (Some(_), true) => "with direct TLS",
                 (Some(_), false) => "with STARTTLS",
             };
-            let (domain, tls) = (domain.clone(), self.tls.clone());
+            let domain = domain.clone();
+            let tls = self.tls.clone();
             let target = Target { address, domain, content: ns::CLIENT, tls, is_direct_tls };
             let mut open_session = async || {
                 let connected = limited(Client::connect(&target, listen)).await;

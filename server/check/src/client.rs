@@ -121,7 +121,8 @@ impl Client {
             let offered: Vec<String> = offered.map(Element::text).collect();
             let mut known = offered.iter().filter_map(|name| Mechanism::from_name(name));
             if let Some(scram) = known.find(|mechanism| mechanism.hash().is_some() && !mechanism.is_plus()) {
-                let (binding, nonce) = (ClientBinding::Unsupported, random_text()?);
+                let binding = ClientBinding::Unsupported;
+                let nonce = random_text()?;
                 let client = ScramClient::new(scram, user, password.expose(), None, binding, &nonce)?;
                 self.send_auth(scram.name(), &client.first()).await?;
                 let (verify, proof) =
@@ -180,7 +181,9 @@ impl Client {
     pub fn open_stream(&mut self) -> LocalBoxFuture<'_, anyhow::Result<Element>> {
         Box::pin(async move {
             self.reader = StreamReader::new(Limits::AFTER_LOGIN);
-            let (content, stream, to) = (self.content, ns::STREAM, escaped(&self.domain));
+            let content = self.content;
+            let stream = ns::STREAM;
+            let to = escaped(&self.domain);
             self.send(&format!(
                 "<stream:stream xmlns='{content}' xmlns:stream='{stream}' to='{to}' version='1.0'>"
             ))

@@ -14,7 +14,8 @@ const SLOW_ROUND_TRIP_US: u64 = 20_000;
 /// PURE: judges the report of a database test.
 pub fn database_findings(report: &DatabaseReport) -> Vec<Finding> {
     let servers = report.hosts.iter().filter_map(|host| host.answer.as_ref().ok());
-    let (answers, primaries) = (servers.clone().count(), servers.filter(|server| server.is_primary).count());
+    let answers = servers.clone().count();
+    let primaries = servers.filter(|server| server.is_primary).count();
     let mut findings = Vec::new();
     for Host { address, answer } in &report.hosts {
         match answer {
@@ -98,8 +99,8 @@ fn commit(trial: &Result<(), Failure>) -> Finding {
 }
 
 fn role(address: &str, server: &Server) -> Finding {
-    let (step, tenths) =
-        (if server.is_primary { "primary" } else { "standby" }, server.round_trip_us.div_ceil(100));
+    let step = if server.is_primary { "primary" } else { "standby" };
+    let tenths = server.round_trip_us.div_ceil(100);
     let text =
         format!("{address}, PostgreSQL {}, responds in {}.{} ms", server.version, tenths / 10, tenths % 10);
     match server.round_trip_us > SLOW_ROUND_TRIP_US {

@@ -138,7 +138,8 @@ mod tests {
 
     #[test]
     fn a_broken_way_is_a_failure_only_if_no_other_works() {
-        let (good, bad) = (Verdict::Ok.of("a", ""), Verdict::Failed.of("b", ""));
+        let good = Verdict::Ok.of("a", "");
+        let bad = Verdict::Failed.of("b", "");
         assert_eq!(alternatives(vec![vec![good.clone()], vec![bad.clone()]])[1].verdict, Verdict::Warning);
         assert_eq!(alternatives(vec![vec![good, bad.clone()], vec![bad]])[1].verdict, Verdict::Failed);
     }

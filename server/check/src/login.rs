@@ -106,7 +106,8 @@ pub(super) async fn check(checklist: &Checklist, domain: &DomainSetup) -> Findin
 
 /// Sends a message to `receiver`, whose full JID is `to`, and closes both streams. Returns the time until it has arrived.
 pub(super) async fn exchange(mut sender: Client, mut receiver: Client, to: &str) -> anyhow::Result<Duration> {
-    let (body, began) = (random_text()?, Instant::now());
+    let body = random_text()?;
+    let began = Instant::now();
     let exchange = async {
         // Until then, a new message would wait behind the stored ones, such as a plug-in's greeting (XEP-0160 §2).
         receiver.send("<presence/>").await?;

@@ -200,7 +200,9 @@ impl Search<'_> {
     }
 
     async fn records(&self) -> Result<Vec<Service>, DnsError> {
-        let (dns, direct, starttls) = (&self.checklist.dns, self.owner(true), self.owner(false));
+        let dns = &self.checklist.dns;
+        let direct = self.owner(true);
+        let starttls = self.owner(false);
         let (direct, starttls) =
             tokio::join!(dns.service_records(&direct, true), dns.service_records(&starttls, false));
         Ok([direct?, starttls?].concat())
@@ -210,13 +212,15 @@ impl Search<'_> {
         if let Some(off) = self.off() {
             return vec![off];
         }
-        let (step, name) = (self.step(), self.name);
+        let step = self.step();
+        let name = self.name;
         let records = match Box::pin(self.records()).await {
             Ok(records) => records,
             Err(error) => return vec![lookup_failure(step, &self.owner(false), &error)],
         };
         if records.is_empty() {
-            let (host, port) = (name.to_owned(), self.default_port());
+            let host = name.to_owned();
+            let port = self.default_port();
             let record = Service { priority: 0, weight: 0, host, port, is_direct_tls: false };
             return alternatives(Box::pin(self.follow(&record, false)).await);
         }
@@ -233,7 +237,9 @@ impl Search<'_> {
 
     /// Tests each address of the host of `record`, which is from DNS if `is_srv`, or else the fallback.
     async fn follow(&self, record: &Service, is_srv: bool) -> Vec<Vec<Finding>> {
-        let (step, host, owner) = (self.step(), record.host.as_str(), self.owner(record.is_direct_tls));
+        let step = self.step();
+        let host = record.host.as_str();
+        let owner = self.owner(record.is_direct_tls);
         let own_host = self.parent_host.unwrap_or(self.name);
         if is_srv && host.parse::<IpAddr>().is_ok() {
             // RFC 2782: the target is a name.
@@ -265,7 +271,8 @@ impl Search<'_> {
 
     /// Knows more about a host without an address than [`addresses`] does.
     fn with_better_cure(&self, finding: Finding, record: &Service, is_srv: bool) -> Finding {
-        let (host, name) = (record.host.as_str(), self.name);
+        let host = record.host.as_str();
+        let name = self.name;
         let zone = a_label(&self.domain.name);
         let meant = host.strip_suffix(&*zone).and_then(|rest| rest.strip_suffix('.'));
         match (meant.filter(|meant| is_srv && meant.ends_with(&*zone)), self.parent_host) {
@@ -293,7 +300,9 @@ impl Search<'_> {
 
     /// Connects to one address.
     async fn visit(&self, record: &Service, ip: IpAddr, is_srv: bool) -> Vec<Finding> {
-        let (setup, step, host) = (&self.checklist.setup, self.step(), record.host.as_str());
+        let setup = &self.checklist.setup;
+        let step = self.step();
+        let host = record.host.as_str();
         let address = SocketAddr::new(ip, record.port);
         let port = Port { address, protocol: self.protocol, is_direct_tls: record.is_direct_tls };
         let place = match is_srv {
@@ -334,7 +343,9 @@ impl Search<'_> {
 
     /// The cure if the port of `record` at `ip` does not serve the name.
     fn cure_for_port(&self, record: &Service, ip: IpAddr, verdict: Verdict) -> String {
-        let (setup, host, port) = (&self.checklist.setup, record.host.as_str(), record.port);
+        let setup = &self.checklist.setup;
+        let host = record.host.as_str();
+        let port = record.port;
         if !self.listens_at(record) {
             return format!(
                 "The node does not offer this on port {port}. Its records are:{}",

@@ -118,7 +118,8 @@ pub struct CheckedSlot {
 
 /// Describes `node`.
 pub fn describe(node: &NodeContext) -> Setup {
-    let (config, tls) = (node.config(), node.tls());
+    let config = node.config();
+    let tls = node.tls();
     let federated = config.federated_services();
     let domain = |name: &String| {
         let services = [config.rooms_service(name), config.pubsub_service(name)];

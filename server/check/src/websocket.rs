@@ -181,7 +181,8 @@ async fn read_message(socket: &mut (impl AsyncRead + Unpin)) -> anyhow::Result<V
             length @ 0..=125 => usize::from(length),
             _ => bail!("a frame is masked or too large"),
         };
-        let (opcode, start) = (first & 0x0F, message.len());
+        let opcode = first & 0x0F;
+        let start = message.len();
         ensure!(opcode != CLOSE, "the server closed the WebSocket");
         ensure!(start + length <= MAX_BYTES, "a message is too large");
         message.resize(start + length, 0);

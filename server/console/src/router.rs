@@ -98,7 +98,8 @@ async fn dispatch(
         return Ok(portal::respond(console, node, client, request).await.0);
     }
     let (head, body) = request.into_parts();
-    let (path, headers) = (head.uri.path().trim_end_matches('/'), &head.headers);
+    let path = head.uri.path().trim_end_matches('/');
+    let headers = &head.headers;
     let is_change = head.method == Method::POST;
     let fields = if is_change {
         let fields = Fields::parse(&read_body(body).await?);

@@ -44,7 +44,8 @@ impl Visit {
 
     /// Whether the visitor has `permission` for an account, a room or a domain.
     pub(crate) fn may_at(&self, permission: &str, address: &str) -> bool {
-        let (config, address) = (self.node.config(), jid::parse(address).ok());
+        let config = self.node.config();
+        let address = jid::parse(address).ok();
         let domain = address.as_ref().and_then(|address| config.domain_of(address.domain().as_str()));
         self.session.roles.permit(permission, Some(domain.unwrap_or_default()))
     }
@@ -100,7 +101,8 @@ impl Visit {
     }
 
     async fn read_any(&self, operation: AnyOperation) -> Result<AnyOutput, Error> {
-        let (operations, caller) = (Operations::of(&self.node)?, self.session.caller(operation.permission));
+        let operations = Operations::of(&self.node)?;
+        let caller = self.session.caller(operation.permission);
         let operation = operation.by_holder_of(&self.session.roles);
         let late =
             |_| Error::unavailable("a node or the store is not responding: reload the page in a moment");
@@ -113,7 +115,8 @@ impl Visit {
     }
 
     async fn run_any(&self, operation: AnyOperation) -> Result<AnyOutput, Error> {
-        let (operations, caller) = (Operations::of(&self.node)?, self.session.caller(operation.permission));
+        let operations = Operations::of(&self.node)?;
+        let caller = self.session.caller(operation.permission);
         let operation = operation.by_holder_of(&self.session.roles);
         let task = async move { operations.start(&caller, operation).await };
         match timeout(CHANGE_TIMEOUT, tokio::spawn(tracing::Instrument::in_current_span(task))).await {

@@ -70,8 +70,9 @@ impl Module for Displayed {
         let mut effects = vec![Effect::Resume(Box::new(Resumed { packet: stripped, asked: 1 }))];
         if let Some(chat) = packet.stanza.to() {
             let request = Request::new(packet, session.account(), view);
-            let (node, user, chat) =
-                (Arc::clone(view.node), session.account().clone(), chat.as_str().to_owned());
+            let node = Arc::clone(view.node);
+            let user = session.account().clone();
+            let chat = chat.as_str().to_owned();
             // Later messages of the client wait, so that the state of a chat only moves forward.
             effects.push(Effect::Later(Later(Box::pin(async move {
                 let later = store_published(&node, &user, &chat, &displayed).await.unwrap_or_else(|error| {
@@ -106,7 +107,9 @@ fn follow_marker(message: &Stanza, view: &View<'_>) -> Verdict {
     else {
         return Verdict::Pass;
     };
-    let (node, user, with) = (Arc::clone(view.node), from.to_bare(), to.to_bare());
+    let node = Arc::clone(view.node);
+    let user = from.to_bare();
+    let with = to.to_bare();
     let is_conversation = match message.kind() {
         Kind::Message(MessageType::Groupchat) => is_room(&node, to),
         Kind::Message(MessageType::Chat | MessageType::Normal) => !is_room(&node, to),
@@ -117,7 +120,8 @@ fn follow_marker(message: &Stanza, view: &View<'_>) -> Verdict {
     if !is_conversation || !is_of_user || is_redundant {
         return Verdict::Pass;
     }
-    let (id, is_of_application) = (id.to_owned(), view.session.is_none());
+    let id = id.to_owned();
+    let is_of_application = view.session.is_none();
     Verdict::Later(Box::pin(async move {
         match mark_read(&node, &user, &with, Mark::Id(&id)).await {
             Ok(_) => {}

@@ -59,7 +59,9 @@ impl Module for Last {
 /// they do not learn whether the account exists.
 fn of_account(packet: &Packet, account: &BareJid, view: &View<'_>) -> Outcome {
     let Some(asker) = packet.stanza.from().cloned() else { return Outcome::Done(Vec::new()) };
-    let (node, account, packet) = (view.node.clone(), account.clone(), packet.clone());
+    let node = view.node.clone();
+    let account = account.clone();
+    let packet = packet.clone();
     Outcome::background(async move {
         match may_see(&node.storage, &account, &asker).await {
             Ok(true) => {
@@ -97,14 +99,16 @@ fn answer(packet: &Packet, logout: Option<Logout>, now: Timestamp) -> Effects {
 /// request is refused before the server checks whether the resource exists.
 fn to_resource(packet: &Packet, view: &View<'_>) -> Outcome {
     let (Some(to), Some(session)) = (packet.stanza.to(), view.session) else { return Outcome::Pass };
-    let (account, asker) = (to.to_bare(), Jid::from(session.jid().clone()));
+    let account = to.to_bare();
+    let asker = Jid::from(session.jid().clone());
     let other = to.resource().is_some()
         && account != *session.account()
         && view.node.serves(account.domain().as_str());
     if !other {
         return Outcome::Pass;
     }
-    let (storage, packet) = (view.node.storage.clone(), packet.clone());
+    let storage = view.node.storage.clone();
+    let packet = packet.clone();
     Outcome::later(async move {
         match may_see(&storage, &account, &asker).await {
             Ok(true) => vec![Effect::Route(packet.stanza.clone())],

@@ -113,7 +113,8 @@ struct Target {
 /// hidden from the others.
 fn targets(addresses: &Element, most: usize) -> Result<Vec<Target>, StanzaError> {
     let bad = |text: &str| StanzaError::new(StanzaCondition::BadRequest, text);
-    let (mut open, mut blind) = (Vec::new(), Vec::new());
+    let mut open = Vec::new();
+    let mut blind = Vec::new();
     let all = addresses.children().filter(|child| child.is("address", ns::ADDRESS));
     for (count, address) in all.enumerate() {
         if count >= most {

@@ -89,7 +89,8 @@ impl Module for Offline {
     }
 
     fn preprocess(&self, packet: &Packet, view: &View<'_>) -> Verdict {
-        let (node, per_hour) = (view.node, view.node.config().offline.strangers_per_hour);
+        let node = view.node;
+        let per_hour = view.node.config().offline.strangers_per_hour;
         let Some((sender, receiver)) = to_stranger(packet, view).filter(|_| per_hour > 0) else {
             return Verdict::Pass;
         };

@@ -142,7 +142,8 @@ impl BatchRequest {
 }
 
 fn perform(packet: &Packet, asked: BatchRequest, session: &SessionState, node: &Arc<NodeContext>) -> Outcome {
-    let (reader, packet) = (Reader::new(node, session), packet.clone());
+    let reader = Reader::new(node, session);
+    let packet = packet.clone();
     let fetches = vec![Effect::Session(SessionChange::Fetches)];
     match asked {
         BatchRequest::Info => Outcome::First(
@@ -167,8 +168,10 @@ fn perform(packet: &Packet, asked: BatchRequest, session: &SessionState, node: &
 /// Step 2: describes the pending messages. If there are very many, only the first ids are listed.
 async fn describe_pending(reader: &Reader) -> Result<Element, StorageError> {
     let live = reader.live().await?;
-    let (mut idset, mut count, mut size, mut after) =
-        (Element::bare("idset", INFO_RESULT), 0_u64, 0_u64, None);
+    let mut idset = Element::bare("idset", INFO_RESULT);
+    let mut count = 0_u64;
+    let mut size = 0_u64;
+    let mut after = None;
     // An item has about 64 bytes.
     let most = u64::try_from(reader.most_bytes() / 64).unwrap_or(u64::MAX);
     loop {
@@ -195,8 +198,13 @@ async fn describe_pending(reader: &Reader) -> Result<Element, StorageError> {
 
 /// Steps 4 and 5: sends the pages as fast as the client reads, and then the answer.
 async fn send(reader: &Reader, packet: &Packet, size: usize) -> Result<Effects, StorageError> {
-    let (most, live) = (reader.most_bytes(), reader.live().await?);
-    let (mut pages, mut messages, mut bytes, mut count, mut after) = (0, Vec::new(), 0, 0, None);
+    let most = reader.most_bytes();
+    let live = reader.live().await?;
+    let mut pages = 0;
+    let mut messages = Vec::new();
+    let mut bytes = 0;
+    let mut count = 0;
+    let mut after = None;
     loop {
         let some = reader.page(&live, after, 8).await?;
         for (_, stanza) in reader.texts(&some.entries).await? {

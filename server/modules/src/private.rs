@@ -80,7 +80,9 @@ fn namespace(query: &Element, get: bool) -> Result<String, StanzaError> {
 }
 
 fn load(packet: &Packet, owner: &BareJid, namespace: String, view: &View<'_>) -> Outcome {
-    let (node, owner, packet) = (Arc::clone(view.node), owner.clone(), packet.clone());
+    let node = Arc::clone(view.node);
+    let owner = owner.clone();
+    let packet = packet.clone();
     Outcome::background(async move {
         match node
             .storage
@@ -119,7 +121,9 @@ fn load(packet: &Packet, owner: &BareJid, namespace: String, view: &View<'_>) ->
 fn store(packet: &Packet, owner: &BareJid, namespace: String, query: &Element, view: &View<'_>) -> Outcome {
     let request = (namespace == bookmarks::STORAGE).then(|| Request::new(packet, owner, view));
     let stored = Element::builder("query", ns::PRIVATE).append_all(query.children().cloned()).build();
-    let (node, owner, packet) = (Arc::clone(view.node), owner.clone(), packet.clone());
+    let node = Arc::clone(view.node);
+    let owner = owner.clone();
+    let packet = packet.clone();
     Outcome::background(async move {
         match put(&node, &owner, &namespace, &stored).await {
             Ok(()) => {
@@ -146,7 +150,8 @@ pub(super) async fn put(
 ) -> Result<(), StorageError> {
     let mut value = Vec::new();
     writer::write_element(query, ns::CLIENT, &mut value);
-    let (user, key) = (owner.clone(), namespace.to_owned());
+    let user = owner.clone();
+    let key = namespace.to_owned();
     let row = PutPrivate { user, namespace: ns::PRIVATE.to_owned(), key, value };
     node.storage.run(PutPrivateWithQuota { row, bound: bound(node) }).await
 }
@@ -169,7 +174,8 @@ mod tests {
 
     #[test]
     fn a_request_is_for_one_namespace_that_is_not_reserved() {
-        let (bad, not) = (Err(StanzaCondition::BadRequest), Err(StanzaCondition::NotAcceptable));
+        let bad = Err(StanzaCondition::BadRequest);
+        let not = Err(StanzaCondition::NotAcceptable);
         let one = Ok("a:b".to_owned());
         assert_eq!(condition("<x xmlns='a:b'/>", true), one);
         assert_eq!(condition("<x xmlns='a:b'/><y xmlns='a:b'>z</y>", false), one);

@@ -94,7 +94,8 @@ fn enable(packet: &Packet, node: &NodeContext) -> Outcome {
 
 /// Returns the receipts in a message, or `None` if it contains none. Receipts without a valid id are ignored.
 fn receipts(packet: &Packet, session: &SessionState, node: &NodeContext) -> Option<Vec<Receipt>> {
-    let (message, config) = (packet.stanza.element(), node.config());
+    let message = packet.stanza.element();
+    let config = node.config();
     if config.receipts.legacy_crs
         && message.attr("type") == Some("crs")
         && message.children().next().is_none()

@@ -81,7 +81,8 @@ impl Module for Reporting {
     }
 
     fn on_rule_report(&self, node: &Arc<NodeContext>, RuleReport { rule, from, to, text }: &RuleReport) {
-        let (at, rates) = (node.now(), node.state::<Reports>());
+        let at = node.now();
+        let rates = node.state::<Reports>();
         if !rates.reported_senders.admit(from.to_bare(), RULE_RATE) || !rates.rules.admit((), NODE_RULE_RATE)
         {
             return node.metrics.report(metrics::Report::RateLimited);
@@ -256,7 +257,8 @@ fn short(reason: &str) -> &str {
 
 /// Shows the oldest open reports to a reader, and closes them if `closes` is set.
 pub async fn list(call: &Call, closes: bool) -> Result<Step, althing_proto::stanza::StanzaError> {
-    let (storage, reader) = (&call.node.storage, call.asker.to_bare());
+    let storage = &call.node.storage;
+    let reader = call.asker.to_bare();
     let failed = |error: StorageError| crate::commands::failed(&error);
     let mut earlier =
         storage.list(ListPrivate::of(&reader, ns::REPORTING, SHOWN + 1)).await.map_err(failed)?;

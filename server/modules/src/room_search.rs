@@ -105,7 +105,9 @@ impl Module for RoomSearch {
             Ok(search) => search,
             Err(error) => return Outcome::refuse(packet, error),
         };
-        let (node, packet, service) = (Arc::clone(view.node), packet.clone(), service.to_bare());
+        let node = Arc::clone(view.node);
+        let packet = packet.clone();
+        let service = service.to_bare();
         Outcome::background(async move {
             match search.run(&node, service).await {
                 Ok(found) => {
@@ -319,7 +321,8 @@ impl Search {
     async fn run(&self, node: &NodeContext, service: BareJid) -> Result<Vec<Found>, StorageError> {
         let start =
             self.after.as_ref().filter(|after| self.is_by_address && after.room.domain() == service.domain());
-        let (mut after, mut found) = (start.map(|after| after.room.clone()).unwrap_or(service), Vec::new());
+        let mut after = start.map(|after| after.room.clone()).unwrap_or(service);
+        let mut found = Vec::new();
         for _ in 0..MAX_STORE_PAGES {
             let page = node.storage.ask(DescribePublicRooms { after }).await?;
             let next = page.rows.last().filter(|_| page.more).map(|last| last.room.clone());

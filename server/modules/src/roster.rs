@@ -94,7 +94,9 @@ fn get(packet: &Packet, owner: &BareJid, version: Option<&str>, view: &View<'_>)
         return get_with_groups(packet, session, groups, version, view);
     }
     let has: Option<u64> = version.and_then(|version| version.parse().ok());
-    let (storage, owner, packet) = (view.node.storage.clone(), owner.clone(), packet.clone());
+    let storage = view.node.storage.clone();
+    let owner = owner.clone();
+    let packet = packet.clone();
     let Some(session) = view.session else { return Outcome::refuse(&packet, StanzaCondition::Forbidden) };
     if let Some(version) = has.filter(|version| *version == session.roster_version()) {
         // The session knows the current version of the roster, so the store need not be read.
@@ -150,8 +152,10 @@ fn get_with_groups(
             groups_sent(groups.clone()),
         ]);
     }
-    let (storage, owner) = (view.node.storage.clone(), session.account().clone());
-    let (groups, packet) = (groups.clone(), packet.clone());
+    let storage = view.node.storage.clone();
+    let owner = session.account().clone();
+    let groups = groups.clone();
+    let packet = packet.clone();
     Outcome::later(async move {
         match storage.ask(LoadOwnRoster { owner }).await {
             Ok(Some(roster)) => {
@@ -194,7 +198,9 @@ fn set(packet: &Packet, owner: &BareJid, contact: BareJid, change: RosterChange,
         let text = "this contact is in a group that everyone sees: you can block it, but not remove it";
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::NotAllowed, text));
     }
-    let (node, owner, packet) = (Arc::clone(view.node), owner.clone(), packet.clone());
+    let node = Arc::clone(view.node);
+    let owner = owner.clone();
+    let packet = packet.clone();
     Outcome::later(async move {
         match change_item(&node, &owner, &contact, change).await {
             Ok(Ok(mut effects)) => {
@@ -271,7 +277,9 @@ pub(super) fn notify_then(
     if !changed.outcome.presence.contact_lost {
         return changed_effects(owner, contact, changed).into_iter().chain(last).collect();
     }
-    let (node, owner, event) = (Arc::clone(node), owner.clone(), event(contact, changed));
+    let node = Arc::clone(node);
+    let owner = owner.clone();
+    let event = event(contact, changed);
     vec![Effect::Later(Later(Box::pin(async move {
         account_events::notify_and_wait(&node, &owner, &event).await;
         last

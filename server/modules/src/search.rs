@@ -373,7 +373,8 @@ async fn candidates(
         limit: CANDIDATES,
     };
     let Condition { field, text, is_prefix } = condition;
-    let (mut lookups, mut accounts) = (Vec::new(), Vec::new());
+    let mut lookups = Vec::new();
+    let mut accounts = Vec::new();
     if *field == ANY_NAME.number {
         let Some(longest) = words_of(text).into_iter().max_by_key(String::len) else { return Ok(Vec::new()) };
         lookups.push(lookup(*field, &longest, *is_prefix));

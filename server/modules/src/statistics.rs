@@ -61,7 +61,8 @@ impl Module for StatisticsModule {
         if !packet.stanza.from().is_some_and(|asker| view.node.is_admin(asker)) {
             return Outcome::refuse(packet, StanzaCondition::Forbidden);
         }
-        let (node, packet) = (Arc::clone(view.node), packet.clone());
+        let node = Arc::clone(view.node);
+        let packet = packet.clone();
         Outcome::background(async move {
             let figures = gather(&node).await;
             match answer(&packet.stanza, &figures) {

@@ -68,7 +68,8 @@ impl Module for Vcard {
 /// §3.1, §3.3: answers with the vCard. For other users, an account without a vCard looks like an unknown account, and
 /// an empty vCard counts as none.
 fn get(packet: &Packet, owner: &BareJid, own: bool, view: &View<'_>) -> Outcome {
-    let (request, packet) = (Request::new(packet, owner, view), packet.clone());
+    let request = Request::new(packet, owner, view);
+    let packet = packet.clone();
     Outcome::background(async move {
         match Box::pin(names::vcard_for_sender(&request)).await {
             Ok(Some(vcard)) if own || vcard.children().next().is_some() => {
@@ -94,7 +95,8 @@ fn set(packet: &Packet, owner: &BareJid, vcard: &Element, view: &View<'_>) -> Ou
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::PolicyViolation, text));
     }
     let request = Request::new(packet, owner, view);
-    let (node, owner) = (Arc::clone(view.node), owner.clone());
+    let node = Arc::clone(view.node);
+    let owner = owner.clone();
     let mut vcard = vcard.clone();
     let packet = packet.clone();
     Outcome::background(async move {
@@ -209,15 +211,18 @@ pub(super) async fn edit_document(
         let before = vcard.unwrap_or_else(|| Element::bare("vCard", ns::VCARD));
         let mut after = before.clone();
         change(&mut after);
-        let (old_xml, new) = (writer::to_string(&before, ns::CLIENT), document(owner, &after));
+        let old_xml = writer::to_string(&before, ns::CLIENT);
+        let new = document(owner, &after);
         if new.content == old_xml.as_bytes() {
             return Ok(None);
         }
-        let (size, limit) = (new.content.len(), node.config().limits.vcard_bytes);
+        let size = new.content.len();
+        let limit = node.config().limits.vcard_bytes;
         if size > limit.max(old_xml.len()) {
             return Err(StorageError::TooLarge { what: "vCard", size, limit });
         }
-        let (note, seen) = (new.note.clone(), old.map_or(0, |old| old.head.revision));
+        let note = new.note.clone();
+        let seen = old.map_or(0, |old| old.head.revision);
         if let Some(revision) = node.storage.replace_document(owner, ns::VCARD, new, seen).await? {
             // After the barrier, the route table has each session that may have loaded the old photo.
             let _ = node.routes.barrier().await;

@@ -229,7 +229,8 @@ impl Opening {
                 _ => Attachment::Refused,
             };
             self.node.metrics.component_handshake(result);
-            let (peer, domain) = (self.peer, self.machine.domain().map(tracing::field::display));
+            let peer = self.peer;
+            let domain = self.machine.domain().map(tracing::field::display);
             warn!(%peer, to = domain, condition = condition.name(), "component refused");
 
             let event = Event::new(Reason::ComponentRefused).address(peer).detail(condition.name());

@@ -207,7 +207,8 @@ impl Connection {
 
     /// Serves a socket until a resource is bound.
     async fn open(node: Arc<NodeContext>, tcp: TcpStream, source: SocketAddr, listener: Listener) -> Opened {
-        let (mut began, mut opened) = (Instant::now(), node.now());
+        let mut began = Instant::now();
+        let mut opened = node.now();
         let config = Arc::clone(&node.config());
         let limits = &config.limits;
         prepare(&tcp, Duration::from_secs(limits.tcp_keepalive_s))?;
@@ -233,7 +234,9 @@ impl Connection {
                 (Socket::Tls(stream), Some(info))
             }
         };
-        let (mut peer, mut first, mut by_address) = (source.ip(), Vec::new(), None);
+        let mut peer = source.ip();
+        let mut first = Vec::new();
+        let mut by_address = None;
         let transport = match (listener, tls) {
             (Listener::Web | Listener::WebTls | Listener::Api | Listener::ApiTls, tls) => {
                 let accepted = Accepted {
@@ -347,7 +350,8 @@ impl Connection {
     /// Charges an account for its login, and pauses if it is heavy. This follows the authentication, or strangers could slow down
     /// any account.
     async fn pace_login(&self, user: BareJid) {
-        let (node, now) = (&self.node, tokio::time::Instant::now());
+        let node = &self.node;
+        let now = tokio::time::Instant::now();
         let rate = node.state::<AccountRates>().register(user, now);
         rate.suspend_borrowing();
         rate.charge_work(LOGIN_WORK, node.state(), now);
@@ -596,7 +600,8 @@ impl Connection {
     /// Runs a bind or a resumption, and lets it know if the client gives up. It cannot be cancelled, because it may have changed
     /// the route. The check needs no timer, since the future is polled when it gets its permit.
     fn watch_client<F: Future>(&self, starting: F) -> impl Future<Output = F::Output> {
-        let (mut starting, since) = (Box::pin(starting), Instant::now());
+        let mut starting = Box::pin(starting);
+        let since = Instant::now();
         poll_fn(move |cx| {
             if since.elapsed() >= ABANDONED_AFTER && self.socket.is_closed_by_peer() {
                 self.outbox.pressure().set_abandoned();
@@ -745,7 +750,8 @@ mod tests {
         let header = b"<stream:stream xmlns='jabber:client' to='localhost' version='1.0' \
             xmlns:stream='http://etherx.jabber.org/streams'>";
         far.write_all(&header[..40]).await.unwrap();
-        let (mut kept, mut actions) = (Vec::new(), Vec::new());
+        let mut kept = Vec::new();
+        let mut actions = Vec::new();
         {
             let mut reading = Box::pin(read(&node, &mut near, &mut machine, &mut kept, &mut actions));
             let early = timeout(Duration::from_millis(50), &mut reading).await;

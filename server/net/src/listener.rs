@@ -243,7 +243,8 @@ fn hand_over(
     workers: &Workers,
 ) {
     let Some(worker) = workers.least_loaded() else { return };
-    let (by_arbiter, on_its_way) = (CountGuard::of(&worker.carried), CountGuard::of(&worker.on_their_way));
+    let by_arbiter = CountGuard::of(&worker.carried);
+    let on_its_way = CountGuard::of(&worker.on_their_way);
     node.metrics.connection_opened(kind);
     let mut carried = ConnectionGuard { node: Arc::clone(node), kind, _by_arbiter: by_arbiter, admitted };
     let tcp = match tcp.into_std() {

@@ -40,7 +40,8 @@ enum Failure {
 
 /// Serves one accepted connection to its end.
 pub(super) async fn serve(node: Arc<NodeContext>, mut tcp: TcpStream, peer: IpAddr) {
-    let (settings, streams) = (node.config().proxy65.clone(), node.state::<Streams>());
+    let settings = node.config().proxy65.clone();
+    let streams = node.state::<Streams>();
     let metrics = &node.metrics.proxy65;
     let Ok(waiting) = streams.waiting.admit(peer, settings.waiting, settings.waiting_per_ip) else {
         return metrics.connection(ProxyConnection::Limit);
@@ -137,7 +138,8 @@ async fn relay(
     let rate = node.config().proxy65.bytes_per_second;
     // A full buffer causes a pause of one second at most, which is less than any idle timeout.
     let mut buffer = vec![0; if rate == 0 { BUFFER_BYTES } else { BUFFER_BYTES.min(rate) }];
-    let (started, rate) = (Instant::now(), Rate::per_second(rate as u64, BURST_DURATION));
+    let started = Instant::now();
+    let rate = Rate::per_second(rate as u64, BURST_DURATION);
     // A new transfer has no burst, so many short transfers are no faster than a long one.
     let mut bucket = Bucket::empty_until(rate, Duration::ZERO);
     loop {

@@ -63,7 +63,8 @@ pub(super) async fn client(
         Err(HeaderError::Closed) => None,
         Err(error) => {
             crate::refusals::connection_rejected(node, peer.ip(), Rejection::ProxyHeader);
-            let (peer, listener) = (peer.ip(), listener.name());
+            let peer = peer.ip();
+            let listener = listener.name();
             if HAS_WARNED.swap(true, Ordering::Relaxed) {
                 debug!(%peer, listener, %error, "closed a connection without a PROXY header");
             } else {
@@ -82,7 +83,8 @@ pub(super) async fn client(
 
 /// Takes only the header from the socket, so that TLS and HTTP find their first bytes there.
 async fn read(tcp: &mut TcpStream) -> Result<Header, HeaderError> {
-    let (mut seen, mut piece) = (Vec::new(), [0; PEEK_BYTES]);
+    let mut seen = Vec::new();
+    let mut piece = [0; PEEK_BYTES];
     loop {
         let peeked = tcp.peek(&mut piece).await.ok().filter(|bytes| *bytes > 0).ok_or(HeaderError::Closed)?;
         let taken = seen.len();

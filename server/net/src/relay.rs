@@ -154,7 +154,8 @@ impl Relays {
     /// Closes up to `most` connections that this node relays, and returns their number. They get no stream error, because a relay
     /// does not know where a stanza ends.
     pub fn close_clients(&self, most: usize) -> usize {
-        let (peers, mut closed) = (self.0.lock(), 0);
+        let peers = self.0.lock();
+        let mut closed = 0;
         let tunnels = peers.values().flat_map(|peer| peer.tunnels.values());
         for tunnel in tunnels.filter(|it| it.role == Role::Relay && !it.flow.lock().is_input_ended).take(most)
         {
@@ -254,7 +255,8 @@ impl Tunnel {
         let mut offset: u64 = 0;
         while !next.is_empty() || read_with(&mut socket, |read| next.extend_from_slice(read)).await? > 0 {
             self.check_lease().await?;
-            let (length, bytes) = (next.len(), Bytes::from(std::mem::take(&mut next)));
+            let length = next.len();
+            let bytes = Bytes::from(std::mem::take(&mut next));
             Box::pin(self.send(RelayBytes { id: self.id, offset, bytes }.into(), length)).await?;
             offset += length as u64;
             let has_credit = || offset.saturating_sub(self.shared.flow.lock().confirmed) < WINDOW_BYTES;
@@ -264,7 +266,8 @@ impl Tunnel {
     }
 
     async fn write_input(&self, mut socket: impl AsyncWrite + Unpin) -> io::Result<()> {
-        let (mut offset, mut confirmed) = (0_u64, 0_u64);
+        let mut offset = 0_u64;
+        let mut confirmed = 0_u64;
         loop {
             let bytes = wait::until_some(&self.shared.changed, || self.shared.flow.lock().take_input()).await;
             if bytes.is_empty() || self.check_lease().await.is_err() {
@@ -319,8 +322,9 @@ impl Drop for Tunnel {
             peer.tunnels.remove(&self.id);
         }
         // After any other error the node is down, which ends its tunnels too.
-        let (node, peer, task) =
-            (Arc::clone(&self.node), self.peer.0, ClusterTask::from(EndRelay { id: self.id }));
+        let node = Arc::clone(&self.node);
+        let peer = self.peer.0;
+        let task = ClusterTask::from(EndRelay { id: self.id });
         let post = move || node.links.send_to_peer(peer, &task);
         if !self.has_sent_end.load(Ordering::Relaxed) && post() == Err(LinkError::Full) {
             self.node.runtime.spawn(async move {

@@ -206,7 +206,8 @@ impl Exchange {
         mut poll: impl FnMut(&mut Context<'_>, bool) -> Poll<hyper::Result<()>>,
     ) -> io::Result<()> {
         let mut stopping = self.node.stopping.subscribe();
-        let (mut finish, mut is_finishing) = (false, false);
+        let mut finish = false;
+        let mut is_finishing = false;
         loop {
             let deadline = self.progress.next_check(&self.node.config().limits, is_finishing);
             tokio::select! {
@@ -449,7 +450,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_transfer_without_progress_ends() {
-        let (exchange, began) = (exchange(), Instant::now());
+        let exchange = exchange();
+        let began = Instant::now();
         let request = exchange.progress.begin();
         assert_eq!(exchange.run(poll).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert!(began.elapsed() >= Duration::from_secs(2));
@@ -458,7 +460,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_idle_connection_ends_in_order() {
-        let (exchange, began) = (exchange(), Instant::now());
+        let exchange = exchange();
+        let began = Instant::now();
         exchange.run(poll).await.unwrap();
         assert!(began.elapsed() >= Duration::from_secs(1));
         exchange.node.stopping.send_replace(true);

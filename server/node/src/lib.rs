@@ -288,7 +288,8 @@ impl Node {
         let probed = Arc::clone(&health);
         tasks.restarting("certificate", move |node| renewal::follow_client_certificate(node, probed.clone()));
         if config.acme.enabled {
-            let (health, mut loaded) = (Arc::clone(&health), Some(copies));
+            let health = Arc::clone(&health);
+            let mut loaded = Some(copies);
             tasks.restarting("acme", move |node| {
                 let copies = loaded.take().unwrap_or_else(|| acme::Copies::load(&node.config()));
                 acme::run(node, Arc::clone(&health), copies)
@@ -439,7 +440,9 @@ fn start_database(
     health: &Health,
     tasks: &mut TaskGroup,
 ) {
-    let (probed, database, node) = (Arc::clone(database), Arc::clone(database), Arc::downgrade(context));
+    let probed = Arc::clone(database);
+    let database = Arc::clone(database);
+    let node = Arc::downgrade(context);
     health.add_condition("database", move || match probed.problem() {
         Some(problem) => Err(problem),
         // The start has not waited for it if the database was away.

@@ -38,7 +38,8 @@ impl OfflineAdmin {
             upload: Upload { directory: config.upload.directory.clone(), ..Upload::default() },
             ..config.clone()
         };
-        let (node_id, executor) = (NodeId::new(1), NodeExecutor::new(None));
+        let node_id = NodeId::new(1);
+        let executor = NodeExecutor::new(None);
         let mut context = NodeContext::new(NodeParts {
             metrics: NodeMetrics::register(&MetricsRegistry::new(), &config.node.name)?,
             config,

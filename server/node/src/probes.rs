@@ -172,7 +172,8 @@ impl Service {
     }
 
     fn answer<B>(&self, request: &Request<B>, access: Access) -> Response<Full<Bytes>> {
-        let (uri, is_read) = (request.uri(), [Method::GET, Method::HEAD].contains(request.method()));
+        let uri = request.uri();
+        let is_read = [Method::GET, Method::HEAD].contains(request.method());
         match uri.path() {
             "/metrics" if access == Access::BareProbes => {
                 response(StatusCode::FORBIDDEN, "text/plain", METRICS_ARE_LOCAL.to_owned())

@@ -94,11 +94,14 @@ pub(super) async fn end_sessions(context: &Arc<NodeContext>) {
 /// Returns whether all sessions have moved or ended in time. If a group takes long and none of its sessions moves, all others
 /// are one last group.
 async fn hand_over_in_groups(context: &Arc<NodeContext>, mut sessions: &[Arc<SessionHandle>]) -> bool {
-    let (mut all_given, mut in_time, mut is_stuck) = (0, true, false);
+    let mut all_given = 0;
+    let mut in_time = true;
+    let mut is_stuck = false;
     let most = if count_receivers(context) == 0 { SESSIONS_PER_ENDING_GROUP } else { SESSIONS_PER_GROUP };
     while !sessions.is_empty() {
         let size = if is_stuck { sessions.len() } else { sessions.len().min(most) };
-        let (group, began) = (sessions.split_off(..size).unwrap_or_default(), Instant::now());
+        let group = sessions.split_off(..size).unwrap_or_default();
+        let began = Instant::now();
         let given = timeout(END_SESSIONS_TIMEOUT, hand_over(context, group)).await;
         in_time &= given.is_ok();
         let given = given.unwrap_or(0);

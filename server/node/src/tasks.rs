@@ -400,8 +400,8 @@ impl NodeExecutor {
                 Reply::ProbeAccount(deliver::notify_account(node, &account, &event))
             }
             ClusterTask::FlushServerStreams(task) => {
-                let (node, pair) =
-                    (Arc::clone(node), althing_proto::stream::server::Pair::of(&task.local, &task.remote));
+                let node = Arc::clone(node);
+                let pair = althing_proto::stream::server::Pair::of(&task.local, &task.remote);
                 return Ok(Begun::Later(Box::pin(async move {
                     althing_engine::routing::servers::incoming::flush_here(&node, &pair).await;
                     Ok(Reply::FlushServerStreams(()))
@@ -643,7 +643,9 @@ async fn deliver(
         return Ok(Begun::Done(reply(found)));
     }
     // If the session is about to start here, the stanza waits for it. If it were refused, later stanzas could overtake it.
-    let (own, to, owner) = (Arc::clone(node), task.to.clone(), task.owner);
+    let own = Arc::clone(node);
+    let to = task.to.clone();
+    let owner = task.owner;
     let (answer, answered) = tokio::sync::oneshot::channel();
     let action = move |session: Option<&Arc<SessionHandle>>| {
         // The task may have been cancelled.

@@ -69,7 +69,9 @@ fn disk_condition(context: &NodeContext, space: FreeSpace) -> Option<Condition> 
         // Other replicas or the database still accept new data.
         true => (Severity::Warning, "is nearly full"),
     };
-    let (name, free_mib, reserve_mib) = (&config.node.name, space.free >> 20, reserve >> 20);
+    let name = &config.node.name;
+    let free_mib = space.free >> 20;
+    let reserve_mib = reserve >> 20;
     let summary =
         format!("The disk of {name} {state}: {free_mib} MiB are free, and the reserve is {reserve_mib} MiB.");
     let fix =

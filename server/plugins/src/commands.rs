@@ -34,7 +34,9 @@ pub(crate) fn of_room<'a>(node: &'a Arc<NodeContext>, room: &'a BareJid) -> BoxF
         for plugin in plugins.enabled().filter(|plugin| plugin.covers(&node.config(), room)) {
             for (position, handler) in plugin.handlers() {
                 let Handler::Command { name, description } = handler else { continue };
-                let (node, plugin, own_name) = (Arc::clone(node), Arc::clone(plugin), name.clone());
+                let node = Arc::clone(node);
+                let plugin = Arc::clone(plugin);
+                let own_name = name.clone();
                 let start = Arc::new(move |call| {
                     let work = run(Arc::clone(&node), Arc::clone(&plugin), position, own_name.clone(), call);
                     node.runtime.spawn(tracker(Fixture::of(&node)).while_awake(work.boxed()));

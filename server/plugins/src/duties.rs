@@ -86,7 +86,8 @@ impl Progress<'_> {
     /// Returns `false` if it is no longer `from`.
     async fn swap<T: ToString>(&self, from: Option<T>, to: T) -> Result<bool, StorageError> {
         let bytes = |value: T| Bytes::from(value.to_string());
-        let (expected, value) = (Some(from.map(bytes)), Some(bytes(to)));
+        let expected = Some(from.map(bytes));
+        let value = Some(bytes(to));
         self.node
             .storage
             .run(SwapPluginValue {
@@ -123,14 +124,15 @@ pub async fn move_cursor(
 
 /// Runs the event handlers and timers of all plug-ins whenever this node is responsible. Never returns.
 pub async fn run_duties(node: Arc<NodeContext>) {
-    let (mut changes, running) =
-        (node.state::<Plugins>().installed.subscribe(), RefCell::new(HashSet::new()));
+    let mut changes = node.state::<Plugins>().installed.subscribe();
+    let running = RefCell::new(HashSet::new());
     let mut duties = FuturesUnordered::new();
     loop {
         let plugins = Arc::clone(&changes.borrow_and_update());
         for id in plugins.active().map(|plugin| plugin.head.id).filter(|id| running.borrow_mut().insert(*id))
         {
-            let (node, running) = (&node, &running);
+            let node = &node;
+            let running = &running;
             duties.push(Box::pin(async move {
                 // One version after the other, so that an update handles no event twice.
                 while let Some(plugin) = registry::installed(node).find_active(id) {
@@ -319,7 +321,8 @@ struct Consumer<'a> {
 
 impl Consumer<'_> {
     async fn round(&mut self) -> anyhow::Result<Next> {
-        let (node, plugin) = (self.node, self.plugin);
+        let node = self.node;
+        let plugin = self.plugin;
         let filter = Filter {
             kinds: plugin.description.event_kinds(),
             domains: plugin.domains.clone(),
@@ -359,7 +362,8 @@ impl Consumer<'_> {
     /// Reports an account that only the plug-in uses, once it has half of the messages that strangers can send it. The server cannot
     /// empty that inbox, because a person may yet log in to read it.
     async fn check_inbox(&mut self) -> Result<(), StorageError> {
-        let (node, config) = (self.node, Arc::clone(&self.node.config()));
+        let node = self.node;
+        let config = Arc::clone(&self.node.config());
         let limit = config.offline.messages * config.offline.strangers_percent / 200;
         // It is stored, because a full inbox causes no more events.
         let progress = Progress { node, plugin: self.plugin.head.id, key: UNREAD_KEY };
@@ -404,7 +408,8 @@ impl Consumer<'_> {
 
     /// Returns the cursor after the last handled event, and the failure of the next one.
     async fn handle_batch(&mut self, batch: Batch) -> anyhow::Result<(Option<EventCursor>, Option<Problem>)> {
-        let (began, mut reached) = (Instant::now(), None);
+        let began = Instant::now();
+        let mut reached = None;
         for event in &batch.events {
             if began.elapsed() >= MAX_BATCH_TIME || !is_current(self.node, self.plugin) {
                 return Ok((reached, None));
@@ -423,7 +428,9 @@ impl Consumer<'_> {
     }
 
     async fn handle(&mut self, event: &Event) -> serde_json::Result<Result<(), Failure>> {
-        let (node, plugin, kind) = (self.node, self.plugin, EventKind::named(&event.kind));
+        let node = self.node;
+        let plugin = self.plugin;
+        let kind = EventKind::named(&event.kind);
         let cause = event.apikey.as_deref().and_then(|key| key.strip_prefix(KEY_PREFIX));
         let is_chained = cause.is_some();
         if cause == Some(plugin.head.name.as_str()) && kind == Some(EventKind::MessageStored) {
@@ -531,12 +538,15 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_values_of_the_removed_plugin_are_deleted() {
-        let (node, user) = (althing_engine::testing::context(), BareJid::new("ann@localhost").unwrap());
+        let node = althing_engine::testing::context();
+        let user = BareJid::new("ann@localhost").unwrap();
         node.has_account(&user).await;
         let owners = [1, 2].map(|plugin| [None, Some(user.clone())].map(|user| ValueOwner { plugin, user }));
         for owner in owners.as_flattened() {
             for number in 0..150 {
-                let (owner, key, value) = (owner.clone(), format!("v{number}"), Some(Bytes::from("1")));
+                let owner = owner.clone();
+                let key = format!("v{number}");
+                let value = Some(Bytes::from("1"));
                 node.storage
                     .run(SwapPluginValue { owner, key, expected: None, value, quota: u64::MAX })
                     .await

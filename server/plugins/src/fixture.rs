@@ -133,7 +133,8 @@ impl Fixture {
 
     /// Waits until real time and jumps add up to `time`, counted from this call.
     fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send + Sync + use<> {
-        let (began, mut offset) = (Instant::now(), self.offset.subscribe());
+        let began = Instant::now();
+        let mut offset = self.offset.subscribe();
         let end = offset.borrow().saturating_add(time);
         async move {
             loop {
@@ -161,11 +162,9 @@ impl Fixture {
         self: &Arc<Self>,
         request: Request<Bytes>,
     ) -> Result<Response<RequestBody>, RequestError> {
-        let (url, headers, body) = (
-            request.uri().to_string(),
-            header_fields(request.headers()),
-            String::from_utf8_lossy(request.body()),
-        );
+        let url = request.uri().to_string();
+        let headers = header_fields(request.headers());
+        let body = String::from_utf8_lossy(request.body());
         let request =
             json!({ "method": request.method().as_str(), "url": url, "headers": headers, "body": body });
         let failed = |error: &dyn std::fmt::Display| RequestError::new("network", format!("fetch: {error}"));
@@ -207,7 +206,8 @@ async fn run_due_jobs(node: &Arc<NodeContext>) -> anyhow::Result<()> {
     for plugin in registry::installed(node).active() {
         for (position, handler) in plugin.handlers() {
             let &Handler::Timer { seconds } = handler else { continue };
-            let (node, plugin) = (Arc::clone(node), Arc::clone(plugin));
+            let node = Arc::clone(node);
+            let plugin = Arc::clone(plugin);
             jobs.push(tokio::spawn(async move {
                 tick(&node, &plugin, position, Duration::from_secs(seconds)).await
             }));

@@ -131,7 +131,8 @@ impl Question {
                 (Veto::Register, user, Some(stranger(address)), input)
             }
             Action::Login { jid, address } => {
-                let (user, address) = (jid.to_bare(), address.map(|address| address.to_canonical()));
+                let user = jid.to_bare();
+                let address = address.map(|address| address.to_canonical());
                 let input =
                     json!({ "user": user.as_str(), "resource": jid.resource().as_str(), "address": address });
                 (Veto::Login, user, None, input)
@@ -209,7 +210,8 @@ impl PluginSet {
         from: &Jid,
         holder: Holder,
     ) -> FilterVerdict {
-        let (config, mut rewritten) = (Arc::clone(&node.config()), None);
+        let config = Arc::clone(&node.config());
+        let mut rewritten = None;
         for plugin in &self.0 {
             // An isolated domain hides its stanzas from the plug-ins of others, as from their users.
             let is_reached = |to: &Jid| plugin.covers(&config, to) && !node.separates(from, to);
@@ -289,7 +291,8 @@ impl PluginSet {
             let service = stanza.to().filter(|to| config.upload_host(to.domain().as_str()).is_some())?;
             // The service refuses a request without these.
             let request = current_request(stanza.payload()?);
-            let (name, size) = (request.attr("filename")?, request.attr("size")?.trim().parse().ok()?);
+            let name = request.attr("filename")?;
+            let size = request.attr("size")?.trim().parse().ok()?;
             let input = describe_upload(&user, name, size, request.attr("content-type"));
             // Users may upload to the service of another domain.
             questions.push(question(Veto::Upload, if is_local { from } else { service }, input));

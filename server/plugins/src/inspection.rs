@@ -48,7 +48,8 @@ pub async fn inspect(node: &Arc<NodeContext>, candidate: Candidate<'_>) -> Resul
             MAX_SOURCE_BYTES >> 10
         ));
     }
-    let (catalog, diagnostics) = ((node.state::<Api>().catalog)(), Arc::new(Diagnostics::new(name)));
+    let catalog = (node.state::<Api>().catalog)();
+    let diagnostics = Arc::new(Diagnostics::new(name));
     diagnostics.begin_version(secrets.values());
     let settings = settings.clone().into_iter().chain(secrets.clone()).collect();
     let program = Program {

@@ -131,8 +131,9 @@ impl Plugin {
         let runtime = match (!head.is_enabled).then_some(Inactive::Disabled).or(inactive) {
             Some(inactive) => Err(inactive),
             None => {
-                let (name, catalog, expected) =
-                    (head.name.clone(), (node.state::<Api>().catalog)(), Some(description.clone()));
+                let name = head.name.clone();
+                let catalog = (node.state::<Api>().catalog)();
+                let expected = Some(description.clone());
                 let fixture = crate::fixture::Fixture::of(node).cloned();
                 let program =
                     Program { name, source, settings, domains: domains.clone(), catalog, expected, fixture };
@@ -217,7 +218,8 @@ impl Plugin {
             Ok(share) => {
                 // The time limit begins now, so a flood only slows its sender.
                 let (time_limit, cpu_limit) = time_limits(handler);
-                let (is_long, deadline) = (chat.is_some(), Instant::now() + time_limit);
+                let is_long = chat.is_some();
+                let deadline = Instant::now() + time_limit;
                 let host = Arc::new(CallHost::new(node, self, share, event, chat));
                 let call = Call { handler: position, input, tree, host, deadline, cpu_limit };
                 if is_long { runtime.call_long(call).await } else { runtime.call(call).await }
@@ -234,7 +236,8 @@ impl Plugin {
                 .and_then(interpret)
                 .map_err(Failure::Invalid)
         });
-        let (name, metrics) = (&self.head.name, &node.metrics.plugins);
+        let name = &self.head.name;
+        let metrics = &node.metrics.plugins;
         metrics.count(name, handler.metric_label(), result.as_ref().map_or("failed", |(_, label)| label));
         metrics.record(name, now - began, cpu);
         self.calls.fetch_add(1, Ordering::Relaxed);

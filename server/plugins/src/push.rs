@@ -45,7 +45,8 @@ impl PluginSet {
         account: &BareJid,
         service: &str,
     ) -> Option<(&Arc<Plugin>, usize)> {
-        let (config, address) = (node.config(), Jid::from(account.clone()));
+        let config = node.config();
+        let address = Jid::from(account.clone());
         self.0.iter().filter(|plugin| plugin.covers(&config, &address)).find_map(|plugin| {
             let mut handlers = plugin.handlers();
             let (position, _) =

@@ -107,7 +107,8 @@ async fn load(node: &Arc<NodeContext>) -> Result<(), StorageError> {
     if TABLE.is_known(node) && heads.iter().eq(before.0.iter().map(|plugin| &plugin.head)) {
         return Ok(());
     }
-    let (mut plugins, mut started) = (Vec::new(), Vec::new());
+    let mut plugins = Vec::new();
+    let mut started = Vec::new();
     for head in heads {
         let earlier = before.0.iter().find(|plugin| plugin.head.id == head.id);
         if let Some(same) = earlier.filter(|earlier| earlier.head == head) {
@@ -148,7 +149,8 @@ fn team_domains(plugins: &PluginSet) -> TeamDomains {
 }
 
 fn put_in_force(node: &Arc<NodeContext>, plugins: PluginSet) {
-    let (state, plugins) = (node.state::<Plugins>(), Arc::new(plugins));
+    let state = node.state::<Plugins>();
+    let plugins = Arc::new(plugins);
     // Also for disabled plug-ins, which can be enabled again.
     reserve_for_plugins(node, plugins.0.iter().flat_map(|plugin| plugin.addresses.clone()).collect());
     Modes::of(node).replace(team_domains(&plugins));
@@ -158,7 +160,8 @@ fn put_in_force(node: &Arc<NodeContext>, plugins: PluginSet) {
     engine_hooks::replace(node, has_hooks.then(|| Arc::clone(&plugins) as Arc<dyn Hooks>));
     push::provide_services(node, Arc::clone(&plugins) as Arc<dyn PluginServices>);
     if before.namespaces() != plugins.namespaces() {
-        let (_unchanging, modules) = (domains::lock(node), Vec::from_iter(node.modules.modules()));
+        let _unchanging = domains::lock(node);
+        let modules = Vec::from_iter(node.modules.modules());
         match stream_config(&node.config(), &modules, node.tls().is_some(), node.decoy_secret) {
             Ok(stream) => node.offer(stream),
             Err(error) => {
@@ -170,7 +173,8 @@ fn put_in_force(node: &Arc<NodeContext>, plugins: PluginSet) {
 }
 
 fn publish_conditions(node: &NodeContext) {
-    let (plugins, config) = (installed(node), node.config());
+    let plugins = installed(node);
+    let config = node.config();
     conditions::set(
         node,
         Topic::Plugin,

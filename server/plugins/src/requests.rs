@@ -72,7 +72,8 @@ impl Module for Requests {
         else {
             return Outcome::Pass;
         };
-        let (config, plugins) = (node.config(), registry::installed(node));
+        let config = node.config();
+        let plugins = registry::installed(node);
         for plugin in plugins.active().filter(|plugin| plugin.covers(&config, stanza.to().unwrap_or(from))) {
             let is_own = config.is_own_domain(from.domain().as_str()) && plugin.covers(&config, from);
             let is_handled = |(_, handler): &(usize, &Handler)| matches!(handler, Handler::Request { interest, anyone } if (is_own || *anyone) && interest.matches(stanza.element()));

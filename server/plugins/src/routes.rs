@@ -127,7 +127,8 @@ pub async fn find(node: &NodeContext, method: &Method, path: &str) -> Result<Rou
         plugins.ok_or_else(|| failure(StatusCode::SERVICE_UNAVAILABLE, "the server is starting"))?;
     let rest = path.strip_prefix("/plugins/").unwrap_or_default();
     let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
-    let (path, mut allowed) = (format!("/{path}"), Vec::new());
+    let path = format!("/{path}");
+    let mut allowed = Vec::new();
     let wanted = if method == Method::HEAD { "GET" } else { method.as_str() };
     for plugin in plugins.enabled().filter(|plugin| plugin.head.name == name) {
         for (position, handler) in plugin.handlers() {
@@ -219,8 +220,9 @@ async fn read_body(
     node: &NodeContext,
     mut body: Incoming,
 ) -> Result<(String, Option<SemaphorePermit<'_>>), (StatusCode, &'static str)> {
-    let (budget, mut content, mut held) =
-        (&node.state::<Plugins>().bodies.0, Vec::new(), None::<SemaphorePermit<'_>>);
+    let budget = &node.state::<Plugins>().bodies.0;
+    let mut content = Vec::new();
+    let mut held = None::<SemaphorePermit<'_>>;
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_| (StatusCode::BAD_REQUEST, "the request body cannot be read"))?;
         let Ok(data) = frame.into_data() else { continue };

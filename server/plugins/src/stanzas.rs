@@ -179,7 +179,8 @@ mod tests {
     fn a_rewrite_leaves_no_stale_text_and_forges_nothing() {
         let html =
             format!("<html xmlns='{XHTML_IM}'><body xmlns='http://www.w3.org/1999/xhtml'>old</body></html>");
-        let (before, tag) = (format!("<body>old</body>{html}"), "<tag xmlns='urn:x'>new</tag>");
+        let before = format!("<body>old</body>{html}");
+        let tag = "<tag xmlns='urn:x'>new</tag>";
         assert_eq!(revised(&before, &format!("{before}{tag}")).unwrap(), "body html tag");
         assert_eq!(revised(&before, &format!("<body>new</body>{html}{tag}")).unwrap(), "body tag");
         assert_eq!(revised(&before, &format!("{html}{tag}")).unwrap(), "tag");

@@ -138,7 +138,8 @@ impl Condition {
 
     /// Identifies the problem across nodes, and across changes of severity and wording.
     pub fn key(&self) -> String {
-        let (node, subject) = (self.node.as_deref(), self.subject.as_deref());
+        let node = self.node.as_deref();
+        let subject = self.subject.as_deref();
         format!("{}/{}/{}", self.name, node.unwrap_or_default(), subject.unwrap_or_default())
     }
 }

@@ -214,7 +214,8 @@ struct Erasure<'a> {
 
 impl Erasure<'_> {
     async fn step(&mut self, position: Position) -> Next {
-        let (node, user) = (self.node, self.user);
+        let node = self.node;
+        let user = self.user;
         let senders = || self.room_services.iter().chain([user]).cloned().collect();
         Ok(Some(match position {
             Position::Sessions if self.is_preview => Position::Archives(Bytes::new()),
@@ -313,7 +314,8 @@ impl Erasure<'_> {
 
     /// Deletes the user's stanzas in one page. Returns its last row if more follow.
     async fn outbox_page(&mut self, query: ReadOutbox) -> Result<Option<u64>, RoomError> {
-        let (pair, mut numbers) = (query.pair.clone(), Vec::new());
+        let pair = query.pair.clone();
+        let mut numbers = Vec::new();
         let page = self.node.storage.ask(query).await?;
         for (number, row) in &page.rows {
             if self.is_written(&row.from, &row.xml).await? && !is_farewell(&row.xml) {

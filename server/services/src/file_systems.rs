@@ -22,7 +22,8 @@ const MIN_FREE_INODES: u64 = 10_000;
 /// Keeps the conditions up to date. It is separate from the store's check, because a network mount can hang. Never returns.
 pub async fn run(node: Arc<NodeContext>) {
     let round = async || {
-        let (config, compaction_bytes) = (Arc::clone(&node.config()), node.storage.engine.compaction_bytes());
+        let config = Arc::clone(&node.config());
+        let compaction_bytes = node.storage.engine.compaction_bytes();
         let found = spawn_blocking(move || inspect(&config, compaction_bytes)).await?;
         conditions::set_part(&node, Topic::Disk, NAME, found);
         Ok(Next::Interval)
@@ -40,7 +41,8 @@ pub(crate) fn has_upload_disk(config: &Config) -> bool {
 
 /// Blocks. A directory that does not exist is skipped: a node may need neither of them.
 fn inspect(config: &Config, compaction_bytes: u64) -> Vec<Condition> {
-    let (name, data) = (&config.node.name, config.node.data_dir.as_path());
+    let name = &config.node.name;
+    let data = config.node.data_dir.as_path();
     let mut found = Vec::new();
     let mut add = |subject: &str, summary: String, fix: &str| {
         found.push(Condition::new(Topic::Disk, Severity::Warning, summary, fix).on(name).about(subject));
@@ -52,7 +54,8 @@ fn inspect(config: &Config, compaction_bytes: u64) -> Vec<Condition> {
         let limit = reserve.saturating_mul(2).saturating_add(compaction_bytes);
         let free = stat.f_bavail.saturating_mul(stat.f_frsize);
         if free < limit.saturating_add(reserve) {
-            let (free_mib, limit_mib) = (free >> 20, limit >> 20);
+            let free_mib = free >> 20;
+            let limit_mib = limit >> 20;
             let summary = format!(
                 "The upload disk of {name} is nearly full: {free_mib} MiB are free, and uploads must leave {limit_mib} MiB."
             );

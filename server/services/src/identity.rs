@@ -77,13 +77,15 @@ impl Identity {
     /// # Errors
     /// The file cannot be read or written.
     pub fn renew(config: &Config) -> anyhow::Result<()> {
-        let (mut bytes, path) = (random_bytes::<BYTES>()?, config.node.data_dir.join(FILE));
+        let mut bytes = random_bytes::<BYTES>()?;
+        let path = config.node.data_dir.join(FILE);
         bytes[8..].copy_from_slice(&Identity::load_or_create(config)?.decoy_secret);
         replace(&path, &bytes).with_context(|| format!("{}: cannot be written", path.display()))
     }
 
     fn from_bytes(bytes: &[u8; BYTES]) -> Self {
-        let (mut id, mut decoy_secret) = ([0; 8], [0; 32]);
+        let mut id = [0; 8];
+        let mut decoy_secret = [0; 32];
         id.copy_from_slice(&bytes[..8]);
         decoy_secret.copy_from_slice(&bytes[8..]);
         Identity { node_id: u64::from_be_bytes(id), decoy_secret }

@@ -119,7 +119,8 @@ pub async fn round_if_due(
     if !is_lister(node) {
         return Ok(Next::Interval);
     }
-    let (began, accounts) = (Instant::now(), last.as_ref().map_or(0, |last| last.accounts));
+    let began = Instant::now();
+    let accounts = last.as_ref().map_or(0, |last| last.accounts);
     let mut per_account = CATCH_UP_PER_ACCOUNT;
     if let Some(last) = last.as_ref().filter(|last| last.rules == rules_of_domains(node, last.time)) {
         let interval = interval(accounts, INTERVAL_PER_ACCOUNT);
@@ -263,8 +264,10 @@ async fn round(
     per_account: Duration,
 ) -> Result<Round, StorageError> {
     let domains = node.config().xmpp.domains.clone();
-    let (began, initial_rules) = (Instant::now(), rules_of_domains(node, now));
-    let (mut all, deadline) = (Round::default(), began + MAX_ROUND_INTERVAL);
+    let began = Instant::now();
+    let initial_rules = rules_of_domains(node, now);
+    let mut all = Round::default();
+    let deadline = began + MAX_ROUND_INTERVAL;
     for domain in domains {
         let mut after = None;
         loop {
@@ -422,7 +425,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_large_site_has_fewer_rounds_but_follows_a_new_limit_or_a_clock_jump_at_the_next_check() {
-        let (node, mut last) = (node().await, None);
+        let node = node().await;
+        let mut last = None;
         let mut check = async |today| {
             keep(&node, 1).await;
             round_if_due(&node, day(today), &mut last).await.unwrap();

@@ -180,7 +180,8 @@ struct Work<'a> {
 impl Work<'_> {
     /// Returns the position after the step; `None` at the end.
     async fn step(&mut self, position: Position) -> Result<Option<Position>, RoomError> {
-        let (node, senders) = (self.node, vec![self.sender.clone()]);
+        let node = self.node;
+        let senders = vec![self.sender.clone()];
         Ok(Some(match position {
             Position::Inboxes(after) => {
                 let Traces { found, next } = node.storage.ask(FindWaitingFrom { senders, after }).await?;

@@ -23,7 +23,8 @@ pub async fn load<T: DeserializeOwned + Default>(path: &Path) -> io::Result<T> {
 /// # Errors
 /// It cannot be written, and keeps its previous content.
 pub async fn save<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
-    let (temporary, bytes) = (path.with_extension("new"), serde_json::to_vec(value)?);
+    let temporary = path.with_extension("new");
+    let bytes = serde_json::to_vec(value)?;
     fs::write(&temporary, bytes).await?;
     fs::rename(temporary, path).await
 }

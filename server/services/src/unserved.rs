@@ -35,8 +35,8 @@ pub async fn run(node: Arc<NodeContext>) {
             .as_ref()
             .is_none_or(|(last, at)| !Arc::ptr_eq(last, &config) || at.elapsed() >= SEARCH_INTERVAL)
         {
-            let (accounts, rooms) =
-                (domains_with(&node, false).await?, unserved_rooms(&node, &config).await?);
+            let accounts = domains_with(&node, false).await?;
+            let rooms = unserved_rooms(&node, &config).await?;
             let found = describe(&config, &domains::lock(&node), &accounts, &rooms);
             conditions::set(&node, Topic::Domain, found);
             searched = Some((config, Instant::now()));

@@ -196,7 +196,8 @@ pub(crate) fn is_email_unverified(claims: &Claims) -> bool {
 
 /// RFC 7519 §4.1.4, §4.1.5. `now` is in seconds since 1970.
 pub(crate) fn check_time(claims: &Claims, now: u64) -> Result<(), Step> {
-    let (earliest, latest) = (now.saturating_sub(LEEWAY_S) as f64, now.saturating_add(LEEWAY_S) as f64);
+    let earliest = now.saturating_sub(LEEWAY_S) as f64;
+    let latest = now.saturating_add(LEEWAY_S) as f64;
     if claims.get("exp").and_then(Value::as_f64).is_none_or(|end| end < earliest) {
         let cure = "The token has expired. Get a new one, and check the clocks.";
         return Err(Step::refused(EXPIRY, describe(claims, "exp"), cure));

@@ -222,8 +222,8 @@ impl Directory {
 
     /// The filter for the entry of `user` (RFC 4515 §3).
     fn filter(&self, user: &BareJid) -> String {
-        let (attribute, more) =
-            (&self.config.name_attribute, self.config.filter.as_deref().unwrap_or_default());
+        let attribute = &self.config.name_attribute;
+        let more = self.config.filter.as_deref().unwrap_or_default();
         let names = names_of(user, self.config.name_pattern.as_deref()).into_iter();
         let choices: Vec<_> = names.map(|name| format!("({attribute}={})", ldap_escape(name))).collect();
         format!("(&(|{}){more})", choices.concat())

@@ -82,9 +82,12 @@ impl Reader {
         attributes: &[&str],
         mut visit: impl FnMut(Entry),
     ) -> Result<(), Step> {
-        let (mut cookie, mut count, mut requested) = (Vec::<u8>::new(), 0, 0);
+        let mut cookie = Vec::<u8>::new();
+        let mut count = 0;
+        let mut requested = 0;
         while requested < MAX_REQUESTS * usize::from(PAGE_ENTRIES) {
-            let (ldap, size) = (&mut self.ldap, self.page_entries);
+            let ldap = &mut self.ldap;
+            let size = self.page_entries;
             let can_shrink = size > 0 && cookie.is_empty();
             if size > 0 {
                 ldap.with_controls(PagedResults { size: size.into(), cookie: std::mem::take(&mut cookie) });

@@ -26,9 +26,11 @@ pub(super) fn markdown() -> String {
         let _ = writeln!(page, "\n## Operations on {}", subject.name);
         for spec in subject.entries.iter().map(|entry| &entry.spec) {
             let operation = &document["paths"][spec.path][spec.method.name().to_lowercase()];
-            let (summary, about) = (text(&operation["summary"]), text(&operation["description"]));
+            let summary = text(&operation["summary"]);
+            let about = text(&operation["description"]);
             let answer = kind(&operation["responses"]["200"]["content"]["application/json"]["schema"]);
-            let (method, path) = (spec.method.name(), spec.path);
+            let method = spec.method.name();
+            let path = spec.path;
             let _ = writeln!(page, "\n### {summary}\n\n    {method} {path}\n\n{about} Response: {answer}.");
             let mut rows = String::new();
             for parameter in operation["parameters"].as_array().into_iter().flatten() {

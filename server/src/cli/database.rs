@@ -29,7 +29,8 @@ pub(super) struct TakeOverArgs {
 
 pub(super) fn database(command: &DatabaseCommand) -> anyhow::Result<()> {
     let DatabaseCommand::TakeOver(args) = command;
-    let (mut node, mut progress) = (args.common.open()?, Progress::default());
+    let mut node = args.common.open()?;
+    let mut progress = Progress::default();
     let changed = loop {
         match node.ask(Request::DatabaseTakeOver { force: args.force })? {
             Answer::Progress { waiting_for: Some(what) } => progress.report(|| format!("waiting for {what}")),

@@ -44,7 +44,8 @@ fn transfer_and_delete(
     pass: Pass,
 ) -> anyhow::Result<Outcome<Deletion>> {
     let AccountQuery { jid, format, .. } = &args.account;
-    let (mut losses, mut transferred) = (Losses::default(), Vec::new());
+    let mut losses = Losses::default();
+    let mut transferred = Vec::new();
     if pass == Pass::Preview {
         ensure!(!access.details(std::slice::from_ref(jid))?.is_empty(), "{jid}: no such account");
     }
@@ -100,7 +101,8 @@ pub(super) fn list_account(
     for group in account.groups {
         losses.add_name("group memberships", group);
     }
-    let (user, limit) = (jid.to_owned(), Limit(Limit::MAX));
+    let user = jid.to_owned();
+    let limit = Limit(Limit::MAX);
     let rooms = access.list(&ListUserRooms { user: user.clone(), after: None, limit });
     for room in losses.tolerate("the user's room memberships", rooms).unwrap_or_default() {
         losses.add_name("room memberships", room.room);

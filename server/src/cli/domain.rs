@@ -256,7 +256,8 @@ fn remove(args: RemoveArgs) -> anyhow::Result<()> {
 }
 
 fn purge_domain(args: &RemoveArgs, pass: Pass) -> anyhow::Result<Outcome<DomainRemoval>> {
-    let (mut node, mut losses) = (args.common.open()?, Losses::default());
+    let mut node = args.common.open()?;
+    let mut losses = Losses::default();
     let listed = node.list(&PreviewDomainPurge { domain: args.domain.clone(), after: None });
     let (items, fields) = match pass {
         Pass::Preview => (listed?, DomainRemoval { kept: Vec::new(), unanswered: 0, waiting_for: None }),

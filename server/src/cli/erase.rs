@@ -85,11 +85,14 @@ pub(super) fn erase(EraseArgs { jid, common, safeguards }: &EraseArgs) -> anyhow
 }
 
 fn erase_user(jid: &str, common: &CommonOptions, pass: Pass) -> anyhow::Result<Outcome<UserErasure>> {
-    let (mut node, mut losses) = (common.open()?, Losses::default());
+    let mut node = common.open()?;
+    let mut losses = Losses::default();
     list_account(&mut node, jid, &[], pass, &mut losses);
-    let (mut all, mut progress) = (UserErasure::default(), Progress::default());
+    let mut all = UserErasure::default();
+    let mut progress = Progress::default();
     loop {
-        let (user, after) = (jid.to_owned(), all.next);
+        let user = jid.to_owned();
+        let after = all.next;
         let step = match pass {
             Pass::Preview => node.run(&PreviewErasure { user, after })?,
             Pass::Real => node

@@ -89,8 +89,8 @@ fn list_kinds(CommonOptions { node_options, format }: CommonOptions) -> anyhow::
 fn print_events(Selection { follow, after, kinds, domain, common }: Selection) -> anyhow::Result<()> {
     let mut node = common.open()?;
     let after = after.or_else(|| follow.then(|| "now".to_owned()));
-    let (kinds, wait) =
-        ((!kinds.is_empty()).then(|| kinds.join(",")), if follow { FOLLOW_WAIT_S } else { 0 });
+    let kinds = (!kinds.is_empty()).then(|| kinds.join(","));
+    let wait = if follow { FOLLOW_WAIT_S } else { 0 };
     let mut input = ListEvents { after, kinds, domain, limit: Limit(Limit::MAX), wait };
     loop {
         let batch = node.run(&input)?;

@@ -95,7 +95,8 @@ fn list(FileListArgs { owner, domain, url, min_size, common }: FileListArgs) -> 
         only.as_ref().is_none_or(|only| file.owner.rsplit('@').next() == Some(&only.domain))
     };
     let mut input = ListFiles { owner, url, min_size, after: None, limit: Limit(Limit::MAX) };
-    let (mut files, mut progress) = (Vec::<UploadedFile>::new(), Progress::default());
+    let mut files = Vec::<UploadedFile>::new();
+    let mut progress = Progress::default();
     loop {
         let page = node.run(&input)?;
         files.extend(page.items.into_iter().filter(is_listed));

@@ -275,7 +275,9 @@ fn show(of: GroupArgs) -> anyhow::Result<()> {
 }
 
 fn visibility(VisibilityArgs { of, audience }: VisibilityArgs) -> anyhow::Result<()> {
-    let (mut node, group, domain) = (of.node_options.open()?, of.group.clone(), of.domain.clone());
+    let mut node = of.node_options.open()?;
+    let group = of.group.clone();
+    let domain = of.domain.clone();
     let is_visible = match audience.map(|audience| audience == "domain") {
         Some(visible) => node.run(&SetGroupVisibility { group, domain, visible }).map(|_| visible)?,
         None => node.run(&GetGroupVisibility { group, domain })?.visible,

@@ -50,7 +50,8 @@ impl NodeUser {
         // A volume can belong to another user than the node that writes to it.
         let owner =
             files.into_iter().next().or_else(|| fs::metadata(dir).ok()).filter(|owner| owner.uid() != 0)?;
-        let (uid, gid) = (owner.uid(), owner.gid());
+        let uid = owner.uid();
+        let gid = owner.gid();
         let user = Self::find(|user| user.uid == uid);
         let user = user.unwrap_or(NodeUser { name: uid.to_string(), uid, gid, groups: Vec::new() });
         // An owner who cannot reach the directory runs no node there.

@@ -573,7 +573,8 @@ fn spool(
     free: impl Fn() -> io::Result<u64>,
 ) -> anyhow::Result<()> {
     const STEP: u64 = 8 << 20;
-    let (mut bytes, mut progress) = (0, Progress::default());
+    let mut bytes = 0;
+    let mut progress = Progress::default();
     loop {
         ensure!(
             free()? >= reserve_bytes + STEP,

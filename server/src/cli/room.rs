@@ -223,7 +223,8 @@ pub(super) fn room(command: RoomCommand) -> anyhow::Result<()> {
         RoomCommand::Hats { target, user, hats, .. } => (target, Change::SetHats { user, hats }),
         RoomCommand::Kick { target, nick, reason } => (target, Change::Kick { nick, reason }),
         RoomCommand::Destroy { target, alternative, reason, safeguards } => {
-            let (change, common) = (Change::Destroy { alternative, reason }, &target.common);
+            let change = Change::Destroy { alternative, reason };
+            let common = &target.common;
             let action = format!("Destroy {}", target.room);
             return safeguards
                 .run(common.config_file(), common.format, &action, &|pass| destroy(&target, &change, pass));
@@ -234,7 +235,8 @@ pub(super) fn room(command: RoomCommand) -> anyhow::Result<()> {
 
 fn destroy<'a>(target: &'a Target, change: &Change, pass: Pass) -> anyhow::Result<Outcome<Changed<'a>>> {
     let Target { room, common } = target;
-    let (mut node, mut losses) = (common.open()?, Losses::default());
+    let mut node = common.open()?;
+    let mut losses = Losses::default();
     let details = read_details(&mut node, room);
     let details = match pass {
         Pass::Preview => Some(details?),

@@ -80,7 +80,8 @@ pub(super) fn run(args: &RunArgs, modules: &[&'static dyn Module]) -> anyhow::Re
 
 /// Warns about settings that work, but perhaps not as the operator expects.
 fn warn_of_settings(config: &Config) {
-    let (wanted, possible) = (config.limits.connections, descriptors::most_clients());
+    let wanted = config.limits.connections;
+    let possible = descriptors::most_clients();
     if possible < wanted {
         warn!(
             wanted,

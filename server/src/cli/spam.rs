@@ -105,7 +105,8 @@ fn describe_change(ServerBlockChange { domain, unanswered, .. }: &ServerBlockCha
 
 fn purge(sender: &str, options: &CommonOptions, pass: Pass) -> anyhow::Result<Outcome<SpamPurge>> {
     let mut node = options.open()?;
-    let (mut all, mut progress) = (SpamPurge::default(), Progress::default());
+    let mut all = SpamPurge::default();
+    let mut progress = Progress::default();
     loop {
         let step = match pass {
             Pass::Preview => node.run(&PreviewSpamPurge { sender: sender.to_owned(), after: all.next })?,

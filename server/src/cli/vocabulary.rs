@@ -68,7 +68,8 @@ fn add_synonyms(mut command: Command) -> Command {
 
 /// clap has only one heading for all subcommands.
 fn help_template(root: &Command) -> String {
-    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
     let width = root.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
     let row = |name: &str| {
         let about = root.find_subcommand(name).and_then(Command::get_about).map(ToString::to_string);

@@ -58,7 +58,8 @@ impl Ladder {
     pub(crate) const fn new(steps: &'static [Step]) -> Self {
         let mut index = 1;
         while index < steps.len() {
-            let (lower, upper) = (steps[index - 1], steps[index]);
+            let lower = steps[index - 1];
+            let upper = steps[index];
             assert!(
                 lower.since < upper.since
                     && lower.embedded < upper.embedded

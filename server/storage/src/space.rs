@@ -41,7 +41,8 @@ impl DiskSpace {
     /// The disk that contains `path`. `reserve` bytes of it should stay free; 0: all may be used. Until the first
     /// check, there is enough space.
     pub fn new(path: &Path, reserve: u64) -> Self {
-        let (free, level) = (AtomicU64::new(u64::MAX), watch::Sender::new(SpaceLevel::Enough));
+        let free = AtomicU64::new(u64::MAX);
+        let level = watch::Sender::new(SpaceLevel::Enough);
         DiskSpace {
             path: path.to_owned(),
             reserve,
@@ -88,7 +89,8 @@ impl DiskSpace {
         })?;
         self.free.store(stat.f_bavail.saturating_mul(stat.f_frsize), Ordering::Relaxed);
         let free = self.free();
-        let (mut was, mut now) = (SpaceLevel::Enough, SpaceLevel::Enough);
+        let mut was = SpaceLevel::Enough;
+        let mut now = SpaceLevel::Enough;
         self.level.send_if_modified(|level| {
             was = *level;
             now = level_of(was, free, self.reserve);

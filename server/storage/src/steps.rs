@@ -106,7 +106,8 @@ impl Storage {
     ) -> Result<Option<SealDocument>, StorageError> {
         let NewDocument { content, note, words, shown } = new;
         within("document", content.len(), MAX_DOCUMENT_BYTES)?;
-        let (user, document) = (user.clone(), name.to_owned());
+        let user = user.clone();
+        let document = name.to_owned();
         let last = Bytes::new();
         let upload = new_upload();
         let mut seal = SealDocument { user, document, upload, parts: 0, last, note, words, shown };
@@ -122,7 +123,9 @@ impl Storage {
     ) -> Result<Option<Bytes>, StorageError> {
         let mut left = content.clone();
         while left.len() > PART_BYTES {
-            let (user, document, upload) = (seal.user.clone(), seal.document.clone(), seal.upload);
+            let user = seal.user.clone();
+            let document = seal.document.clone();
+            let upload = seal.upload;
             let bytes = left.split_to(PART_BYTES);
             if !self.run(PutPart { user, document, upload, part: seal.parts, bytes }).await? {
                 return Ok(None);
@@ -186,9 +189,11 @@ impl Storage {
         live: Vec<BindIndex>,
         step: fn(PurgeInbox) -> C,
     ) -> Result<u32, StorageError> {
-        let (mut after, mut count) = (0, 0_u32);
+        let mut after = 0;
+        let mut count = 0_u32;
         loop {
-            let (user, live) = (user.clone(), live.clone());
+            let user = user.clone();
+            let live = live.clone();
             let purged =
                 self.run(step(PurgeInbox { user, device, live, after, limit: PURGED_AT_ONCE })).await?;
             count = count.saturating_add(purged.count);
@@ -226,7 +231,8 @@ impl Storage {
     }
 
     async fn purge_sender_from(&self, user: &BareJid, sender: &BareJid) -> Result<u64, StorageError> {
-        let (mut after, mut removed) = (None, 0);
+        let mut after = None;
+        let mut removed = 0;
         loop {
             let page = self
                 .ask(ListInbox { user: user.clone(), device: None, after, limit: PURGED_PAGE_MESSAGES })

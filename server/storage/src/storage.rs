@@ -301,7 +301,8 @@ impl Storage {
     }
 
     fn submit_message(&self, command: Command, is_durable: bool) -> StoreMessageFuture {
-        let (backend, meter) = (Arc::clone(&self.backend), self.meter.clone());
+        let backend = Arc::clone(&self.backend);
+        let meter = self.meter.clone();
         let command = wrap(command);
         take_position(async move {
             let answered = if is_durable { backend.run(command) } else { backend.run_unflushed(command) };
@@ -315,8 +316,10 @@ impl Storage {
     /// The same as for every write.
     pub async fn wait_for_messages_of(&self, sender: &BareJid) -> Result<(), StorageError> {
         // A message that no owner stores. It only takes a position behind the earlier messages of the sender.
-        let (id, stamp) = (StanzaId::from_bytes([0; StanzaId::BYTES]), Timestamp::from_millis(0));
-        let (owner, peer) = (sender.clone(), sender.clone().into());
+        let id = StanzaId::from_bytes([0; StanzaId::BYTES]);
+        let stamp = Timestamp::from_millis(0);
+        let owner = sender.clone();
+        let peer = sender.clone().into();
         let owners = vec![MessageOwner { owner, peer, outgoing: true, archive: None, inbox: None }];
         let nothing = StoreMessage { name: None, id, stamp, xml: Bytes::new(), owners };
         self.store_message(nothing).await.map(|_not| ())

@@ -70,7 +70,8 @@ impl Storage {
         keeps_only_copies: impl Fn(&BareJid) -> bool,
         mut on_step: impl FnMut(Swept) -> bool,
     ) -> Result<(), StorageError> {
-        let (start, accounts) = (Instant::now(), users.len());
+        let start = Instant::now();
+        let accounts = users.len();
         let late_messages = (LATE_STEP_MESSAGES / pace.sweepers.max(1)).max(STEP_MESSAGES);
         let mut waiting: VecDeque<_> =
             users.into_iter().map(|user| SweepMessages { user, rules, limit: LIMIT_FACTOR }).collect();
@@ -92,7 +93,8 @@ impl Storage {
                 step.iter().map(|change| self.sweep_one(change.clone(), keeps_only_copies(&change.user))),
             );
             let results = try_join_all(changes).await?;
-            let (mut inbox, mut archive) = (0, 0);
+            let mut inbox = 0;
+            let mut archive = 0;
             for (change, swept) in step.into_iter().zip(results) {
                 inbox += swept.inbox;
                 archive += swept.archive;
@@ -149,7 +151,8 @@ mod tests {
     }
 
     async fn paced_steps(accounts: u64, expired: u64, pace: SweepPace) -> Vec<u32> {
-        let (storage, expiry) = (Storage::memory(), Timestamp::from_millis(expired));
+        let storage = Storage::memory();
+        let expiry = Timestamp::from_millis(expired);
         let users: Vec<_> = (0..accounts).map(|number| jid(&format!("user{number}@example.com"))).collect();
         for (index, user) in (0..).zip(&users) {
             storage.run(CreateAccount { user: user.clone(), account: account(1) }).await.unwrap();

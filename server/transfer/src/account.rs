@@ -175,7 +175,8 @@ impl Account {
         let size = |element: &Element| stored_xml(element).len();
         match record {
             Record::Contact(item) => {
-                let (spelling, mut item) = (item.attr("jid").unwrap_or_default(), contact(&item)?);
+                let spelling = item.attr("jid").unwrap_or_default();
+                let mut item = contact(&item)?;
                 let is_repeated = self.roster.get(&item.jid).is_some_and(|earlier| earlier.listed);
                 if is_repeated && !context.replaces_duplicate(spelling, &item.jid) {
                     return Ok(0);
@@ -187,8 +188,8 @@ impl Account {
             }
             Record::SubscriptionRequest(presence) => {
                 let (from, request) = request(presence, &self.user)?;
-                let (bytes, unlisted) =
-                    (request.len(), RosterItem { listed: false, ..RosterItem::new(from.clone()) });
+                let bytes = request.len();
+                let unlisted = RosterItem { listed: false, ..RosterItem::new(from.clone()) };
                 self.roster.entry(from).or_insert(unlisted).pending_in = Some(request);
                 return Ok(bytes);
             }

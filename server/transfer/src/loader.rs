@@ -391,7 +391,8 @@ impl<'a> Loader<'a> {
             self.report.broken(origin, &format!("{:?} is not a valid address", format!("{name}@{host}")));
             return Ok(());
         };
-        let (is_named, is_room) = (self.is_named(&jid), config.is_some());
+        let is_named = self.is_named(&jid);
+        let is_room = config.is_some();
         if !is_named && !self.args.only.is_empty() {
             return Ok(());
         }
@@ -416,7 +417,8 @@ impl<'a> Loader<'a> {
                 return Ok(());
             }
         };
-        let (now, exists) = (clock::now(), matches!(state, ImportState::Imported | ImportState::Other));
+        let now = clock::now();
+        let exists = matches!(state, ImportState::Imported | ImportState::Other);
         let earlier = match state {
             ImportState::Imported => self.read_marks(&jid, is_room)?,
             _ => Earlier::new(self.source, Vec::new()),
@@ -468,7 +470,8 @@ impl<'a> Loader<'a> {
 
     /// Whether `--only` names this address or its domain.
     fn is_named(&self, jid: &BareJid) -> bool {
-        let (settings, host) = (&self.store.settings, jid.domain().as_str());
+        let settings = &self.store.settings;
+        let host = jid.domain().as_str();
         self.args.only.iter().any(|only| only == jid || settings.is_part_of(host, only.as_str()))
     }
 
@@ -488,7 +491,8 @@ impl<'a> Loader<'a> {
         is_room: bool,
         is_named: bool,
     ) -> anyhow::Result<Result<ImportState, SkipReason>> {
-        let (settings, host) = (&self.store.settings, jid.domain().as_str());
+        let settings = &self.store.settings;
+        let host = jid.domain().as_str();
         let served = if is_room { &settings.room_domains } else { &settings.domains };
         if !served.iter().any(|domain| domain == host) {
             return Ok(Err(match is_room {
@@ -651,7 +655,9 @@ impl<'a> Loader<'a> {
     /// Queues the collected data of an account. Removals come first, since a full PEP node takes no item.
     fn end_account(&mut self, owner: &mut Owner) -> anyhow::Result<()> {
         let Draft::Account(account) = &mut owner.draft else { return Ok(()) };
-        let (now, salt, origin) = (clock::now(), random_bytes()?, owner.origin.clone());
+        let now = clock::now();
+        let salt = random_bytes()?;
+        let origin = owner.origin.clone();
         let mut account = std::mem::replace(&mut **account, Account::new(owner.jid.clone(), now));
         account.is_linked = owner.link.is_some() || owner.bindings.is_some();
         let had_password = owner.earlier.own(&ImportPlace::Keys).is_some_and(|mark| mark.is_stored);

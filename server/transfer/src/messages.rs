@@ -104,7 +104,8 @@ impl Message {
     /// The id that the message had, or else one that each import gives it.
     fn id_text(&self, owner: &BareJid, stamp: Option<Timestamp>, position: u16) -> String {
         self.id.clone().unwrap_or_else(|| {
-            let (stamp, xml) = (stamp.map_or(0, Timestamp::as_millis).to_be_bytes(), self.stanza.to_bytes());
+            let stamp = stamp.map_or(0, Timestamp::as_millis).to_be_bytes();
+            let xml = self.stanza.to_bytes();
             StanzaId::derived(
                 owner.as_str().as_bytes(),
                 &[&stamp, &position.to_be_bytes(), &hashed_form(&xml)],
@@ -122,11 +123,12 @@ impl Message {
     /// The message for the archive of a user.
     pub(super) fn archived(&self, user: &BareJid, stamp: Timestamp, position: u16) -> ImportData {
         let own = Jid::from(user.clone());
-        let (from, to) = (self.stanza.from().unwrap_or(&own), self.stanza.to().unwrap_or(&own));
+        let from = self.stanza.from().unwrap_or(&own);
+        let to = self.stanza.to().unwrap_or(&own);
         let outgoing = from.to_bare() == *user && to.to_bare() != *user;
         let (id, element) = self.id(user, stamp, position);
-        let (with, xml) =
-            (if outgoing { to } else { from }.clone(), self.stanza.with_child(element).to_standalone());
+        let with = if outgoing { to } else { from }.clone();
+        let xml = self.stanza.with_child(element).to_standalone();
         ImportData::Archived { id, stamp, position, with, outgoing, xml: xml.into() }
     }
 }
@@ -153,6 +155,7 @@ pub(super) fn waiting(
         Err(_) => message.stanza.with_child(id_element(user, &text)),
     };
     let from = stanza.from().cloned().unwrap_or_else(|| user.clone().into());
-    let (id, stamp) = (StanzaId::in_inbox_of(&text, user), stamp.unwrap_or(now));
+    let id = StanzaId::in_inbox_of(&text, user);
+    let stamp = stamp.unwrap_or(now);
     Ok(ImportData::Waiting { id, stamp, expires, from, xml: stanza.to_standalone().into() })
 }

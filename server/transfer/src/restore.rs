@@ -76,15 +76,16 @@ pub fn restore(
         .permissions(Permissions::from_mode(0o700))
         .tempdir_in(parent)
         .with_context(failed)?;
-    let (config, runtime) =
-        (Config::default(), Builder::new_multi_thread().worker_threads(1).enable_all().build()?);
+    let config = Config::default();
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let reserve_bytes = args.reserve_bytes.saturating_add(MARGIN_BYTES);
     let options = EmbeddedOptions { reserve_bytes, ..EmbeddedOptions::default() };
     let storage =
         runtime.block_on(async { Storage::open_embedded(folder.path(), options) }).with_context(failed)?;
     let unpacked = unpack(file, &args.targets, &storage, &runtime, observer).with_context(failed);
     let finished = unpacked.and_then(|()| {
-        let (settings, runtime) = (ImportSettings::of(&config), runtime.handle().clone());
+        let settings = ImportSettings::of(&config);
+        let runtime = runtime.handle().clone();
         let mut backup =
             Store::new(Box::new(LocalStore { storage: storage.clone(), settings, runtime }), observer)?;
         let export = folder.path().join("data.xml");

@@ -52,7 +52,8 @@ impl Room {
     ) -> Self {
         let (rows, unused) = ImportedRoom::new(jid.clone(), fields(config), secret);
         context.report_options(unused);
-        let (last_stamp, same_time) = (Timestamp::from_millis(0), SameTime::default());
+        let last_stamp = Timestamp::from_millis(0);
+        let same_time = SameTime::default();
         Room {
             jid,
             rows,

@@ -136,7 +136,8 @@ impl Store {
 
     /// The uploaded files of a user that have not expired.
     pub(super) fn uploads_of(&mut self, user: &BareJid) -> anyhow::Result<Vec<(UploadId, Upload)>> {
-        let (mut after, mut uploads) = (None, Vec::new());
+        let mut after = None;
+        let mut uploads = Vec::new();
         loop {
             uploads.extend(self.next_uploads(user, &mut after)?);
             if after.is_none() {
@@ -151,7 +152,8 @@ impl Store {
         user: &BareJid,
         after: &mut Option<UploadId>,
     ) -> anyhow::Result<Vec<(UploadId, Upload)>> {
-        let (mut page, now) = (self.ask(ListUploadsOf { user: user.clone(), after: *after })?, clock::now());
+        let mut page = self.ask(ListUploadsOf { user: user.clone(), after: *after })?;
+        let now = clock::now();
         *after = page.rows.last().filter(|_| page.more).map(|(id, _)| *id);
         page.rows.retain(|(_, upload)| upload.size > 0 && upload.expires.is_none_or(|expires| expires > now));
         Ok(page.rows)
@@ -167,7 +169,8 @@ impl Store {
         if upload.node == IN_BUCKET {
             return Ok(Some("it is in the bucket: copy it from there"));
         }
-        let (file, mut from) = (DiskFile { id, size: upload.size }, 0);
+        let file = DiskFile { id, size: upload.size };
+        let mut from = 0;
         while from < file.size {
             let bytes = match self.server.read_file(file, from)? {
                 Ok(bytes) => bytes,
@@ -195,7 +198,8 @@ impl Store {
 
     /// Waits while the account is being deleted, because the deletion would remove imported data too.
     pub(super) fn wait_for_deletion(&mut self, user: &BareJid) -> anyhow::Result<()> {
-        let (began, mut progress) = (Instant::now(), self.begin_step());
+        let began = Instant::now();
+        let mut progress = self.begin_step();
         while self.server.has_node() && self.ask(ListDeletions)?.contains(user) {
             ensure!(began.elapsed() < DELETION_TIMEOUT, "{user} is still being deleted: try again later");
             progress(&|| format!("waiting until {user} is deleted"));

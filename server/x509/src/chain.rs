@@ -36,7 +36,8 @@ pub(super) fn is_named_as_issuer(issuer: &X509Certificate<'_>, certificate: &X50
 }
 
 pub(super) fn has_issued(issuer: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bool {
-    let (content, signature) = (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
+    let content = certificate.tbs_certificate.as_ref();
+    let signature = &certificate.signature_value.data;
     is_named_as_issuer(issuer, certificate)
         && certificate.signature_algorithm == certificate.tbs_certificate.signature
         && certificate.signature_value.unused_bits == 0
@@ -121,7 +122,8 @@ fn check_leaf(leaf: &X509Certificate<'_>, purpose: Purpose, now: UnixTime) -> Re
 }
 
 pub(super) fn check_dates(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
-    let (now, validity) = (i64::try_from(now.as_secs()).unwrap_or(i64::MAX), certificate.validity());
+    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    let validity = certificate.validity();
     if now < validity.not_before.timestamp() {
         return Err(CertificateError::NotValidYet);
     }

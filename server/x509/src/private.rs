@@ -32,7 +32,8 @@ pub(super) fn verify_issuer(
     if trusted.iter().any(|trusted| trusted.as_ref() == leaf.as_ref()) {
         return check_chain(&chain, None, purpose, now);
     }
-    let (mut roots, mut others) = (Vec::<X509Certificate<'_>>::new(), Vec::<X509Certificate<'_>>::new());
+    let mut roots = Vec::<X509Certificate<'_>>::new();
+    let mut others = Vec::<X509Certificate<'_>>::new();
     for (der, is_subordinate) in trusted.iter().zip(are_subordinate) {
         if *is_subordinate { others.extend(parse(der)) } else { roots.extend(parse(der)) }
     }
@@ -65,7 +66,8 @@ pub fn verify_private_host(leaf: &CertificateDer<'_>, host: &ServerName<'_>) -> 
     let leaf = parse(leaf).ok_or(CertificateError::BadEncoding)?;
     let alternatives = leaf.subject_alternative_name().map_err(|_| CertificateError::BadEncoding)?;
     let is_address = matches!(host, ServerName::IpAddress(_));
-    let (mut presented, mut has_own_kind) = (Vec::new(), false);
+    let mut presented = Vec::new();
+    let mut has_own_kind = false;
     for name in alternatives.iter().flat_map(|names| &names.value.general_names) {
         match name {
             GeneralName::DNSName(name) => {

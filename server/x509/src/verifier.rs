@@ -108,7 +108,8 @@ impl Authorities {
 
     /// Those that can issue certificates at `now`. rustls takes each root for an authority that never expires.
     pub fn issuers(&self, now: UnixTime) -> Cow<'_, RootCertStore> {
-        let (mut issuers, first) = (Cow::Borrowed(&self.roots), self.roots.len() - self.named.len());
+        let mut issuers = Cow::Borrowed(&self.roots);
+        let first = self.roots.len() - self.named.len();
         for (index, _) in self.named.iter().enumerate().rev().filter(|(_, der)| !chain::can_issue(der, now)) {
             issuers.to_mut().roots.remove(first + index);
         }
@@ -143,7 +144,8 @@ impl Authorities {
             candidates.push(CertificateDer::from(&der[..]));
         }
         candidates.extend(intermediates.iter().map(|der| CertificateDer::from(&der[..])));
-        let (roots, verdict) = (self.issuers(now), Cell::new(None));
+        let roots = self.issuers(now);
+        let verdict = Cell::new(None);
         // After an error, the library tries its other paths.
         let check = |path: &VerifiedPath<'_>| -> Result<(), webpki::Error> {
             let result = self.check_path(path, purpose, now).ok_or(webpki::Error::UnknownIssuer)?;

@@ -57,7 +57,8 @@ impl<'a> Record<'a> {
     /// The record at the start of `bytes`, and its size; `None` if it is incomplete or damaged.
     pub(super) fn parse(segment: u64, bytes: &'a [u8]) -> Option<(Self, usize)> {
         let mut rest = bytes;
-        let (expected, mut body) = (take::<CHECKSUM_BYTES>(&mut rest)?, take_with_length(&mut rest)?);
+        let expected = take::<CHECKSUM_BYTES>(&mut rest)?;
+        let mut body = take_with_length(&mut rest)?;
         let size = bytes.len() - rest.len();
         if checksum(segment, &bytes[CHECKSUM_BYTES..size]) != expected {
             return None;
@@ -67,7 +68,8 @@ impl<'a> Record<'a> {
         match kind {
             ENTRY => Some((Record::Entry { index: number()?, bytes: body }, size)),
             FLUSH => {
-                let (count, entries) = (number()?, number()?..number()?);
+                let count = number()?;
+                let entries = number()?..number()?;
                 let mut value = || take_with_length(&mut body);
                 let values = [value()?, value()?, value()?];
                 body.is_empty().then_some((Record::Flush { count, entries, values }, size))

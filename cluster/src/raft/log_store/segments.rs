@@ -261,7 +261,8 @@ impl Segments {
 
     /// Applies the complete flushes at the start of a segment. Returns the count of the last one.
     fn replay(&mut self, segment: u64, bytes: &[u8]) -> Option<u64> {
-        let (mut offset, mut flushes) = (0, None);
+        let mut offset = 0;
+        let mut flushes = None;
         while let Some((record, size)) = Record::parse(segment, &bytes[offset..]) {
             let bytes = offset as u64..(offset + size) as u64;
             offset += size;

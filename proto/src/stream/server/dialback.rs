@@ -36,7 +36,8 @@ mod tests {
     fn a_key_is_valid_for_one_secret_pair_and_stream() {
         const SECRET: &[u8] = b"s3cr3tf0rd14lb4ck";
         const KEY: &str = "37c69b1cf07a3f67c04a5ef5902fa5114f2c76fe4a2686482ba5b89323075643";
-        let (local, remote) = (Jid::new("example.org").unwrap(), Jid::new("xmpp.example.com").unwrap());
+        let local = Jid::new("example.org").unwrap();
+        let remote = Jid::new("xmpp.example.com").unwrap();
         let pair = Pair::of(&local, &remote);
         assert_eq!(key(SECRET, &pair, "D60000229F"), KEY);
         assert!(is_own_key(SECRET, &pair, "D60000229F", &format!("\n  {KEY}\n")));

@@ -457,7 +457,8 @@ impl IncomingMachine {
 
     /// SASL EXTERNAL (XEP-0178 §3). After a failure the stream stays open for dialback.
     fn authenticate(&mut self, element: &Element, policy: &dyn Policy, out: &mut Actions) {
-        let (was_challenged, text) = (std::mem::take(&mut self.is_challenged), element.text());
+        let was_challenged = std::mem::take(&mut self.is_challenged);
+        let text = element.text();
         let is_external = element.name() == "auth" && element.attr("mechanism") == Some("EXTERNAL");
         let offered =
             self.external.clone().filter(|pair| is_allowed(pair, Authentication::Certificate, policy));
@@ -488,7 +489,8 @@ impl IncomingMachine {
         policy: &dyn Policy,
         out: &mut Actions,
     ) -> Result<(), StreamError> {
-        let (claim, key) = (Claim::read(element)?, element.text().trim().to_owned());
+        let claim = Claim::read(element)?;
+        let key = element.text().trim().to_owned();
         let pair = claim.pair.clone();
         let (condition, reason) = if !policy.serves(pair.local()) {
             (StanzaCondition::ItemNotFound, "the domain is not served here")
@@ -555,7 +557,8 @@ impl IncomingMachine {
         policy: &dyn Policy,
         out: &mut Actions,
     ) -> Result<(), StreamError> {
-        let (claim, id) = (Claim::read(element)?, element.attr("id").unwrap_or_default());
+        let claim = Claim::read(element)?;
+        let id = element.attr("id").unwrap_or_default();
         let verdict = match policy.dialback_secret() {
             _ if !policy.serves(claim.pair.local()) => Err(StanzaCondition::ItemNotFound.into()),
             None => Err(StanzaCondition::InternalServerError.into()),
@@ -712,7 +715,8 @@ impl Counters {
 impl Claim {
     /// Reads the domains of a dialback request.
     fn read(element: &Element) -> Result<Claim, StreamError> {
-        let (from, to) = (element.attr("from").unwrap_or_default(), element.attr("to").unwrap_or_default());
+        let from = element.attr("from").unwrap_or_default();
+        let to = element.attr("to").unwrap_or_default();
         let (Some(local), Some(remote)) = (parse_domain(to), parse_domain(from)) else {
             let text = "a dialback request needs two domains as 'from' and 'to'";
             return Err(StreamError::new(StreamCondition::ImproperAddressing, text));

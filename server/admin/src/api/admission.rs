@@ -142,7 +142,8 @@ impl Usage {
         let mut noted = self.noted.lock();
         if noted.is_none_or(|noted| noted.elapsed() >= USE_INTERVAL) {
             *noted = Some(Instant::now());
-            let (node, id) = (Arc::clone(node), key.id);
+            let node = Arc::clone(node);
+            let id = key.id;
             boxed::spawn(node.begin_write().during(async move {
                 if let Err(error) = node.storage.run(NoteApiKeyUse { id, at }).await {
                     tracing::warn!(
@@ -178,7 +179,8 @@ pub(super) async fn admit(
     text: &str,
     cost: Cost,
 ) -> Result<Admitted, Error> {
-    let (keys, fingerprint) = (node.state::<Keys>(), Fingerprint::parse(text));
+    let keys = node.state::<Keys>();
+    let fingerprint = Fingerprint::parse(text);
     let per_second = node.config().api.requests_per_second;
     let known = fingerprint.and_then(|fingerprint| keys.known.lock().get(&fingerprint.hash).cloned());
     let is_delayed = known.is_none() && !keys.strangers.admit(network(client), STRANGE_KEY_RATE);
@@ -249,7 +251,8 @@ mod tests {
 
     #[test]
     fn requests_above_the_rate_wait_and_then_are_refused() {
-        let (mut bucket, now) = (Bucket::default(), Duration::ZERO);
+        let mut bucket = Bucket::default();
+        let now = Duration::ZERO;
         let delays = [(); 5].map(|()| delay_for_rate(&mut bucket, now, 2).map(|delay| delay.as_millis()));
         assert_eq!(delays, [Some(0), Some(0), Some(500), Some(1_000), None]);
         assert_eq!(delay_for_rate(&mut bucket, now + 2 * RATE_WINDOW, 2), Some(Duration::ZERO));

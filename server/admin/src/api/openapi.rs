@@ -76,7 +76,8 @@ fn bound_integers(value: &mut Value) {
 }
 
 fn operation(entry: &Entry, subject: &str, generator: &mut SchemaGenerator) -> Value {
-    let (spec, input) = (&entry.spec, (entry.input)(generator).to_value());
+    let spec = &entry.spec;
+    let input = (entry.input)(generator).to_value();
     let about = input["description"].as_str().unwrap_or_default();
     let (summary, description) = about.split_once("\n\n").unwrap_or((about, ""));
     let mut operation = json!({
@@ -88,7 +89,8 @@ fn operation(entry: &Entry, subject: &str, generator: &mut SchemaGenerator) -> V
     });
     let example: Value = serde_json::from_str(spec.example).unwrap_or_default();
     let required = input["required"].as_array().cloned().unwrap_or_default();
-    let (mut parameters, mut body) = (Vec::new(), Map::new());
+    let mut parameters = Vec::new();
+    let mut body = Map::new();
     for (field, schema) in input["properties"].as_object().into_iter().flatten() {
         let (name, place) = match Place::of(entry, field) {
             Place::Body => {

@@ -202,7 +202,8 @@ mod tests {
         #[test]
         fn any_text_passes_path_and_query_unchanged(text in ".+") {
             let encoded = utf8_percent_encode(&text, NON_ALPHANUMERIC);
-            let (path, query) = (format!("/v1/keys/{encoded}"), format!("/v1/keys?after={encoded}"));
+            let path = format!("/v1/keys/{encoded}");
+            let query = format!("/v1/keys?after={encoded}");
             assert_eq!(input("DELETE", &path, ""), Ok(json!({ "name": text })));
             assert_eq!(input("GET", &query, ""), Ok(json!({ "after": text })));
         }

@@ -202,7 +202,8 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
             Answer::DomainCheck { steps: Box::pin(check).await? }
         }
         Request::CheckLogin { jid, password } => {
-            let (node, user) = (&gate.read_only().context, gate.read_only().account(&jid)?);
+            let node = &gate.read_only().context;
+            let user = gate.read_only().account(&jid)?;
             Answer::LoginCheck { steps: Box::pin(explain_login(node, &user, password)).await? }
         }
         Request::Setup => Answer::Setup(Box::new(setup::describe(&gate.read_only().context))),

@@ -114,7 +114,8 @@ impl NodeAdmin {
     pub(super) fn route(&self, jid: &str) -> anyhow::Result<RouteReport> {
         let parsed =
             althing_proto::jid::parse(jid).with_context(|| format!("\"{jid}\" is not an address"))?;
-        let (routes, status) = (&self.context.routes, (self.operations.status)());
+        let routes = &self.context.routes;
+        let status = (self.operations.status)();
         let mut found: Vec<SessionReport> = Vec::new();
         let mut total = 0;
         let mut see = |jid: &FullJid, route: &Route| {

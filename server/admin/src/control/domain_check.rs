@@ -83,7 +83,8 @@ pub(super) async fn run(
     });
     let from =
         from.or(first.map(String::as_str)).context("each domain is anonymous or has federation=false")?;
-    let (local, remote) = (parse(from)?, parse(domain)?);
+    let local = parse(from)?;
+    let remote = parse(domain)?;
     ensure!(config.is_own_domain(local.as_str()), "{from} is not a domain of this server");
     ensure!(
         !config.is_excluded_from_federation(local.as_str()),
@@ -164,7 +165,8 @@ async fn targets(node: &NodeContext, domain: &DomainRef) -> Vec<Step> {
 }
 
 async fn target(node: &NodeContext, host: Host) -> Step {
-    let (name, method) = (host.name.clone(), if host.is_direct_tls { "direct TLS" } else { "STARTTLS" });
+    let name = host.name.clone();
+    let method = if host.is_direct_tls { "direct TLS" } else { "STARTTLS" };
     match timeout(ADDRESS_TIMEOUT, Targets::of(node, vec![host]).connect_next()).await {
         Ok(Some(Ok(_))) => step("target", Verdict::Ok, format!("{name} ({method}) accepts a connection")),
         Ok(Some(Err(failure))) => step("target", Verdict::Warning, failure.text),
@@ -192,7 +194,8 @@ async fn stream(node: &Arc<NodeContext>, pair: &Pair) -> Vec<Step> {
 }
 
 async fn way_back(node: &Arc<NodeContext>, pair: &Pair) -> anyhow::Result<Step> {
-    let (local, remote) = (pair.local().as_str(), pair.remote().as_str());
+    let local = pair.local().as_str();
+    let remote = pair.remote().as_str();
     let addresses = (Jid::from_parts(None, pair.local(), None), Jid::from_parts(None, pair.remote(), None));
     let (ping, answer) =
         node.requests.begin(addresses, IqType::Get, Element::bare("ping", ns::PING), TIMEOUT)?;

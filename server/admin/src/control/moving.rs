@@ -126,7 +126,8 @@ pub(super) async fn import(node: &Arc<NodeContext>, command: &[u8]) -> anyhow::R
     };
 
     let mut disabled = Vec::new();
-    let (mut has_keys, mut changed_rooms) = (false, Vec::new());
+    let mut has_keys = false;
+    let mut changed_rooms = Vec::new();
     for ((owner, action), _) in
         steps.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Imported::Added)
     {

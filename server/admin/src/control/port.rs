@@ -54,7 +54,8 @@ impl AdminPort {
         backend: Arc<dyn AdminBackend>,
         node: &NodeContext,
     ) -> anyhow::Result<Self> {
-        let (metrics, supervisor) = (node.metrics.clone(), node.links.supervisor());
+        let metrics = node.metrics.clone();
+        let supervisor = node.links.supervisor();
         let service = Arc::new(Service { tls, backend, metrics, connections: Arc::default() });
         let mut accepting = JoinSet::new();
         for address in addresses {

@@ -99,7 +99,9 @@ impl RemoteServer {
             (address, timeout(ADDRESS_TIMEOUT, self.try_address(address)).await.unwrap_or_else(late))
         };
         let mut attempts: FuturesUnordered<_> = self.resolve().await?.into_iter().map(attempt).collect();
-        let (mut fallback, mut problems, mut is_reachable) = (None::<RemoteNode>, Vec::new(), false);
+        let mut fallback = None::<RemoteNode>;
+        let mut problems = Vec::new();
+        let mut is_reachable = false;
         while let Some((address, outcome)) = attempts.next().await {
             match outcome {
                 Ok(node) if node.status.settled() && !is_stopping(&node.status) => return Ok(node),

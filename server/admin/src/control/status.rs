@@ -182,7 +182,8 @@ pub enum MemberState {
 pub fn single(context: &Arc<NodeContext>) -> StatusSource {
     let context = Arc::clone(context);
     Arc::new(move || {
-        let (id, name) = (context.node_id.to_string(), context.config().node.name.clone());
+        let id = context.node_id.to_string();
+        let name = context.config().node.name.clone();
         let sessions = context.routes.sessions();
         ClusterStatus {
             node: NodeStatus {
@@ -216,7 +217,8 @@ pub fn single(context: &Arc<NodeContext>) -> StatusSource {
 pub fn with_store(source: StatusSource, context: &Arc<NodeContext>) -> StatusSource {
     let context = Arc::clone(context);
     Arc::new(move || {
-        let (mut status, engine) = (source(), &context.storage.engine);
+        let mut status = source();
+        let engine = &context.storage.engine;
         if engine.failure().is_some() {
             status.waiting_for.get_or_insert_with(|| "a restart: the store has failed".to_owned());
         } else if engine.is_restoring() {
@@ -229,7 +231,8 @@ pub fn with_store(source: StatusSource, context: &Arc<NodeContext>) -> StatusSou
 /// Adds the state of the database to the status from `source`.
 pub fn with_database(source: StatusSource, database: Arc<Database>) -> StatusSource {
     Arc::new(move || {
-        let (name, host) = (database.name(), database.engine().status().host);
+        let name = database.name();
+        let host = database.engine().status().host;
         ClusterStatus {
             database: Some(DatabaseStatus { name, host, problem: database.problem() }),
             ..source()

@@ -118,7 +118,9 @@ mod tests {
     /// The changes and their positions for one poll per character: `c`ritical, `w`arning, `n`otice, `.` healthy, `?` silent.
     /// `!` is critical, and seen by a new notifier.
     fn changes_of(topic: Topic, polls: &str) -> Vec<(usize, Step)> {
-        let (mut debounce, mut ledger, mut all) = (Debounce::default(), Ledger::default(), Vec::new());
+        let mut debounce = Debounce::default();
+        let mut ledger = Ledger::default();
+        let mut all = Vec::new();
         for (index, poll) in polls.chars().enumerate() {
             let severity = match poll {
                 'c' | '!' => Some(Severity::Critical),

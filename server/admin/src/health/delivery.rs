@@ -213,9 +213,11 @@ async fn send_directly(
     id: StanzaId,
     reached: &mut Reached,
 ) -> bool {
-    let (earlier, mut routes) = (std::mem::take(reached), Vec::new());
+    let earlier = std::mem::take(reached);
+    let mut routes = Vec::new();
     for session in Receiver::of_account(node, account) {
-        let (key, copy) = ((session.route.index, id), stanza.with_to(session.jid.clone()));
+        let key = (session.route.index, id);
+        let copy = stanza.with_to(session.jid.clone());
         if earlier.contains(&key) || deliver(node, &copy, std::slice::from_ref(&session), None).is_ok() {
             reached.insert(key);
             routes.push(session.route);
@@ -267,7 +269,8 @@ impl Target {
 
 /// Posts the notifications and sends the heartbeat. Never returns.
 pub(super) async fn send_requests(node: &NodeContext) {
-    let (mut notify, mut heartbeat) = (Target::new(NOTIFY_KEY), Target::new(HEARTBEAT_KEY));
+    let mut notify = Target::new(NOTIFY_KEY);
+    let mut heartbeat = Target::new(HEARTBEAT_KEY);
     loop {
         althing_cluster::tick::wait(CHECK_INTERVAL).await;
         let config = Arc::clone(&node.config());

@@ -111,7 +111,9 @@ impl Format {
     /// Discord and Teams ignore unknown fields, and also get the generic ones: an operator's own endpoint or Power Automate flow can
     /// have the same path.
     pub(super) fn request(self, url: &str, message: &Message<'_>) -> hyper::http::Result<Request<String>> {
-        let (mut url, mut body, text) = (url.parse::<Uri>()?, message.to_json(), message.text.as_str());
+        let mut url = url.parse::<Uri>()?;
+        let mut body = message.to_json();
+        let text = message.text.as_str();
         match self {
             Format::Json => {}
             Format::Slack => {

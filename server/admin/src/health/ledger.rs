@@ -155,7 +155,8 @@ impl Ledger {
             self.0.values().filter(|entry| entry.pending.contains(&recipient)).cloned().collect();
         entries
             .sort_by_key(|entry| (entry.step == Step::Resolved, std::cmp::Reverse(entry.condition.severity)));
-        let (mut count, mut bytes) = (0_usize, 0_usize);
+        let mut count = 0_usize;
+        let mut bytes = 0_usize;
         for entry in &entries {
             bytes += entry.text().len() + SEPARATOR.len();
             count += usize::from(count == 0 || bytes <= MAX_TEXT_BYTES);
@@ -211,7 +212,8 @@ mod tests {
 
     #[test]
     fn many_long_changes_are_split_into_short_notifications() {
-        let (mut ledger, mut delivered) = (Ledger::default(), 0);
+        let mut ledger = Ledger::default();
+        let mut delivered = 0;
         for number in 0..20_usize {
             let text = "é".repeat(50 * number);
             let condition =

@@ -15,8 +15,10 @@ use crate::telemetry;
 
 /// Returns this node's view, and updates the metric to match. It does not block.
 pub(super) fn evaluate(operations: &Operations) -> NodeHealth {
-    let (node, status) = (&operations.node, (operations.status)());
-    let (name, is_stopping) = (&status.node.name, *node.stopping.borrow());
+    let node = &operations.node;
+    let status = (operations.status)();
+    let name = &status.node.name;
+    let is_stopping = *node.stopping.borrow();
     let has_lease = status.node.standing == Standing::Serving;
     let mut found = conditions::reported(node);
     if is_stopping {

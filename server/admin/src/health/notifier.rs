@@ -40,7 +40,8 @@ pub async fn run(node: Arc<NodeContext>) {
 }
 
 async fn watch(node: &NodeContext) {
-    let (mut debounce, mut polls) = (Debounce::default(), 0_u32);
+    let mut debounce = Debounce::default();
+    let mut polls = 0_u32;
     let is_outranked = || state(node).outranked_at.is_some_and(|at| at.elapsed() < TAKEOVER_DELAY);
     let Ok(operations) = Operations::of(node) else { return };
     loop {

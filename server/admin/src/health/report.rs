@@ -53,7 +53,8 @@ pub(super) fn combine(mut nodes: Vec<NodeHealth>, mut members: Vec<String>) -> S
     // The result must not depend on which node asks.
     nodes.sort_by(|one, other| one.name.cmp(&other.name));
     members.retain(|member| nodes.iter().all(|node| node.name != *member));
-    let (is_serving, mut conditions) = (nodes.iter().any(|node| node.is_serving), Vec::new());
+    let is_serving = nodes.iter().any(|node| node.is_serving);
+    let mut conditions = Vec::new();
     for node in nodes {
         for found in node.conditions {
             // A node that is starting or rejoining cannot tell that the others are serving its clients.

@@ -70,7 +70,8 @@ pub(crate) enum Outcome {
 impl Audit {
     /// Remembers a call. Returns whether it needs a record.
     fn note(&self, action: &AuditedAction, outcome: Outcome, failure: Option<ErrorKind>) -> bool {
-        let (mut recent, mut action) = (self.recent.lock(), action.clone());
+        let mut recent = self.recent.lock();
+        let mut action = action.clone();
         if outcome == Outcome::Begun {
             action.targets.clear();
         }
@@ -224,7 +225,8 @@ impl Record {
             give_up(&node, &StorageError::Busy);
             return None;
         };
-        let (runtime, record) = (node.runtime.clone(), RecordAction { action, time: node.now(), cause });
+        let runtime = node.runtime.clone();
+        let record = RecordAction { action, time: node.now(), cause };
         Some(runtime.spawn(node.begin_write().during(async move {
             let _permit = permit;
             let attempt = || write(&node, record.clone(), failure, is_forced);

@@ -190,7 +190,8 @@ impl Call<'_> {
     /// # Errors
     /// It is not such an address, or the caller may not act on the domain to which its service belongs.
     pub fn room(&self, text: &str) -> Result<BareJid, Error> {
-        let (room, config) = (parse_address(text)?, self.node.config());
+        let room = parse_address(text)?;
+        let config = self.node.config();
         let is_bare = room.node().is_some() && room.resource().is_none();
         let Some(host) = config.rooms_host(room.domain().as_str()).filter(|_| is_bare) else {
             let detail = format!(

@@ -86,7 +86,8 @@ impl Operation for CreateConsoleLink {
             Role::Key { id } => (format!("key:{}", call.caller.name), Some(id)),
             _ => (call.caller.name.clone(), None),
         };
-        let (secret, now) = (new_secret(call.node)?, call.node.now());
+        let secret = new_secret(call.node)?;
+        let now = call.node.now();
         let expires = now.after(LINK_LIFETIME);
         let login = ConsoleLogin {
             name,

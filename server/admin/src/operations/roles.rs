@@ -92,7 +92,8 @@ impl Roles {
 
     /// The roles of `user`, who is in `groups` at the provider. Returns `None` if there are none. A bot has none.
     pub fn of_account(node: &NodeContext, user: &BareJid, groups: &[String]) -> Option<Self> {
-        let (config, own) = (node.config(), user.domain().as_str());
+        let config = node.config();
+        let own = user.domain().as_str();
         let privilege = privilege_of(node, user, groups)?;
         let mut held = config.console_roles(user, groups);
         let administered = privilege.administers_domain.then(|| own.to_owned());

@@ -99,7 +99,9 @@ struct Delegate {
 
 impl Delegate {
     fn of(node: &Arc<NodeContext>, stanza: &Stanza) -> Option<Self> {
-        let (config, domain, host) = (node.config(), stanza.from()?.as_str(), stanza.to()?.domain().as_str());
+        let config = node.config();
+        let domain = stanza.from()?.as_str();
+        let host = stanza.to()?.domain().as_str();
         let privileges = config.privileges_of(domain).filter(|privileges| privileges.has_domain(host))?;
         Some(Delegate { node: Arc::clone(node), domain: domain.to_owned(), privileges: privileges.clone() })
     }

@@ -29,7 +29,8 @@ pub(super) async fn forward(
     user: &BareJid,
     outer: &Stanza,
 ) -> Result<Stanza, StanzaError> {
-    let (node, from) = (&delegate.node, Jid::from(user.clone()));
+    let node = &delegate.node;
+    let from = Jid::from(user.clone());
     let wrapper = outer.payload().filter(|wrapper| wrapper.name() == "privileged_iq");
     let inner = wrapper.and_then(|wrapper| wrapper.get_child("iq", ns::CLIENT));
     let inner =

@@ -40,7 +40,8 @@ async fn set(delegate: &Delegate, user: &BareJid, query: &Element) -> Result<(),
     if !delegate.owns(&contact) {
         return Err(forbidden("a component can only change contacts in its own domain"));
     }
-    let (user, contact) = (user.to_string(), contact.to_string());
+    let user = user.to_string();
+    let contact = contact.to_string();
     let RosterChange::Set { name, groups } = change else {
         return delegate.run(RemoveContact { user, contact, one_sided: true }).await.map(drop);
     };
@@ -53,6 +54,7 @@ async fn set(delegate: &Delegate, user: &BareJid, query: &Element) -> Result<(),
         Some(_) => return Err(bad_request("a subscription must be none, to, from, both or remove")),
     };
     // RFC 6121 §2.4.1: the item is replaced, so an absent name is removed.
-    let (name, groups) = (Some(name.unwrap_or_default()), Some(groups));
+    let name = Some(name.unwrap_or_default());
+    let groups = Some(groups);
     delegate.run(PutContact { user, contact, name, groups, subscription, one_sided: true }).await.map(drop)
 }

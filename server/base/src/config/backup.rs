@@ -122,7 +122,9 @@ mod tests {
     #[test]
     fn mistakes_are_found_before_the_first_backup() {
         let count = |destination: &str, time: &str, interval_hours, key: &str| {
-            let (destination, time, recipients) = (Some(destination.into()), time.into(), vec![key.into()]);
+            let destination = Some(destination.into());
+            let time = time.into();
+            let recipients = vec![key.into()];
             let mut found = Vec::new();
             Backup { destination, time, interval_hours, recipients, ..Backup::default() }.check(&mut found);
             found.len()

@@ -161,7 +161,8 @@ mod tests {
             let external = format!("domain = \"a.example\"\nsecret = \"{secret}\"");
             valid(|config| config.components.external = vec![toml::from_str(&external).unwrap()])
         };
-        let (old, new) = (with("0123456789abcdef"), with("0123456789abcdeg"));
+        let old = with("0123456789abcdef");
+        let new = with("0123456789abcdeg");
         let change = old.changed_to(&new).unwrap();
         assert_eq!(change.changed, ["components.external"]);
         assert_eq!(change.config, new);

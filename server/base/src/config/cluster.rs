@@ -226,12 +226,14 @@ impl Config {
                 ALLOWED,
             ));
         }
-        let (mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+        let mut names = BTreeSet::new();
+        let mut addresses = BTreeSet::new();
         for entry in &cluster.initial {
             match InitialNode::parse(entry) {
                 Err(why) => found.push(finding(KEY, format!("\"{entry}\": {why}"), ALLOWED)),
                 Ok(node) => {
-                    let (address, name) = (node.address, node.name);
+                    let address = node.address;
+                    let name = node.name;
                     if addresses.contains(&address) || names.contains(&name) {
                         found.push(finding(
                             KEY,

@@ -160,7 +160,8 @@ impl Config {
     /// This configuration with the stored values of each domain. [`Config::with_added`] keeps them.
     pub fn with_stored_settings(mut self, stored: BTreeMap<String, OwnSettings>) -> Config {
         let server = self.server_settings();
-        let (mut effective, mut offers) = (HashMap::new(), RegistrationOffers::new());
+        let mut effective = HashMap::new();
+        let mut offers = RegistrationOffers::new();
         for (domain, own) in &stored {
             let settings = server.overridden_by(own);
             offers

@@ -274,7 +274,8 @@ impl Config {
     /// This configuration with the `stored` domains in place of those that it has, and the ones that do not fit. A stored domain that
     /// is in the file too keeps its addresses and retention, as far as its entry of `xmpp.hosts` leaves them out.
     pub fn with_added(&self, stored: &[StoredDomain]) -> (Config, Vec<RefusedDomain>) {
-        let (mut config, mut refused) = (self.without_added(), Vec::new());
+        let mut config = self.without_added();
+        let mut refused = Vec::new();
         config.added.isolated.clone_from(&self.added.isolated);
         config.added.overrides.clone_from(&self.added.overrides);
         let is_served =

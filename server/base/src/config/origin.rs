@@ -4,7 +4,8 @@ use hyper::Uri;
 
 /// The origin of an HTTP URL without credentials, in a form that can be compared (§6.2).
 pub fn origin_of(url: &Uri) -> Option<String> {
-    let (scheme, authority) = (url.scheme_str()?, url.authority()?);
+    let scheme = url.scheme_str()?;
+    let authority = url.authority()?;
     let default_port = match scheme {
         "http" => 80,
         "https" => 443,

@@ -169,7 +169,8 @@ impl Config {
     }
 
     fn check_tls(&self, found: &mut Vec<Finding>) {
-        let (listen, tls) = (&self.listen, &self.tls);
+        let listen = &self.listen;
+        let tls = &self.tls;
         let needed_by = if self.acme.enabled {
             None
         } else if !listen.c2s_tls.is_empty() {

@@ -178,7 +178,8 @@ impl ClusterCollector {
     }
 
     fn read(&self) {
-        let (series, cluster) = (&self.series, &self.cluster);
+        let series = &self.series;
+        let cluster = &self.cluster;
         let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         series.group_counters.iter().for_each(|(counter, _)| counter.reset());
         for group in cluster.groups() {

@@ -74,7 +74,8 @@ impl Collector for DatabaseCollector {
 
     fn collect(&self) -> Vec<MetricFamily> {
         let _scraping = self.scraping.lock();
-        let (counts, status) = (self.database.counters(), self.database.status());
+        let counts = self.database.counters();
+        let status = self.database.status();
         for (gauge, read) in &self.flags {
             gauge.set(read(&status).into());
         }

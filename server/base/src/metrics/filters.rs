@@ -27,7 +27,8 @@ impl FilterMetrics {
         for series in self.matches.collect().iter().flat_map(|family| family.get_metric()) {
             // Labels are sorted by name.
             let [result, rule] = series.get_label() else { continue };
-            let (rule, result) = (rule.value(), result.value());
+            let rule = rule.value();
+            let result = result.value();
             let count = self.matches.with_label_values(&[rule, result]).get();
             counts.extend((count > 0).then(|| (format!("{rule}/{result}"), count)));
         }

@@ -459,7 +459,8 @@ mod tests {
 
     #[test]
     fn clones_count_into_the_same_series_and_nodes_do_not() {
-        let (one, two) = (Registry::new(), Registry::new());
+        let one = Registry::new();
+        let two = Registry::new();
         let metrics = NodeMetrics::register(&one, "node-0").unwrap();
         let other = NodeMetrics::register(&two, "node-1").unwrap();
         metrics.clone().stanza(Kind::Presence(PresenceType::Available), Direction::In);

@@ -316,7 +316,8 @@ mod storage_policy_tests {
         let mut cells = 0;
         for row in TABLE.lines().filter(|line| !line.trim().is_empty()) {
             let mut words = row.split_whitespace();
-            let (kind, hints) = (words.next().unwrap(), words.next().unwrap());
+            let kind = words.next().unwrap();
+            let hints = words.next().unwrap();
             let hints: String = hints
                 .split('+')
                 .filter(|hint| *hint != "''")

@@ -340,7 +340,8 @@ mod tests {
             let decision = rules.decide(&jid(peer), Subscription::default, Kinds::MESSAGE);
             (decision, LOOK_UPS.with(Cell::get))
         };
-        let (few, many) = (blocking(1), blocking(10_000));
+        let few = blocking(1);
+        let many = blocking(10_000);
         for peer in ["friend@example.net/x", "friend@example.org", "example.com"] {
             assert_eq!(look_ups(&few, peer), look_ups(&many, peer), "{peer}");
             assert!(look_ups(&many, peer).1 <= 1, "only the form that the list has");

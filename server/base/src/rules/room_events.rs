@@ -69,7 +69,8 @@ pub struct StoredEvents {
 impl StoredEvents {
     /// The events, to be published or applied again.
     pub fn repeated(self, room: &BareJid) -> Publication {
-        let (number, previous) = (self.number, self.number.saturating_sub(1));
+        let number = self.number;
+        let previous = self.number.saturating_sub(1);
         let events = self.events;
         Publication { room: room.clone(), number, previous, required: previous, is_repeated: true, events }
     }

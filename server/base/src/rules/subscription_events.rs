@@ -69,7 +69,8 @@ impl NodeEvent {
             .set(name!("id"), &self.id)
             .append(Element::builder("event", ns::PUBSUB_EVENT).append(items))
             .append_all(self.is_silent.then(|| Element::bare("silent", PUSH_HINTS)));
-        let (kind, from) = (Kind::Message(MessageType::Normal), self.room.clone().into());
+        let kind = Kind::Message(MessageType::Normal);
+        let from = self.room.clone().into();
         Stanza::from_parts(kind, Some(from), Some(to.clone().into()), element.build())
     }
 }

@@ -2,7 +2,8 @@
 
 /// Whether `pattern` matches all of `text`. The time is at most proportional to the product of their lengths.
 pub fn matches(pattern: &str, text: &str) -> bool {
-    let (mut pattern, mut text) = (pattern.chars(), text.chars());
+    let mut pattern = pattern.chars();
+    let mut text = text.chars();
     // The positions after the last `*`. After a mismatch, that `*` takes one more character.
     let mut retry = None;
     loop {

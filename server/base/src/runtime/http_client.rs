@@ -567,12 +567,14 @@ mod tests {
                 connections: Arc::default(),
                 together: Arc::new(Barrier::new(BURST + behaviour.silent)),
             };
-            let (accepted, connections, together) =
-                (server.accepted.clone(), server.connections.clone(), server.together.clone());
+            let accepted = server.accepted.clone();
+            let connections = server.connections.clone();
+            let together = server.together.clone();
             tokio::spawn(async move {
                 while let Ok((socket, _)) = listener.accept().await {
                     let number = accepted.fetch_add(1, Ordering::Relaxed);
-                    let (handshake, together) = (acceptor.accept(socket), together.clone());
+                    let handshake = acceptor.accept(socket);
+                    let together = together.clone();
                     let service = service_fn(move |request| {
                         respond(request, together.clone(), number < behaviour.silent)
                     });

@@ -80,7 +80,8 @@ impl SigningKey {
         let algorithm = if matches!(self.0, Pair::P256(_)) { "ES256" } else { "RS256" };
         header.insert("alg".to_owned(), algorithm.into());
         let encode = |part: &Value| URL_SAFE_NO_PAD.encode(part.to_string());
-        let (text, random) = (format!("{}.{}", encode(&header.into()), encode(claims)), SystemRandom::new());
+        let text = format!("{}.{}", encode(&header.into()), encode(claims));
+        let random = SystemRandom::new();
         let signature = match &self.0 {
             Pair::P256(pair) => pair.sign(&random, text.as_bytes()).map(|it| it.as_ref().to_vec()),
             Pair::Rsa(pair) => {

@@ -236,7 +236,8 @@ mod tests {
 
     #[test]
     fn a_flood_of_keys_neither_locks_out_new_users_nor_resets_an_abuser() {
-        let (mut map, rate) = (Buckets::default(), Rate::per_hour(3, 3));
+        let mut map = Buckets::default();
+        let rate = Rate::per_hour(3, 3);
         map.take(0, rate, 3, Duration::ZERO);
         for key in 1..=MAX_KEYS as u64 * 3 / 2 {
             let now = Duration::from_millis(key);
@@ -259,8 +260,11 @@ mod tests {
             burst_s in 1..5_u64,
             steps in prop::collection::vec((0..2_000_u64, 0..60_u64), 1..60),
         ) {
-            let (rate, full) = (Rate::per_second(per_second, Duration::from_secs(burst_s)), per_second * burst_s * 1_000);
-            let (mut bucket, mut level, mut now) = (Bucket::default(), full, Duration::ZERO);
+            let rate = Rate::per_second(per_second, Duration::from_secs(burst_s));
+            let full = per_second * burst_s * 1_000;
+            let mut bucket = Bucket::default();
+            let mut level = full;
+            let mut now = Duration::ZERO;
             for (millis, tokens) in steps {
                 now += Duration::from_millis(millis);
                 level = full.min(level + millis * per_second);
@@ -273,7 +277,9 @@ mod tests {
 
         #[test]
         fn any_rate_has_an_exact_burst_and_an_exact_delay(per_hour in 1..=1_000_000_u32, burst in 1..100_u32) {
-            let (mut map, rate, now) = (Buckets::default(), Rate::per_hour(per_hour, burst), Duration::from_secs(7));
+            let mut map = Buckets::default();
+            let rate = Rate::per_hour(per_hour, burst);
+            let now = Duration::from_secs(7);
             prop_assert_eq!((0..100).filter(|_| map.admit(1, rate, now)).count(), burst as usize);
             let due = now + map.get(&1, rate).delay(rate, 1, now);
             prop_assert!(!map.admit(1, rate, due - Duration::from_nanos(1)));

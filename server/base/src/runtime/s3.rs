@@ -254,7 +254,8 @@ impl Signer {
         now: Timestamp,
         valid: Duration,
     ) -> String {
-        let (scheme, host) = (&self.location.scheme, self.location.host.as_str());
+        let scheme = &self.location.scheme;
+        let host = self.location.host.as_str();
         let time = now.to_basic();
         let day = &time[..8];
         let scope = format!("{day}/{}/s3/aws4_request", self.region);

@@ -102,7 +102,8 @@ impl BurstThrottle {
 
     /// Runs `future`. Each poll needs a permit.
     pub async fn each<F: Future>(self, future: F) -> F::Output {
-        let (mut future, ticket) = (pin!(future), Arc::default());
+        let mut future = pin!(future);
+        let ticket = Arc::default();
         poll_fn(|cx| {
             ready!(self.poll(&ticket, cx));
             let polled = future.as_mut().poll(cx);
@@ -125,7 +126,8 @@ impl BurstThrottle {
             PermitState::Waiting(waker) => waker.clone_from(cx.waker()),
             PermitState::None => {
                 *state = PermitState::Waiting(cx.waker().clone());
-                let (ticket, metrics) = (Arc::clone(ticket), self.metrics.clone());
+                let ticket = Arc::clone(ticket);
+                let metrics = self.metrics.clone();
                 metrics.waits();
                 self.queue.waiting.lock().push_back(Waiter { ticket, since: Instant::now(), metrics });
                 self.queue.filled.notify_one();
@@ -309,7 +311,8 @@ mod tests {
         let order = Rc::new(RefCell::new(Vec::new()));
         let mut tasks = Vec::new();
         for number in 0..3 * PERMITS_PER_PASS {
-            let (order, metrics) = (Rc::clone(&order), metrics.clone());
+            let order = Rc::clone(&order);
+            let metrics = metrics.clone();
             tasks.push(actix_rt::spawn(async move {
                 BurstThrottle::here(&metrics).next().await;
                 order.borrow_mut().push(number);

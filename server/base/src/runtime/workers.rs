@@ -104,7 +104,8 @@ impl Batch {
     fn start() -> Rc<Batch> {
         let batch = Rc::new(Batch::default());
         BATCH.set(Rc::downgrade(&batch));
-        let (own, mut running) = (Rc::clone(&batch), FuturesUnordered::new());
+        let own = Rc::clone(&batch);
+        let mut running = FuturesUnordered::new();
         actix_rt::spawn(poll_fn(move |cx| {
             own.task.register(cx.waker());
             // A panic ends only its own future.

@@ -359,15 +359,18 @@ zRJGoaJ1RME=
     #[test]
     fn what_is_wrong_with_a_file_is_named_with_the_cure() {
         let dir = tempfile::tempdir().unwrap();
-        let (certificate, key) = (dir.path().join("c.pem"), dir.path().join("k.pem"));
-        let (own, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+        let certificate = dir.path().join("c.pem");
+        let key = dir.path().join("k.pem");
+        let own = KeyPair::generate().unwrap();
+        let other = KeyPair::generate().unwrap();
         let signed = |key: &KeyPair| CertificateParams::default().self_signed(key).unwrap().pem();
         let error = |chain: &[u8], private: &[u8]| {
             std::fs::write(&certificate, chain).unwrap();
             std::fs::write(&key, private).unwrap();
             read_pair(&certificate, &key).map_or_else(|error| error.to_string(), |_| String::new())
         };
-        let (chain, private) = (signed(&own), own.serialize_pem());
+        let chain = signed(&own);
+        let private = own.serialize_pem();
         assert_eq!(error(chain.as_bytes(), private.as_bytes()), "");
         let marked = [b"\xef\xbb\xbf", chain.replace('\n', "\r\n").as_bytes()].concat();
         assert_eq!(error(&marked, private.as_bytes()), "");

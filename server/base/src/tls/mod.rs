@@ -252,7 +252,8 @@ impl TlsContext {
             files.main.iter().filter(|_| self.inputs.acme.is_some()).map(|main| ("tls.certificate", main));
         for (key, file) in main.chain(files.others.iter().map(|other| ("tls.certificates", other))) {
             if !file.is_valid(now) {
-                let (from, until) = (file.not_before.to_xep0082(), file.not_after.to_xep0082());
+                let from = file.not_before.to_xep0082();
+                let until = file.not_after.to_xep0082();
                 let path = file.path.display();
                 warnings.push(format!("{key}: {path} is only valid from {from} to {until}"));
             }
@@ -477,8 +478,8 @@ mod tests {
     #[test]
     fn a_certificate_from_the_authority_goes_before_a_file_until_it_expires() {
         let issued = |name: &str, year: i32| {
-            let (key, mut params) =
-                (KeyPair::generate().unwrap(), CertificateParams::new([name.to_owned()]).unwrap());
+            let key = KeyPair::generate().unwrap();
+            let mut params = CertificateParams::new([name.to_owned()]).unwrap();
             params.not_after = rcgen::date_time_ymd(year, 1, 1);
             let pem = key.serialize_pem() + &params.self_signed(&key).unwrap().pem();
             (name.to_owned(), crate::tls::sni::Certificate::of_acme(name, &pem).unwrap())
@@ -486,7 +487,8 @@ mod tests {
         let sources = |tls: &TlsContext| {
             [None, Some("localhost"), Some("a.example")].map(|name| tls.certificates.choose(name).source)
         };
-        let (mut config, files) = (Config::default(), files(&PKCS_ECDSA_P256_SHA256));
+        let mut config = Config::default();
+        let files = files(&PKCS_ECDSA_P256_SHA256);
         config.acme.enabled = true;
         let bare = TlsContext::of(&config, Arc::default()).unwrap().unwrap();
         assert_eq!(sources(&bare), [Source::SelfSigned; 3]);
@@ -505,7 +507,8 @@ mod tests {
 
     #[test]
     fn errors_name_the_file_and_the_reason() {
-        let (mut one, two) = (files(&PKCS_ECDSA_P256_SHA256), files(&PKCS_ECDSA_P256_SHA256));
+        let mut one = files(&PKCS_ECDSA_P256_SHA256);
+        let two = files(&PKCS_ECDSA_P256_SHA256);
         let certificate = one.tls.certificate.clone();
         let own_key = std::mem::replace(&mut one.tls.key, two.tls.key.clone());
         let error = TlsContext::load(&one.tls).unwrap_err().to_string();

@@ -70,7 +70,8 @@ impl Certificate {
     fn self_signed(domains: &[String]) -> Result<Self, TlsError> {
         let origin = Path::new("self-signed certificate");
         let make = || -> Result<String, rcgen::Error> {
-            let (key, mut params) = (KeyPair::generate()?, CertificateParams::new(domains)?);
+            let key = KeyPair::generate()?;
+            let mut params = CertificateParams::new(domains)?;
             params.distinguished_name.push(DnType::CommonName, "Althing has no certificate yet");
             Ok(key.serialize_pem() + &params.self_signed(&key)?.pem())
         };

@@ -24,7 +24,8 @@ const MAX_READS: usize = 24;
 /// The log is read forwards, and has events of other kinds too. This reads ever larger ranges before `end`, and smaller ones if
 /// a range has too many records. Returns the records, the newest first, and the number before which it has not looked.
 async fn read_before(visit: &Visit, bounds: Bounds, mut end: u64) -> Result<(Vec<Event>, u64), Error> {
-    let (mut found, mut width) = (Vec::new(), PAGE_ROWS as u64);
+    let mut found = Vec::new();
+    let mut width = PAGE_ROWS as u64;
     for _ in 0..MAX_READS {
         if found.len() >= PAGE_ROWS || end <= bounds.first.number {
             break;

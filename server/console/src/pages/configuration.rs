@@ -19,12 +19,14 @@ async fn show(visit: Visit) -> Answer {
     let values = |config: &Config| {
         serde_json::to_value(config).map_err(|error| Error::new(ErrorKind::Internal, error))
     };
-    let (own, defaults) = (values(&visit.node.config())?, values(&Config::default())?);
+    let own = values(&visit.node.config())?;
+    let defaults = values(&Config::default())?;
     let wanted = visit.optional("key").map(|key| key.to_lowercase());
     let mut rows = Vec::new();
     for section in SECTIONS {
         for key in section.keys {
-            let (name, value) = (format!("{}.{}", section.name, key.name), &own[section.name][key.name]);
+            let name = format!("{}.{}", section.name, key.name);
+            let value = &own[section.name][key.name];
             if wanted
                 .as_ref()
                 .map_or(*value != defaults[section.name][key.name], |wanted| name.contains(wanted.as_str()))

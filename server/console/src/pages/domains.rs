@@ -112,8 +112,8 @@ async fn show_settings(visit: Visit) -> Answer {
 }
 
 fn change_form(domain: &str, setting: &DomainSetting) -> Form {
-    let (name, value) =
-        (setting.name.as_str(), setting.own_value.as_ref().unwrap_or(&setting.value).as_str());
+    let name = setting.name.as_str();
+    let value = setting.own_value.as_ref().unwrap_or(&setting.value).as_str();
     let field = match value {
         "true" | "false" => ui::select(name, "value", &[("true", "true"), ("false", "false")], value),
         "users" | "admins" => ui::select(name, "value", &[("users", "users"), ("admins", "admins")], value),
@@ -134,7 +134,8 @@ fn reset_form(domain: &str, setting: &DomainSetting) -> Form {
 }
 
 async fn change_setting(visit: Visit) -> Answer {
-    let (domain, name) = (visit.field("domain"), visit.field("setting"));
+    let domain = visit.field("domain");
+    let name = visit.field("setting");
     let (values, reset) = match visit.field("task").as_str() {
         "set" => (OwnSettings::from([(name, visit.field("value"))]), Vec::new()),
         "reset" => (OwnSettings::new(), vec![name]),

@@ -26,7 +26,8 @@ async fn show(visit: Visit) -> Answer {
         Some(text) if text.contains('/') => (Some(text), None),
         other => (None, other),
     };
-    let (min_size, after) = (visit.number("min_size")?, visit.optional("after"));
+    let min_size = visit.number("min_size")?;
+    let after = visit.optional("after");
     let list = match visit.read(ListFiles { owner, url: link, min_size, after, limit: Limit(50) }).await {
         Ok(page) => {
             let head = ["Name", "Owner", "Size", "Uploaded", "Expires", ""];

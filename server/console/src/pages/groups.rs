@@ -36,7 +36,8 @@ async fn show(visit: Visit) -> Answer {
         return show_group(visit, &group).await;
     }
     // Server-wide groups need a role for all domains. Other visitors see one domain at a time.
-    let (readable, total) = (visit.domains("list_groups"), visit.node.config().xmpp.domains.len());
+    let readable = visit.domains("list_groups");
+    let total = visit.node.config().xmpp.domains.len();
     let shown =
         visit.optional("domain").or_else(|| readable.first().cloned()).filter(|_| readable.len() < total);
     let groups = visit
@@ -119,7 +120,8 @@ async fn show_group(visit: &Visit, group: &str) -> Answer {
 
 async fn act(visit: Visit) -> Answer {
     let visit = &visit;
-    let (group, user) = (visit.field("group"), visit.field("user"));
+    let group = visit.field("group");
+    let user = visit.field("user");
     let domain = visit.optional("domain");
     let here = group_url(&group, domain.as_deref());
     let notice = match visit.field("task").as_str() {

@@ -61,7 +61,8 @@ async fn show(visit: Visit) -> Answer {
 
 async fn act(visit: Visit) -> Answer {
     let visit = &visit;
-    let (name, here) = (visit.field("name"), url("/console/keys", &[]));
+    let name = visit.field("name");
+    let here = url("/console/keys", &[]);
     match visit.field("task").as_str() {
         "create" => {
             let valid_s: Option<u32> = visit.number("valid_s")?;

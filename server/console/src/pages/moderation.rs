@@ -120,7 +120,8 @@ async fn filters(visit: &Visit) -> Result<Html, Error> {
 
 /// The matches of a rule on all nodes, by result.
 fn counts<'a>(statistics: &'a StatisticsReport, rule: &str) -> BTreeMap<&'a str, u64> {
-    let (prefix, mut counts) = (format!("filters/{rule}/"), BTreeMap::new());
+    let prefix = format!("filters/{rule}/");
+    let mut counts = BTreeMap::new();
     for (name, count) in statistics.nodes.iter().filter_map(|node| node.figures.as_ref()).flatten() {
         if let Some(result) = name.strip_prefix(&prefix) {
             *counts.entry(result).or_default() += count;
@@ -153,7 +154,8 @@ async fn act(visit: Visit) -> Answer {
             "Report closed."
         }
         "ban" => {
-            let (duration_s, reason) = (visit.number("duration_s")?, visit.optional("reason"));
+            let duration_s = visit.number("duration_s")?;
+            let reason = visit.optional("reason");
             visit.run(AddBan { network, duration_s, reason }).await?;
             "Network banned."
         }

@@ -26,7 +26,8 @@ const HOUR_S: u64 = 3_600;
 const DAY_S: u64 = 24 * HOUR_S;
 
 async fn show(visit: Visit) -> Answer {
-    let (node, status) = (&visit.node, visit.read(GetCluster {}).await?);
+    let node = &visit.node;
+    let status = visit.read(GetCluster {}).await?;
     let (report, certificates, last_backup, backup_state, nodes, last_hour) = tokio::join!(
         visit.read(GetHealth {}),
         timeout(READ_TIMEOUT / 2, Box::pin(acme::report::report(node))),

@@ -67,7 +67,8 @@ fn fields(document: &Value, schema: &Value, prefix: &str, is_request: bool) -> V
         |name: &str| schema["required"].as_array().is_some_and(|all| all.iter().any(|it| it == name));
     let mut rows = Vec::new();
     for (name, field) in schema["properties"].as_object().into_iter().flatten() {
-        let (path, resolved) = (format!("{prefix}{name}"), resolve(document, field));
+        let path = format!("{prefix}{name}");
+        let resolved = resolve(document, field);
         rows.push(row(&path, resolved, is_request && is_required(name), &field["description"]));
         if prefix.matches('.').count() < MAX_DEPTH {
             rows.extend(match resolved.get("items") {

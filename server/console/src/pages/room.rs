@@ -112,7 +112,8 @@ fn occupant_row(visit: &Visit, room: &str, occupant: &Occupant) -> Html {
 
 fn member_row(visit: &Visit, room: &str, member: &RoomMember, names: &Names) -> Html {
     let is_banned = member.affiliation == RoomAffiliation::Outcast;
-    let (user, affiliation) = (&member.user, word(&member.affiliation));
+    let user = &member.user;
+    let affiliation = word(&member.affiliation);
     let question = match is_banned {
         true => format!("Lift the ban on {user}?"),
         false => format!(
@@ -138,7 +139,8 @@ fn member_row(visit: &Visit, room: &str, member: &RoomMember, names: &Names) -> 
 async fn affiliation_of(visit: &Visit, room: &str, user: &str) -> Result<Option<RoomAffiliation>, Error> {
     // The operation that follows explains an invalid address.
     let Ok(user) = jid::parse(user) else { return Ok(None) };
-    let (user, mut after) = (user.into_bare(), None);
+    let user = user.into_bare();
+    let mut after = None;
     loop {
         let page =
             visit.read(ListRoomMembers { room: room.to_owned(), after, limit: Limit(Limit::MAX) }).await?;
@@ -159,7 +161,8 @@ async fn review_affiliation(
 ) -> Result<Option<Reply>, Error> {
     use RoomAffiliation::{Admin, Member, Outcast, Owner};
 
-    let (room, user) = (visit.read(GetRoom { room: visit.field("room") }).await?, visit.field("user"));
+    let room = visit.read(GetRoom { room: visit.field("room") }).await?;
+    let user = visit.field("user");
     let old = affiliation_of(visit, &room.room, &user).await?;
     // On an outdated page, "Remove" would lift a newer ban, and "Lift ban" would remove a member.
     if old.is_some() && visit.optional("shown").is_some_and(|shown| shown != word(&old)) {
@@ -189,8 +192,10 @@ fn describe_ban(user: &str) -> String {
 
 pub(super) async fn act(visit: Visit) -> Answer {
     let visit = &visit;
-    let (room, user) = (visit.field("room"), visit.field("user"));
-    let (here, reason) = (url("/console/room", &[("room", &room)]), visit.optional("reason"));
+    let room = visit.field("room");
+    let user = visit.field("user");
+    let here = url("/console/room", &[("room", &room)]);
+    let reason = visit.optional("reason");
     let notice = match visit.field("task").as_str() {
         "destroy" => {
             visit.run(DestroyRoom { room, reason }).await?;

@@ -70,7 +70,8 @@ pub(super) fn edits(visit: &Visit) -> Result<RoomOptionChanges, Error> {
 
 /// PURE: the losses and disclosures that `edits` would cause. `history` is the value of `rooms.history`.
 pub(super) fn consequences(room: &Room, edits: &RoomOptionChanges, history: usize) -> Vec<Consequence> {
-    let (stored, mut found) = (format!("Stored messages: {}.", room.messages), Vec::new());
+    let stored = format!("Stored messages: {}.", room.messages);
+    let mut found = Vec::new();
     if edits.archived == Some(false) {
         let kept = room.options.max_history.map_or(history, |own| own.min(history));
         let text = format!(

@@ -91,7 +91,8 @@ async fn act(visit: Visit) -> Answer {
 
     let owner =
         visit.optional("owner").map(|user| NewRoomMember { user, affiliation: RoomAffiliation::Owner });
-    let (room, members) = (visit.field("room"), Vec::from_iter(owner));
+    let room = visit.field("room");
+    let members = Vec::from_iter(owner);
     let stored =
         visit.run(PutRoom { room, options, members, invite: true, only_create: true, private: None }).await?;
     Ok(Reply::done(url("/console/room", &[("room", &stored.room)]), "Room created."))

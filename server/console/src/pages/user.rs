@@ -51,7 +51,8 @@ pub(super) async fn show(visit: Visit) -> Answer {
             .is_protected(&visit.session.caller("disable_user"), &account.user)
             .await;
     let visit = &Visit { hides_forms, ..visit };
-    let (user, after) = (|| account.user.clone(), |name| visit.optional(name));
+    let user = || account.user.clone();
+    let after = |name| visit.optional(name);
     // Sessions and devices are described by their nodes. The rest of the page does not depend on those.
     let (findings, records, delivery, sessions, devices, contacts, blocks, rooms) = tokio::try_join!(
         Box::pin(visit.read(ListFindings { user: user() })).map(Ok),

@@ -105,7 +105,8 @@ async fn act(visit: Visit) -> Answer {
     if visit.field("task") != "create" {
         return Err(unknown_action());
     }
-    let (name, password) = (visit.field("name"), visit.raw("password"));
+    let name = visit.field("name");
+    let password = visit.raw("password");
     if !password.is_empty() {
         passwords::check_length(&password).map_err(Error::invalid)?;
     }

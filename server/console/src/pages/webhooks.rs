@@ -77,14 +77,16 @@ fn describe(visit: &Visit, webhook: &WebhookStatus) -> Html {
 
 async fn act(visit: Visit) -> Answer {
     let visit = &visit;
-    let (name, here) = (visit.field("name"), url("/console/webhooks", &[]));
+    let name = visit.field("name");
+    let here = url("/console/webhooks", &[]);
     let show_secret = |new: NewWebhookSecret| {
         let about = html! { "The endpoint for " (new.name) " checks signatures with this secret." };
         shown_once("Webhook secret", &secret(&about, &new.secret), &here)
     };
     let notice = match visit.field("task").as_str() {
         "add" => {
-            let (url, events) = (visit.field("url"), words(visit, "events"));
+            let url = visit.field("url");
+            let events = words(visit, "events");
             return visit
                 .run(AddWebhook { url, events, name: visit.optional("name") })
                 .await

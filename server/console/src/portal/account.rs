@@ -65,7 +65,8 @@ impl Session {
 }
 
 fn has_page(node: &NodeContext, user: &BareJid) -> bool {
-    let (config, domain) = (node.config(), user.domain().as_str());
+    let config = node.config();
+    let domain = user.domain().as_str();
     user.node().is_some() && node.serves(domain) && (config.web.chat || config.oidc(domain).is_some())
 }
 
@@ -179,7 +180,8 @@ pub(super) async fn revoke(exchange: &Exchange) -> Answer {
 }
 
 pub(super) async fn create_password(exchange: &Exchange) -> Answer {
-    let (session, node) = (authorize(exchange).await?, &exchange.node);
+    let session = authorize(exchange).await?;
+    let node = &exchange.node;
     if !session.is_fresh(node.now()) {
         return Err(forbidden(
             "A device password needs a recent login with single sign-on. Reload this page, and log in again.",

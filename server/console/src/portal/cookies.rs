@@ -90,7 +90,8 @@ impl Cookies {
     }
 
     fn change(&mut self, name: &str, value: &str, lifetime: Duration) {
-        let (prefix, age) = (prefix(self.is_https), lifetime.as_secs());
+        let prefix = prefix(self.is_https);
+        let age = lifetime.as_secs();
         let secure = if self.is_https { "; Secure" } else { "" };
         self.changes
             .push(format!("{prefix}{name}={value}; Path=/; Max-Age={age}; HttpOnly; SameSite=Lax{secure}"));

@@ -47,7 +47,8 @@ struct Download {
 
 pub(super) async fn start(exchange: &mut Exchange) -> Answer {
     let session = authorize(exchange).await?;
-    let (node, limits) = (Arc::clone(&exchange.node), &exchange.console.portal.exports);
+    let node = Arc::clone(&exchange.node);
+    let limits = &exchange.console.portal.exports;
     let permit = Arc::clone(&limits.permits)
         .try_acquire_owned()
         .map_err(|_| unavailable("too many exports are running"))?;

@@ -107,7 +107,8 @@ fn provider(exchange: &Exchange) -> Result<Arc<Provider>, Error> {
 
 /// Sends the browser to the provider.
 pub(super) async fn begin(exchange: &mut Exchange) -> Answer {
-    let (config, domain) = (exchange.node.config(), exchange.domain.clone());
+    let config = exchange.node.config();
+    let domain = exchange.domain.clone();
     let check = exchange.fields.get("check").to_owned();
     let is_valid =
         check.len() <= MAX_CHECK_ID_BYTES && ["", &domain].contains(&exchange.fields.get("domain"));
@@ -166,7 +167,8 @@ pub(super) async fn finish(exchange: &mut Exchange, path: &str) -> Answer {
     }
     let [state, code, iss, error, error_description] =
         ["state", "code", "iss", "error", "error_description"].map(|name| exchange.fields.get(name));
-    let (callback, mut steps) = (Callback { state, code, iss, error, error_description }, Vec::new());
+    let callback = Callback { state, code, iss, error, error_description };
+    let mut steps = Vec::new();
     // Anyone can send made-up codes. An address gets an eighth of the shares: enough to keep the provider busy, but not to fill its queue.
     let at_once = exchange.node.config().sources.logins_at_once;
     let shares = exchange.console.portal.callbacks.get_or_init(|| Shares::new(8 * at_once));

@@ -160,7 +160,8 @@ pub(super) fn login(exchange: &Exchange, error: Option<&Error>) -> Response<Byte
 }
 
 pub(super) fn account(exchange: &Exchange, session: &Session, list: &DeviceList) -> Response<Bytes> {
-    let (config, token) = (exchange.node.config(), hidden("token", &session.token));
+    let config = exchange.node.config();
+    let token = hidden("token", &session.token);
     let devices = html! {
         @for listed in &list.devices { (device(exchange, listed, &token)) }
         @if list.devices.is_empty() { p.muted { (exchange.text("No device has a saved login.")) } }

@@ -234,7 +234,8 @@ pub(super) async fn end_sessions(
     sessions.retain(|it| it.is_known && (device.is_none() || it.device == device));
     sessions.retain(|it| Some(&it.jid) != except);
     let asked = sessions.iter().map(|session| {
-        let (jid, owner) = (session.jid.clone(), session.route.index);
+        let jid = session.jid.clone();
+        let owner = session.route.index;
         let task = match session.device {
             Some(_) => EndRevokedSession { jid, owner }.into(),
             None => ClusterTask::from(EndTokenSession { jid, owner }),

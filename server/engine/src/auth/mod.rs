@@ -392,9 +392,11 @@ async fn check_stored_password(node: &Arc<NodeContext>, user: &BareJid, password
             return PasswordCheck::new(PasswordVerdict::Unavailable, false);
         }
     };
-    let (secret, iterations) = (node.decoy_secret, node.config().auth.scram_iterations);
+    let secret = node.decoy_secret;
+    let iterations = node.config().auth.scram_iterations;
     let name = user.as_str().to_owned();
-    let (grant, is_known) = (standing.as_deref().map(Access::grant), standing.is_some());
+    let grant = standing.as_deref().map(Access::grant);
+    let is_known = standing.is_some();
     let bar = standing.as_deref().zip(grant).and_then(|(access, grant)| login_bar(access, &grant));
     let stored = standing.map(|standing| standing.account.credentials).filter(|keys| !keys.is_empty());
     let stamp = stored.as_ref().and_then(Credentials::stamp);

@@ -64,7 +64,8 @@ pub struct Attempt<'a> {
 impl<'a> Attempt<'a> {
     /// Begins an attempt. `time_left` is the rest of `limits.login_timeout_s`.
     pub fn new(node: &'a NodeContext, user: &'a BareJid, peer: IpAddr, time_left: Duration) -> Self {
-        let (began, is_shared) = (Instant::now(), node.config().auth.is_shared_address(peer));
+        let began = Instant::now();
+        let is_shared = node.config().auth.is_shared_address(peer);
         Attempt { node, user, peer, is_shared, began, latest: began + time_left.saturating_sub(BIND_MARGIN) }
     }
 
@@ -107,7 +108,8 @@ impl<'a> Attempt<'a> {
     }
 
     fn count(&self, is_wrong: bool) -> Option<Duration> {
-        let (config, slowdown) = (self.node.config(), self.node.state::<Slowdown>());
+        let config = self.node.config();
+        let slowdown = self.node.state::<Slowdown>();
         let login = Login {
             user: self.user.as_str(),
             network: network(self.peer),

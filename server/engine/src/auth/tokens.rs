@@ -88,7 +88,8 @@ pub async fn issue(
     stamp: PasswordStamp,
     max_lifetime: Duration,
 ) -> Option<IssuedToken> {
-    let (lifetime, now) = (lifetime(node, user)?.min(max_lifetime), node.now());
+    let lifetime = lifetime(node, user)?.min(max_lifetime);
+    let now = node.now();
     let token = new_token(node, mechanism, now.after(lifetime))?;
     let issued = for_client(&token);
     let grant = GrantToken { user: user.clone(), agent: agent.clone(), stamp, token, now };
@@ -153,7 +154,8 @@ async fn admit(
     let mut token = next.as_ref().map(for_client).or(plan.resend);
     if plan.write != Write::None {
         let TokenLogin { user, agent, invalidate, .. } = login;
-        let (secret, count) = (plan.secret, plan.count);
+        let secret = plan.secret;
+        let count = plan.count;
         // The device is logging out. If this fails, it keeps its token and can try again.
         if invalidate && next.is_none() {
             let selection = PushSelection::OfDevice(basis.device().unwrap_or(agent.id));
@@ -240,7 +242,8 @@ struct Plan {
 impl Plan {
     /// Returns `None` if the proof matches no valid token of the device (§5.1).
     fn new(login: &TokenLogin, device: &TokenDevice, lifetime: Duration, now: Timestamp) -> Option<Plan> {
-        let (tokens, mechanism) = (&device.tokens, login.proof.mechanism());
+        let tokens = &device.tokens;
+        let mechanism = login.proof.mechanism();
         let is_valid = |token: &&Token| {
             login.proof.is_made_with(&token.secret)
                 && token.mechanism == mechanism.name()

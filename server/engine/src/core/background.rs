@@ -334,7 +334,9 @@ mod schedule_tests {
             workers in 1_usize..4,
         ) {
             let mut queue = Schedule::new(20, workers);
-            let (mut running, mut done, mut taken) = (Vec::new(), Vec::new(), Vec::new());
+            let mut running = Vec::new();
+            let mut done = Vec::new();
+            let mut taken = Vec::new();
             for (number, (key, urgent, end)) in steps.into_iter().enumerate() {
                 let urgency = if urgent { Urgency::High } else { Urgency::Low };
                 if let Ok(next) = queue.offer(key, urgency, number) {

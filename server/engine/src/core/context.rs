@@ -160,7 +160,8 @@ impl NodeContext {
         name: &'static str,
         mut start: S,
     ) -> impl Future<Output = ()> + use<F, S> {
-        let (node, mut is_restart) = (Arc::clone(self), false);
+        let node = Arc::clone(self);
+        let mut is_restart = false;
         restarting(name, move || {
             if std::mem::replace(&mut is_restart, true) {
                 node.incidents().report(Incident::Panic, name, "");
@@ -188,7 +189,8 @@ impl NodeContext {
 
     /// Whether an isolated domain separates the two addresses.
     pub fn separates(&self, one: &Jid, other: &Jid) -> bool {
-        let (one, other) = (one.domain().as_str(), other.domain().as_str());
+        let one = one.domain().as_str();
+        let other = other.domain().as_str();
         one != other && self.config().separates(one, other)
     }
 

@@ -149,7 +149,8 @@ struct Runner<'a> {
 impl Runner<'_> {
     /// Returns when a round is due.
     async fn wait(&mut self) {
-        let (node, scope) = (self.node, self.job.scope);
+        let node = self.node;
+        let scope = self.job.scope;
         if self.job.is_cleanup || scope == Scope::EveryNode {
             sleep_until(self.due).await;
             while !scope.includes(node) {
@@ -176,7 +177,8 @@ impl Runner<'_> {
 
     /// Records the result of a round for [`failing`].
     fn record(&self, error: Option<String>) {
-        let (mut jobs, last) = (self.node.state::<FailingJobs>().0.lock(), Instant::now());
+        let mut jobs = self.node.state::<FailingJobs>().0.lock();
+        let last = Instant::now();
         let first = jobs.remove(self.job.name).map_or(last, |earlier| earlier.first);
         if let Some(error) = error {
             jobs.insert(self.job.name, Failures { scope: self.job.scope, first, last, error });
@@ -186,7 +188,8 @@ impl Runner<'_> {
     /// Runs one round, and returns the delay until the next one.
     async fn attempt(&mut self, round: LocalBoxFuture<'_, anyhow::Result<Next>>) -> Duration {
         let (Job { name, interval, scope, is_cleanup }, node) = (self.job, self.node);
-        let (began, retry) = (Instant::now(), if is_cleanup { interval } else { scope.check_interval() });
+        let began = Instant::now();
+        let retry = if is_cleanup { interval } else { scope.check_interval() };
         if housekeeping::holds_back(node, name) {
             self.record(None);
             return retry;
@@ -223,8 +226,8 @@ impl Runner<'_> {
             }
             Ok(Err(error)) => {
                 node.metrics.upkeep.job_failed(name);
-                let (error, warn_at) =
-                    (format!("{error:#}"), self.warn_at.get_or_insert(began + QUIET_PERIOD));
+                let error = format!("{error:#}");
+                let warn_at = self.warn_at.get_or_insert(began + QUIET_PERIOD);
                 // A node without a lease has already logged the cause.
                 if !had_lease {
                     *warn_at = Instant::now() + QUIET_PERIOD;
@@ -256,7 +259,8 @@ mod tests {
 
     /// The seconds at which rounds begin within 150 s. `result` gets the number of the round.
     async fn rounds(node: &NodeContext, job: Job, result: fn(usize) -> anyhow::Result<Next>) -> Vec<u64> {
-        let (began, mut starts) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut starts = Vec::new();
         let running = job.run(node, async || {
             starts.push(began.elapsed().as_secs());
             result(starts.len())

@@ -134,7 +134,9 @@ pub fn is_eligible(stanza: &Stanza, way: CopyDirection) -> bool {
     else {
         return false;
     };
-    let (mut spoken, mut invites, mut from_room) = (false, false, false);
+    let mut spoken = false;
+    let mut invites = false;
+    let mut from_room = false;
     for child in stanza.element().children() {
         match (child.name(), &*namespace_of(child)) {
             // §9: a copy, or a message that looks like one, is not copied again.

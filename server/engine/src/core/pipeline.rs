@@ -213,7 +213,8 @@ impl Packet {
 /// The service of this server that the stanza is for.
 pub(crate) fn service(node: &NodeContext, stanza: &Stanza) -> Option<Pass> {
     let to = stanza.to().filter(|to| to.node().is_none())?;
-    let (config, domain) = (node.config(), to.domain().as_str());
+    let config = node.config();
+    let domain = to.domain().as_str();
     let pubsub = config.pubsub_host(domain).map(|_| Pass::Service(to.to_bare()));
     pubsub.or_else(|| config.rooms_host(domain).map(|_| Pass::RoomService))
 }
@@ -474,7 +475,8 @@ pub fn preprocess_from(
 /// Stage 2: calls every interested module. Returns `None` if no module has handled the packet. Effects that are available at once
 /// do not wait for those of other modules.
 pub fn process(registry: &Registry, packet: &Packet, view: &View<'_>) -> Option<Effects> {
-    let (mut handled, mut waiting) = (None, None);
+    let mut handled = None;
+    let mut waiting = None;
     let watch = CallTimer::of(&PROCESSED);
     for member in registry.interested(&packet.stanza, packet.at()) {
         let outcome = watch.time(member, || member.module.process(packet, view));
@@ -508,7 +510,8 @@ fn immediate_effects(
             effects
         }
         Outcome::Later(future) => {
-            let (counts, began) = (member.counts.clone(), Instant::now());
+            let counts = member.counts.clone();
+            let began = Instant::now();
             let timed = async move {
                 let effects = future.await;
                 counts.waited(began.elapsed().as_secs_f64());
@@ -536,7 +539,8 @@ fn immediate_effects(
 pub fn postprocess(registry: &Registry, packet: &Packet, view: &View<'_>) -> Effects {
     let watch = CallTimer::of(&POSTPROCESSED);
     for member in registry.in_stage(Stage::Postprocess) {
-        let (outcome, mut waiting) = (watch.time(member, || member.module.postprocess(packet, view)), None);
+        let outcome = watch.time(member, || member.module.postprocess(packet, view));
+        let mut waiting = None;
         if let Some(mut effects) = immediate_effects(member, packet, outcome, &mut waiting) {
             debug!(stop = "pipeline.postprocess", module = member.name);
             effects.extend(waiting.map(|future| Effect::Later(Later(future))));

@@ -18,7 +18,8 @@ type Shares<T> = BTreeMap<NodeId, Vec<T>>;
 
 /// The nodes that are up and are not being drained, or all if each of them is.
 pub fn available_nodes(node: &NodeContext) -> Vec<NodeId> {
-    let (mut nodes, stopping) = (node.nodes_up(), node.routes.stopping_nodes());
+    let mut nodes = node.nodes_up();
+    let stopping = node.routes.stopping_nodes();
     if !nodes.iter().all(|up| stopping.contains(up)) {
         nodes.retain(|up| !stopping.contains(up));
     }

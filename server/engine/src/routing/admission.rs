@@ -140,7 +140,8 @@ pub(super) fn admit(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>)
             Ok(Admitted { stanza, permit: Some(Permit { policy, turn, capacity }), ack_guard: None })
         }
         (turn, _) => {
-            let (ack_guard, losses) = (origin.ack_guard().cloned(), node.lease.losses());
+            let ack_guard = origin.ack_guard().cloned();
+            let losses = node.lease.losses();
             let queued = Queued { node: Arc::clone(node), stanza, policy, stream, ack_guard, losses };
             Err(Delay::Permit(Box::pin(queued.wait(turn))))
         }
@@ -190,7 +191,8 @@ fn wait_behind_messages(node: &Arc<NodeContext>, stanza: &Stanza, origin: Origin
         return None;
     }
     in_flight.contains(stanza.from(), recipient.as_ref()).then(|| {
-        let (node, stanza) = (Arc::clone(node), stanza.clone());
+        let node = Arc::clone(node);
+        let stanza = stanza.clone();
         Next::Wait(Box::pin(async move {
             let stored = node.routing().in_flight.wait_until_clear(stanza.from(), recipient.as_ref());
             tokio::select! {
@@ -217,7 +219,8 @@ struct Queued {
 impl Queued {
     /// `requested` is `None` if the message has to wait for earlier stanzas before it may ask for a turn.
     async fn wait(self, mut requested: Option<TurnRequest>) -> Result<Admitted, Effects> {
-        let (node, stanza) = (&self.node, &self.stanza);
+        let node = &self.node;
+        let stanza = &self.stanza;
         // A message that only lacks capacity keeps its permit, since it would lose its place in that queue.
         let needs_session = is_for_room(node, stanza) && !matches!(requested, Some(Ok(_)));
         let permit = loop {
@@ -257,7 +260,8 @@ impl Queued {
 
     /// Waits until the message [is in order](is_in_order). Returns `false` if the store has not recorded its stream in time.
     async fn wait_for_order(&self) -> bool {
-        let (in_flight, from) = (&self.node.routing().in_flight, self.stanza.from());
+        let in_flight = &self.node.routing().in_flight;
+        let from = self.stanza.from();
         let (Some(Stream::Client(_)), Some(ack_guard)) = (self.stream, &self.ack_guard) else {
             in_flight.wait_for_retries(from).await;
             return true;

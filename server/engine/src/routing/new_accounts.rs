@@ -82,7 +82,8 @@ impl NewAccounts {
     /// Keeps the results for a message until it is routed. With a slow source, the first would otherwise expire before the last
     /// is known, and the lookups would never end.
     fn prolong(&self, users: &[BareJid]) {
-        let (mut recent, earliest) = (self.recent.lock(), Instant::now() + ROUTING_MARGIN);
+        let mut recent = self.recent.lock();
+        let earliest = Instant::now() + ROUTING_MARGIN;
         for user in users {
             if let Some((_, until)) = recent.get_mut(user) {
                 *until = earliest.max(*until);
@@ -91,7 +92,8 @@ impl NewAccounts {
     }
 
     fn remember(&self, user: BareJid, lookup: Lookup) {
-        let (mut recent, now) = (self.recent.lock(), Instant::now());
+        let mut recent = self.recent.lock();
+        let now = Instant::now();
         if recent.len() >= MAX_REMEMBERED {
             recent.retain(|_, (_, until)| now < *until);
             if recent.len() > MAX_REMEMBERED / 2 {
@@ -175,7 +177,8 @@ pub(super) fn wait_for_recipient(node: &Arc<NodeContext>, stanza: &Stanza, is_st
         return None;
     }
 
-    let (node, stanza) = (Arc::clone(node), stanza.clone());
+    let node = Arc::clone(node);
+    let stanza = stanza.clone();
     Some(Next::Wait(Box::pin(async move {
         let _timer = node.metrics.stored_messages.time_admission(AdmissionStage::Lookup);
         let chat_timer = node.metrics.chats.begin(&stanza, ChatStage::Admission);

@@ -141,7 +141,8 @@ impl<'a> RoutingAttempt<'a> {
             Ok(plan) => plan,
             Err(instead) => return instead,
         };
-        let (session, ack_guard) = (self.origin.session(), self.ack_guard(&routable));
+        let session = self.origin.session();
+        let ack_guard = self.ack_guard(&routable);
         let sent = match self.origin {
             Origin::Server(server) => {
                 rooms::backlog::submit(self.node, room, &routable.stanza, server.ack_guard)
@@ -244,7 +245,9 @@ impl<'a> RoutingAttempt<'a> {
         if matches!(routable.stanza.kind(), Kind::Presence(presence) if presence.is_subscription()) {
             return self.absent(routable, full);
         }
-        let (node, account, stanza) = (self.node, full.to_bare(), &routable.stanza);
+        let node = self.node;
+        let account = full.to_bare();
+        let stanza = &routable.stanza;
         let route = node.routes.locate(full).filter(|route| Some(route.index) != self.excluded);
         let delivered = match route.map(|route| Receiver { jid: full.clone(), route }) {
             Some(receiver) if routable.permit.is_some() => {
@@ -289,7 +292,8 @@ impl<'a> RoutingAttempt<'a> {
 
     /// Looks up the rule for the stanza and applies it.
     fn apply_rule(&self, routable: Admitted, account: BareJid) -> Next {
-        let (node, stanza) = (self.node, &routable.stanza);
+        let node = self.node;
+        let stanza = &routable.stanza;
         let mut sessions = Receiver::of_account(node, &account);
         sessions.retain(|session| Some(session.route.index) != self.excluded);
         let rule = waiting_messages::rule_for(stanza, reachable(&sessions));
@@ -375,7 +379,8 @@ impl<'a> RoutingAttempt<'a> {
             Ok(None) => return refusal(&routable.stanza),
             Err(instead) => return instead,
         }
-        let (node, refusal) = (Arc::clone(self.node), refusal(&routable.stanza));
+        let node = Arc::clone(self.node);
+        let refusal = refusal(&routable.stanza);
         let stanza = routable.stanza;
         Next::Wait(Box::pin(async move {
             let receiver = stanza.to().map(Jid::to_bare);
@@ -391,7 +396,8 @@ impl<'a> RoutingAttempt<'a> {
         account: Option<&BareJid>,
     ) -> Result<Option<PreparedMessage>, Next> {
         let Some(permit) = routable.permit.take() else { return Ok(None) };
-        let (node, stanza) = (self.node, &routable.stanza);
+        let node = self.node;
+        let stanza = &routable.stanza;
         if node.storage.engine.is_full()
             && stored_messages::needs_durable_commit(node, stanza, account, permit.policy.archive)
         {

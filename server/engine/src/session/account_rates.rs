@@ -44,7 +44,8 @@ pub struct AccountLimit {
 impl AccountLimit {
     /// The limit of a configuration.
     pub fn of(limits: &Limits) -> Self {
-        let (stanzas, bytes) = (limits.account_stanzas_per_second, limits.account_bytes_per_second);
+        let stanzas = limits.account_stanzas_per_second;
+        let bytes = limits.account_bytes_per_second;
         AccountLimit {
             per_second: Volume { stanzas, bytes },
             burst: Duration::from_secs(limits.account_burst_s),
@@ -301,7 +302,8 @@ mod tests {
 
     #[test]
     fn after_the_burst_stanzas_pass_one_at_a_time_also_on_new_connections() {
-        let (rates, now) = (AccountRates::default(), Instant::now());
+        let rates = AccountRates::default();
+        let now = Instant::now();
         let send = |name, at| rates.register(account(name), at).charge(volume(50, 0), LIMIT, at);
         let burst = Grant { stanzas: 20, pause_until: None };
         assert_eq!(send("alice", now), burst);
@@ -323,7 +325,8 @@ mod tests {
 
     #[test]
     fn the_top_has_recent_senders_in_order() {
-        let (rates, now) = (AccountRates::default(), Instant::now());
+        let rates = AccountRates::default();
+        let now = Instant::now();
         rates.register(account("quiet"), now).charge(volume(1, 50), LIMIT, now);
         rates.register(account("large"), now).charge(volume(6, 6_000), LIMIT, now);
         rates.register(account("many"), now).charge(volume(60, 600), AccountLimit::default(), now);
@@ -345,7 +348,8 @@ mod tests {
 
     #[test]
     fn work_counts_in_the_top() {
-        let (rates, now) = (AccountRates::default(), Instant::now());
+        let rates = AccountRates::default();
+        let now = Instant::now();
         rates.register(account("chatty"), now).charge(volume(60, 600), AccountLimit::default(), now);
         rates.register(account("dear"), now).charge_work(SECOND / 10, &HeavyShare::new(1, now), now);
         let top = rates.top(1, now);
@@ -354,7 +358,8 @@ mod tests {
 
     #[test]
     fn only_idle_accounts_without_a_connection_are_forgotten() {
-        let (rates, now) = (AccountRates::default(), Instant::now());
+        let rates = AccountRates::default();
+        let now = Instant::now();
         let _connected = rates.register(account("connected"), now);
         rates.register(account("overdrawn"), now).charge(volume(0, 100_000), LIMIT, now);
         for number in 2..MIN_CLEANUP_ACCOUNTS {

@@ -251,9 +251,12 @@ impl Session {
         self.device = connection.map_or(self.device, |connection| connection.device);
         let rights = self.state.rights().resumed_by(connection.map(|it| it.rights).unwrap_or_default());
         self.state.set_rights(rights);
-        let (jid, index, since) = (self.state.jid().clone(), self.state.index(), self.since);
+        let jid = self.state.jid().clone();
+        let index = self.state.index();
+        let since = self.since;
         let start = SessionStart { jid, index, losses: self.losses, since, connection, device: self.device };
-        let (pressure, shown) = (Arc::clone(self.outbox.pressure()), Arc::clone(&self.shown));
+        let pressure = Arc::clone(self.outbox.pressure());
+        let shown = Arc::clone(&self.shown);
 
         let actor = Session::create(|ctx| {
             // Stanzas that have waited for the session arrive before the actor runs for the first time.
@@ -349,7 +352,8 @@ impl Session {
         if std::mem::replace(&mut self.tasks.awaits_relief, true) {
             return;
         }
-        let (lease, pressure) = (self.node.lease.clone(), Arc::clone(self.outbox.pressure()));
+        let lease = self.node.lease.clone();
+        let pressure = Arc::clone(self.outbox.pressure());
         let relief = async move {
             pressure.relieved().await;
             lease.serving().await

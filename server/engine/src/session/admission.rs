@@ -51,7 +51,9 @@ impl NodeContext {
 impl Admission {
     /// Allows `at_once` running binds and `most` waiting ones, which `gauge` counts.
     pub fn new(at_once: usize, most: usize, gauge: Waiting) -> Self {
-        let (permits, waiting, waited) = (Arc::new(Semaphore::new(at_once)), 0.into(), 0.into());
+        let permits = Arc::new(Semaphore::new(at_once));
+        let waiting = 0.into();
+        let waited = 0.into();
         Admission { permits, waiting, waited, most, gauge }
     }
 

@@ -57,7 +57,8 @@ impl RowWriter {
         receivers: Vec<Jid>,
     ) -> impl Future<Output = ()> + Send + use<> {
         *self.pending.lock() = Some(RecordAnnouncement { session, receivers });
-        let (writer, node) = (Arc::clone(self), Arc::clone(node));
+        let writer = Arc::clone(self);
+        let node = Arc::clone(node);
         let written = tokio::spawn(node.begin_write().during(async move {
             let _turn = writer.turn.lock().await;
             let Some(change) = writer.pending.lock().take() else { return };
@@ -101,7 +102,8 @@ async fn write(node: &Arc<NodeContext>, change: RecordAnnouncement) -> Result<()
 /// Turns the row of a session into its unavailable presence.
 async fn withdraw(node: &Arc<NodeContext>, session: Announcement) -> Result<(), StorageError> {
     let presence = Stanza::presence(PresenceType::Unavailable, session.jid.clone(), None);
-    let (xml, limits) = (presence.to_standalone().into(), sending::outbox_limits(node));
+    let xml = presence.to_standalone().into();
+    let limits = sending::outbox_limits(node);
     for row in node.storage.run(WithdrawAnnouncement { session, xml, now: node.now(), limits }).await? {
         match row.number {
             Some(number) => sending::announce_stored(node, &row.pair, number),
@@ -120,7 +122,8 @@ async fn sweep(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
     if !servers::is_active(node) {
         return Ok(Next::NotReady);
     }
-    let (mut after, mut suspects) = (None, Vec::new());
+    let mut after = None;
+    let mut suspects = Vec::new();
     loop {
         let page = node.storage.ask(ListAnnouncements { of: None, after }).await?;
         after = page.last().filter(|_| page.len() == LISTED_ANNOUNCEMENTS).cloned();

@@ -30,7 +30,8 @@ pub struct Bans {
 impl NodeContext {
     /// Whether clients with this address are refused.
     pub fn is_banned(&self, address: IpAddr) -> bool {
-        let (bans, address) = (self.state::<Bans>().current.load(), address.to_canonical());
+        let bans = self.state::<Bans>().current.load();
+        let address = address.to_canonical();
         bans.iter().any(|(network, ban)| network.has(address) && ban.is_active(self.now()))
     }
 }

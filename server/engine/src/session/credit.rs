@@ -196,7 +196,8 @@ mod tests {
 
     #[test]
     fn credit_returns_when_responses_are_read_and_adapts_to_their_size() {
-        let (mut credit, now) = (Credit::default(), Instant::now());
+        let mut credit = Credit::default();
+        let now = Instant::now();
         assert_eq!(fill(&mut credit, RequestKind::Data, now), 64);
         for key in 0..64 {
             credit.settle(key, 100_000, Some(key));
@@ -208,7 +209,8 @@ mod tests {
 
     #[test]
     fn credit_expires_without_a_response() {
-        let (mut credit, now) = (Credit::default(), Instant::now());
+        let mut credit = Credit::default();
+        let now = Instant::now();
         assert_eq!(fill(&mut credit, RequestKind::Join, now), 5);
         assert_eq!(fill(&mut credit, RequestKind::Join, now + RequestKind::Join.lifetime()), 5);
         assert!(Credit::default().reserve(0, RequestKind::Join, 1, now), "one request always fits");

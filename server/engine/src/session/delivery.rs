@@ -578,7 +578,8 @@ impl Delivery {
         let limit = self.limit(around);
         self.buffer.set_limit(limit);
         loop {
-            let (swept_to, mut is_held) = (self.swept_to, false);
+            let swept_to = self.swept_to;
+            let mut is_held = false;
             let item = match self.late.first_entry() {
                 Some(late) => (*late.key() <= limit).then(|| Item::Message(late.remove())),
                 None => self.buffer.pop(|Queued { entry, .. }| {

@@ -41,7 +41,8 @@ pub async fn choose(
     count: usize,
     may_evict_push: bool,
 ) -> Result<Vec<Receiver>, StorageError> {
-    let (mut chosen, mut with_push) = (Vec::new(), Vec::new());
+    let mut chosen = Vec::new();
+    let mut with_push = Vec::new();
     for holder in holders {
         if chosen.len() == count {
             break;

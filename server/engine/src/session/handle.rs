@@ -418,7 +418,8 @@ impl SessionHandle {
         (sender, ack_guard): (Option<u64>, Option<AckGuard>),
         order_guard: impl Send,
     ) -> Effects {
-        let (effects, mut order_guard) = (Arc::new(Mutex::new(effects)), Some(order_guard));
+        let effects = Arc::new(Mutex::new(effects));
+        let mut order_guard = Some(order_guard);
         loop {
             let back = JobEffects { effects: Arc::clone(&effects), sender, ack_guard: ack_guard.clone() };
             match self.ask(|reply| Input::JobEffects(back, reply)).await {
@@ -776,7 +777,8 @@ mod presence_tests {
 
     #[test]
     fn only_a_broadcast_in_a_long_queue_replaces_that_of_its_sender() {
-        let (contact, occupant) = (presence("a@b/c", "u@b"), presence("room@b/c", "u@b/x"));
+        let contact = presence("a@b/c", "u@b");
+        let occupant = presence("room@b/c", "u@b/x");
         let mut waiting = vec![contact.clone(); 5_000];
         waiting.push(occupant.clone());
         assert_eq!(find_outdated(&waiting, &contact), Some(4_999));

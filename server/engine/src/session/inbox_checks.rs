@@ -82,7 +82,8 @@ pub(crate) fn check(
 
 /// Sends one query at a time until no session waits.
 async fn run(node: Arc<NodeContext>) {
-    let (checks, mut pause) = (node.state::<InboxChecks>(), MIN_PAUSE);
+    let checks = node.state::<InboxChecks>();
+    let mut pause = MIN_PAUSE;
     loop {
         sleep(pause).await;
         let Some((users, waiters)) = checks.take() else { return };

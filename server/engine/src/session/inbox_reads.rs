@@ -154,7 +154,9 @@ async fn claim_page(
     let ended = ended_sessions(&entries, &live);
     live.retain(|bind| !takes_own || *bind != recipient.bind);
     let read = InboxRead { recipient, pass, live, after, limit: delays::size(PAGE_MESSAGES as usize) as u32 };
-    let (store, user, claimed) = (storage.clone(), account.clone(), read.clone());
+    let store = storage.clone();
+    let user = account.clone();
+    let claimed = read.clone();
     // A task of its own keeps the lock if the session ends.
     let claim = tokio::spawn(async move {
         let _lock = lock;
@@ -212,7 +214,8 @@ async fn read_shared(
     account: &BareJid,
     read: &InboxRead,
 ) -> Result<Drained, StorageError> {
-    let (own, device) = (read.recipient.bind, read.recipient.device);
+    let own = read.recipient.bind;
+    let device = read.recipient.device;
     let mut others = node.routes.locate_account(account);
     let priority = others.iter().find(|route| route.index == own).and_then(|route| route.priority);
     others.retain(|route| route.index != own);
@@ -233,7 +236,8 @@ async fn read_shared(
     }
     let connected: Vec<_> = others.iter().map(|route| route.index).collect();
     entries.retain(|entry| !entry.is_pending(device, &connected));
-    let (mut seqs, mut bytes) = (Vec::new(), 0);
+    let mut seqs = Vec::new();
+    let mut bytes = 0;
     for entry in entries {
         if seqs.len() >= read.limit as usize || bytes >= MAX_PAGE_BYTES {
             next = seqs.last().copied();

@@ -305,7 +305,8 @@ impl Lifecycle {
 
     /// Applies the events that leave the phase as it is.
     fn handle_absence(&mut self, event: Event, schedule: Schedule, now: Instant) -> Vec<Action> {
-        let (is_resting, mut actions) = (self.phase == Phase::Detached, Vec::new());
+        let is_resting = self.phase == Phase::Detached;
+        let mut actions = Vec::new();
         let Some(absence) = &mut self.absence else { return actions };
         if is_resting && absence.share_at.take_if(|at| *at <= now).is_some() {
             actions.push(Action::ShareChats);

@@ -115,7 +115,9 @@ impl Logouts {
     /// Removes the logouts for the next write.
     fn take(&self) -> Option<(Vec<Logout>, Vec<oneshot::Sender<()>>)> {
         let mut state = self.state.lock();
-        let (mut logouts, mut done, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut logouts = Vec::new();
+        let mut done = Vec::new();
+        let mut bytes = 0;
         let fitting = |(user, waiting): (&BareJid, &Waiting)| {
             bytes += Logout { user: user.clone(), at: waiting.at, presence: waiting.presence.clone() }.size();
             (bytes <= MAX_LOGOUT_BYTES).then(|| user.clone())

@@ -41,7 +41,8 @@ impl MemberLists {
         name: &str,
         version: u64,
     ) -> Result<Arc<MemberList>, StorageError> {
-        let (asked, slot) = (Instant::now(), self.slot(name));
+        let asked = Instant::now();
+        let slot = self.slot(name);
         let mut slot = slot.lock().await;
         if let Some((list, _)) = slot.as_ref().filter(|(list, read)| list.version == version || *read > asked)
         {

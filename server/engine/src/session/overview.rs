@@ -84,8 +84,8 @@ pub async fn page(
     found.truncate(most);
     let owned = by_node(found.iter().map(|(_, route)| *route));
     let asked = owned.into_iter().map(async |(owner, sessions)| {
-        let (find, describe) =
-            (FindBoshSessions { sessions: sessions.clone() }, DescribeSessions { sessions });
+        let find = FindBoshSessions { sessions: sessions.clone() };
+        let describe = DescribeSessions { sessions };
         let (found, described) = tokio::join!(
             node.links.request(owner, find, ANSWER_TIMEOUT),
             node.links.request(owner, describe, ANSWER_TIMEOUT)
@@ -95,7 +95,8 @@ pub async fn page(
             Err(error) => (owner, Err(error), Vec::new()),
         }
     });
-    let (mut details, mut silent) = (HashMap::new(), Vec::new());
+    let mut details = HashMap::new();
+    let mut silent = Vec::new();
     let mut by_bosh: HashSet<BindIndex> = HashSet::new();
     for (member, reply, found) in join_all(asked).await {
         by_bosh.extend(found);
@@ -163,7 +164,8 @@ pub fn describe_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<SessionD
 /// Executes [`DescribeSessions`]. The acknowledgements of disconnected sessions are stored first, because the caller may give
 /// their pending messages to another device.
 pub async fn describe_settled(node: &NodeContext, sessions: &[BindIndex]) -> Vec<SessionDetails> {
-    let (found, mut accounts) = (describe_here(node, sessions), Vec::new());
+    let found = describe_here(node, sessions);
+    let mut accounts = Vec::new();
     for details in found.iter().filter(|details| details.is_detached) {
         accounts.extend(node.sessions.get(details.owner).map(|session| session.jid.to_bare()));
     }

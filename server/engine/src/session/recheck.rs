@@ -59,7 +59,8 @@ pub(super) fn is_revoked_or_closed<'a>(
         };
         let device = Vec::from_iter(device.map(|device| GetTokenDevice { user: user.clone(), device }));
         let key = Vec::from_iter(rights.key.map(|id| GetApiKey { id }));
-        let (access, stream) = (GetAccess { user: user.clone() }, Vec::from_iter(stream));
+        let access = GetAccess { user: user.clone() };
+        let stream = Vec::from_iter(stream);
         let ((access, closed), (device, key)) = node.storage.ask(((access, stream), (device, key))).await?;
         Ok(access.is_none_or(|access| access.check(&grant).is_err())
             || closed.contains(&true)

@@ -84,7 +84,8 @@ impl Sleepers {
     }
 
     fn next_turn(&self) -> Instant {
-        let (mut last, now) = (self.last_wake.lock(), Instant::now());
+        let mut last = self.last_wake.lock();
+        let now = Instant::now();
         let turn = last.map_or(now, |last| now.max(last + WAKE_INTERVAL));
         *last.insert(turn)
     }
@@ -117,20 +118,23 @@ pub async fn keep_budget(node: Arc<NodeContext>) {
     loop {
         althing_cluster::tick::wait(CHECK_INTERVAL).await;
         let budget = node.config().push.sleep_bytes;
-        let (sleepers, wake_from) = (node.sleepers(), budget - budget / 4);
+        let sleepers = node.sleepers();
+        let wake_from = budget - budget / 4;
         let presence = sleepers.held_presence_bytes.load(Ordering::Relaxed);
         sleepers.is_short_of_memory.store(presence > budget, Ordering::Relaxed);
         if sleepers.held_bytes() <= wake_from {
             continue;
         }
-        let (woken_before, mut total) = (std::mem::take(&mut woken), 0);
+        let woken_before = std::mem::take(&mut woken);
+        let mut total = 0;
         let holders = node.sessions.filter_map(|session| {
             woken.extend(woken_before.get(&session.index).copied());
             let (bytes, _) = session.pressure().held();
             total += bytes;
             (bytes > 0).then_some((bytes, session.index))
         });
-        let (mut largest, mut ended) = (BinaryHeap::from(holders.await), Vec::new());
+        let mut largest = BinaryHeap::from(holders.await);
+        let mut ended = Vec::new();
         while total > wake_from
             && let Some((bytes, index)) = largest.pop()
         {
@@ -162,7 +166,8 @@ pub async fn keep_budget(node: Arc<NodeContext>) {
 /// Wakes the devices whose session has ended without them, for example in a crash, and deletes old records of streams. The first
 /// node that is up lists them: at once, after each loss of a node, and at intervals. Never returns.
 pub async fn wake_ended(node: Arc<NodeContext>) {
-    let (job, mut woken) = (Job::new("ended_sessions", SWEEP_INTERVAL, Scope::OneNode), HashMap::new());
+    let job = Job::new("ended_sessions", SWEEP_INTERVAL, Scope::OneNode);
+    let mut woken = HashMap::new();
     job.run(&node, async || sweep(&node, &mut woken).await).await;
 }
 

@@ -448,7 +448,8 @@ impl SessionState {
     /// The session becomes unavailable. Prepares the presence `word` for all who have seen it as available: contacts, the
     /// account's other resources, and the receivers of directed presence (RFC 6121 §4.5.2, §4.6.3).
     fn leave(&mut self, word: &Stanza) {
-        let (told, directed) = (self.announced_presence().is_some(), self.directed.take());
+        let told = self.announced_presence().is_some();
+        let directed = self.directed.take();
         if told || self.took_over {
             let broadcast = self.broadcast(word.clone());
             self.untold.push(broadcast);

@@ -442,7 +442,8 @@ mod tests {
     /// milliseconds of work that each gets per second on two threads, once the bursts are over.
     fn compete(accounts: &[(usize, u32)], has_quiet_user: bool) -> Vec<u32> {
         let start = Instant::now();
-        let (share, quiet) = (idle_node(start), Workload::new(start));
+        let share = idle_node(start);
+        let quiet = Workload::new(start);
         let mut floods: Vec<_> =
             accounts.iter().map(|(sessions, _)| (Workload::new(start), vec![start; *sessions], 0)).collect();
         for tick in 0..60_000 {
@@ -485,7 +486,8 @@ mod tests {
     #[test]
     fn the_first_login_of_a_device_does_not_pause() {
         let now = Instant::now();
-        let (share, mut account) = (HeavyShare::new(1, now), Workload::new(now));
+        let share = HeavyShare::new(1, now);
+        let mut account = Workload::new(now);
         // Three requests for each of 200 contacts, 20 rooms, and 3,000 messages from the archive.
         let work =
             (READ_WORK + STANZA_WORK * 2) * 600 + (COMMIT_WORK + ROOM_PAGE_WORK) * 20 + STANZA_WORK * 3_000;
@@ -496,7 +498,8 @@ mod tests {
     #[test]
     fn a_pause_is_bounded_and_a_flood_is_forgotten() {
         let now = Instant::now();
-        let (share, mut account) = (HeavyShare::new(1, now), Workload::new(now));
+        let share = HeavyShare::new(1, now);
+        let mut account = Workload::new(now);
         account.begin(&share, now);
         account.charge(Duration::from_secs(3_600), &share, now);
         assert_eq!(account.begin(&share, now), Pace::Heavy { pause_until: Some(now + MAX_PAUSE) });

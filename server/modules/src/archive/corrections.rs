@@ -74,7 +74,8 @@ impl<M> Version<M> {
 pub(crate) fn versions_of<M>(id: StanzaId, messages: Vec<Version<M>>) -> Vec<Version<M>> {
     // For each name, the first known version.
     let mut by_name: HashMap<&str, StanzaId> = HashMap::new();
-    let (mut originals, mut wanted) = (Vec::new(), None);
+    let mut originals = Vec::new();
+    let mut wanted = None;
     for version in &messages {
         let original = match &version.replaces {
             Some(name) => *by_name.entry(name).or_insert(version.id),

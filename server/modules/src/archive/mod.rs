@@ -146,10 +146,12 @@ impl Module for Archive {
 
 /// §4: sends the requested page, and then the answer.
 fn page(packet: &Packet, query: Query, session: &SessionState, node: &Arc<NodeContext>) -> Outcome {
-    let (node, packet) = (Arc::clone(node), packet.clone());
+    let node = Arc::clone(node);
+    let packet = packet.clone();
     let jid = session.jid().clone();
     Outcome::background(async move {
-        let (storage, account) = (&node.storage, jid.to_bare());
+        let storage = &node.storage;
+        let account = jid.to_bare();
         let (page, counted) = join(
             scheduler::read(&node, &jid, ArchiveOf::User(&account), &query),
             count(storage, &account, &query),
@@ -200,7 +202,9 @@ fn failed(packet: &Packet, error: &StorageError) -> Effects {
 
 /// §5: answers with the first and the last message of the archive.
 fn metadata(packet: &Packet, session: &SessionState, node: &Arc<NodeContext>) -> Outcome {
-    let (storage, account, packet) = (node.storage.clone(), session.account().clone(), packet.clone());
+    let storage = node.storage.clone();
+    let account = session.account().clone();
+    let packet = packet.clone();
     Outcome::background(async move {
         match storage.ask(GetArchiveEnds { user: account.clone() }).await {
             Ok(ends) => vec![Effect::Route(packet.stanza.result(Some(described(ends.as_ref()))))],

@@ -25,7 +25,9 @@ pub(super) fn get(
 ) -> Outcome {
     let namespace = namespace_of(request);
     let default: ArchiveDefault = node.config().archive.default.into();
-    let (storage, account, packet) = (node.storage.clone(), session.account().clone(), packet.clone());
+    let storage = node.storage.clone();
+    let account = session.account().clone();
+    let packet = packet.clone();
     Outcome::background(async move {
         match storage.ask(GetArchivePreferences { user: account.clone() }).await {
             Ok(preferences) => {
@@ -49,7 +51,9 @@ pub(super) fn set(
         Ok(preferences) => preferences,
         Err(error) => return Outcome::refuse(packet, error),
     };
-    let (node, account, packet) = (Arc::clone(node), session.account().clone(), packet.clone());
+    let node = Arc::clone(node);
+    let account = session.account().clone();
+    let packet = packet.clone();
     let applied = written_in(namespace_of(payload), &preferences);
     // Later stanzas of the client wait, because the new preferences apply to them.
     Outcome::later(async move {

@@ -45,7 +45,8 @@ impl Query {
     pub(crate) fn read(query: &Element) -> Result<Self, StanzaError> {
         let bad = |text: String| StanzaError::new(StanzaCondition::BadRequest, text);
         let namespace = namespace_of(query);
-        let (mut archive, mut words) = (ArchiveQuery::default(), Words::default());
+        let mut archive = ArchiveQuery::default();
+        let mut words = Words::default();
         if let Some(form) = Form::find(query).map_err(|error: FormError| bad(error.to_string()))? {
             // ejabberd accepts either form type in both namespaces.
             if form.kind != FormKind::Submit || !matches!(form.form_type(), Some(ns::MAM | ns::LEGACY_MAM)) {
@@ -182,7 +183,8 @@ mod tests {
             read(&format!("{form}{}<flip-page/>", set(&format!("<max>7</max><after>{other}</after>"))));
         let found = found.unwrap();
         assert!(found.flipped);
-        let (id, other) = (ID.parse().unwrap(), other.parse().unwrap());
+        let id = ID.parse().unwrap();
+        let other = other.parse().unwrap();
         let expected = ArchiveQuery {
             with: Some(jid::parse("a@b").unwrap()),
             start: Some(Timestamp::from_millis(1_000)),

@@ -61,8 +61,10 @@ pub(super) fn retract(packet: &Packet, view: &View<'_>) -> Verdict {
     let (Some(retracted), Some(peer)) = (retracted_id(view.node, &packet.stanza), packet.stanza.to()) else {
         return Verdict::Pass;
     };
-    let (node, account) = (Arc::clone(view.node), from.to_bare());
-    let (retracted, peer) = (retracted.to_owned(), Jid::from(peer.to_bare()));
+    let node = Arc::clone(view.node);
+    let account = from.to_bare();
+    let retracted = retracted.to_owned();
+    let peer = Jid::from(peer.to_bare());
     let mark = retraction_mark(packet.stanza.id(), view.now);
     let is_of_application = from.is_bare();
     Verdict::Later(Box::pin(async move {
@@ -85,7 +87,8 @@ pub(super) fn retract(packet: &Packet, view: &View<'_>) -> Verdict {
 /// Removes the message that a user of another server or of a component retracts from the recipient's archive.
 pub(super) fn retract_for_peer(node: &Arc<NodeContext>, stanza: &Stanza) -> Option<BoxFuture<'static, ()>> {
     let retracted = retracted_id(node, stanza)?.to_owned();
-    let (sender, recipient) = (stanza.from()?.to_bare(), stanza.to()?.to_bare());
+    let sender = stanza.from()?.to_bare();
+    let recipient = stanza.to()?.to_bare();
     let is_for_account = recipient.node().is_some() && node.serves(recipient.domain().as_str());
     if !is_for_account || node.serves(sender.domain().as_str()) || is_from_occupant(stanza) {
         return None;
@@ -318,7 +321,8 @@ impl<'a> Chat<'a> {
 
     /// Reads the conversation back to the original of `named`, and forward for corrections.
     async fn with_versions(self, named: ChatVersion) -> Result<ChatMessage<'a>, StorageError> {
-        let (id, mut wanted) = (named.id, named.replaces.clone());
+        let id = named.id;
+        let mut wanted = named.replaces.clone();
         let all = ArchiveQuery { limit: MAX_PAGE as u32, ..ArchiveQuery::default() };
         let mut messages = vec![named];
         if wanted.is_some() {
@@ -453,7 +457,8 @@ mod tests {
     }
 
     fn keeping_as(node: &NodeContext, id: StanzaId, stanza: &Stanza) -> StoreMessageFuture {
-        let (from, to) = (stanza.from().unwrap().clone(), stanza.to().unwrap().clone());
+        let from = stanza.from().unwrap().clone();
+        let to = stanza.to().unwrap().clone();
         let owner = |owner: &Jid, peer: &Jid, outgoing| MessageOwner {
             owner: owner.to_bare(),
             peer: peer.clone(),

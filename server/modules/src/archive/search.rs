@@ -202,7 +202,8 @@ impl ArchiveOf<'_> {
     }
 
     async fn search(self, storage: &Storage, query: &ArchiveQuery, words: &Words) -> Found {
-        let (mut found, mut bytes) = (MessagePage::default(), 0);
+        let mut found = MessagePage::default();
+        let mut bytes = 0;
         // XEP-0059 §2.6: the number of results is optional, and only a scan of the whole archive could tell it.
         if query.limit == 0 {
             return Ok(Ok(found));

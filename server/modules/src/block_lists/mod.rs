@@ -74,7 +74,8 @@ impl Module for BlockListModule {
         if packet.pass != Pass::Outbound || !block_lists::is_from_listed_sender(view.node, &packet.stanza) {
             return Verdict::Pass;
         }
-        let (node, stanza) = (Arc::clone(view.node), packet.stanza.clone());
+        let node = Arc::clone(view.node);
+        let stanza = packet.stanza.clone();
         Verdict::Later(Box::pin(async move {
             block_lists::refusal(&node, &stanza).await.map_or(Verdict::Pass, Verdict::Block)
         }))
@@ -82,7 +83,8 @@ impl Module for BlockListModule {
 
     /// Applies a notification (§7.1.2, §7.2.2, §8.4.2, §8.5.2).
     fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
-        let (stanza, config) = (&packet.stanza, view.node.config());
+        let stanza = &packet.stanza;
+        let config = view.node.config();
         let event = stanza.element().get_child("event", ns::PUBSUB_EVENT);
         let event = event.filter(|_| stanza.kind() != Kind::Message(MessageType::Error));
         let (Some(event), Some(from)) = (event.and_then(|event| event.children().next()), stanza.from())
@@ -93,8 +95,10 @@ impl Module for BlockListModule {
         let list = lists
             .find(|list| list.service.as_str() == from.as_str() && event.attr("node") == Some(&list.node));
         let Some(list) = list else { return Outcome::Pass };
-        let (added, removed) = (entries_in(event, "item"), entries_in(event, "retract"));
-        let (node, is_emptied) = (Arc::clone(view.node), matches!(event.name(), "purge" | "delete"));
+        let added = entries_in(event, "item");
+        let removed = entries_in(event, "retract");
+        let node = Arc::clone(view.node);
+        let is_emptied = matches!(event.name(), "purge" | "delete");
         Outcome::later(async move {
             let changed = async {
                 let removed = if is_emptied { read_copy(&node, &list.uri).await? } else { removed };
@@ -136,7 +140,8 @@ fn entries_in(items: &Element, name: &str) -> Entries {
 }
 
 async fn read_copy(node: &NodeContext, list: &str) -> Result<Entries, StorageError> {
-    let (mut entries, mut after) = (Entries::new(), None);
+    let mut entries = Entries::new();
+    let mut after = None;
     loop {
         let part = node.storage.ask(ReadBlockList { list: list.to_owned(), after }).await?;
         entries.extend(part.entries);
@@ -160,8 +165,8 @@ async fn change_copy(
         sorted.sort_unstable();
         sorted
     });
-    let (mut added, mut removed) =
-        (added.chunks(MAX_BLOCK_LIST_CHANGES), removed.chunks(MAX_BLOCK_LIST_CHANGES));
+    let mut added = added.chunks(MAX_BLOCK_LIST_CHANGES);
+    let mut removed = removed.chunks(MAX_BLOCK_LIST_CHANGES);
     let mut refused = 0;
     for _ in 0..added.len().max(removed.len()).max(1) {
         let [added, removed] = [added.next(), removed.next()].map(|part| part.unwrap_or_default().to_vec());

@@ -93,7 +93,8 @@ pub(super) async fn maintain(node: &Arc<NodeContext>) {
             let due: Vec<_> = config.lists().filter(is_due).collect();
             let results = join_all(due.iter().map(|list| refresh(node, list))).await;
             for (list, result) in due.into_iter().zip(results) {
-                let (mut delay, mut failures) = (Duration::from_secs(config.refresh_s), 0);
+                let mut delay = Duration::from_secs(config.refresh_s);
+                let mut failures = 0;
                 node.incidents().update(Incident::BlockListRefresh, &list.uri, result.as_ref().err());
                 if let Err(error) = result {
                     node.metrics.block_lists.failures.inc();
@@ -144,7 +145,8 @@ async fn refresh(node: &Arc<NodeContext>, list: &BlockListAddress) -> Result<(),
     if read.is_err() && new.is_empty() {
         return read;
     }
-    let (added, removed) = (&new - &old, if read.is_ok() { &old - &new } else { Entries::new() });
+    let added = &new - &old;
+    let removed = if read.is_ok() { &old - &new } else { Entries::new() };
     let has_changes = !added.is_empty() || !removed.is_empty();
     change_copy(node, &list.uri, added, removed).await?;
     if has_changes {
@@ -179,7 +181,8 @@ async fn read_list(
     list: &BlockListAddress,
     entries: &mut Entries,
 ) -> Result<(), ListError> {
-    let (mut after, mut seen) = (None::<String>, 0);
+    let mut after = None::<String>;
+    let mut seen = 0;
     for _ in 0..MAX_PAGES {
         let child = |name: &str, text: &str| Element::builder(name, ns::RSM).append(text).build();
         let page = Element::builder("set", ns::RSM)

@@ -152,7 +152,10 @@ fn for_account(packet: &Packet, account: &BareJid, node: &Arc<NodeContext>) -> V
     if packet.is_from_account(account) || is_server(from, account) {
         return Verdict::Pass;
     }
-    let (node, account, packet, from) = (Arc::clone(node), account.clone(), packet.clone(), from.clone());
+    let node = Arc::clone(node);
+    let account = account.clone();
+    let packet = packet.clone();
+    let from = from.clone();
     Verdict::Later(Box::pin(async move {
         match node.storage.ask(CheckPeer { owner: account.clone(), peer: from.clone() }).await {
             Ok(judged) if judged.denied.meets(Kinds::inbound(kind)) => {

@@ -71,7 +71,9 @@ impl Module for Blocking {
 
 /// §3.2: answers with the whole list. From then on, the session gets pushes.
 fn get(packet: &Packet, owner: &BareJid, view: &View<'_>) -> Outcome {
-    let (storage, owner, packet) = (view.node.storage.clone(), owner.clone(), packet.clone());
+    let storage = view.node.storage.clone();
+    let owner = owner.clone();
+    let packet = packet.clone();
     Outcome::later(async move {
         match storage.ask(LoadPrivacy { owner: owner.clone(), which: WhichList::Default }).await {
             Ok(lists) => {
@@ -133,7 +135,9 @@ fn apply(
     reports: Vec<Result<Report, ()>>,
     view: &View<'_>,
 ) -> Outcome {
-    let (node, owner, packet) = (Arc::clone(view.node), owner.clone(), packet.clone());
+    let node = Arc::clone(view.node);
+    let owner = owner.clone();
+    let packet = packet.clone();
     Outcome::later(async move {
         match node
             .storage

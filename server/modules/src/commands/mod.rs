@@ -85,7 +85,8 @@ impl Module for Commands {
         if packet.stanza.from().is_some_and(|from| view.node.is_remote(from)) {
             return Outcome::refuse(packet, forbidden());
         }
-        let (node, packet) = (Arc::clone(view.node), packet.clone());
+        let node = Arc::clone(view.node);
+        let packet = packet.clone();
         Outcome::background(async move {
             match begin(&node, &packet.stanza) {
                 Ok(RequestOutcome::Run(stage)) => run(&packet.stanza, stage).await,
@@ -153,7 +154,8 @@ fn begin(node: &Arc<NodeContext>, asked: &Stanza) -> Result<RequestOutcome, Stan
     match next_answers(&request, &waiting) {
         Ok(None) => Ok(RequestOutcome::Tell(canceled(request.node, session))),
         Ok(Some(answers)) => {
-            let (session, call) = (session.to_owned(), call(answers));
+            let session = session.to_owned();
+            let call = call(answers);
             Ok(RequestOutcome::Run(PendingStage { command, session, call, before: Some(waiting) }))
         }
         Err(error) => {
@@ -198,14 +200,17 @@ fn read(asked: &Form, given: &Form) -> Result<Answers, StanzaError> {
 
 async fn run(asked: &Stanza, stage: PendingStage) -> Effects {
     let PendingStage { command, session, call, before } = stage;
-    let (node, asker, answers) = (Arc::clone(&call.node), call.asker.clone(), call.answers.clone());
+    let node = Arc::clone(&call.node);
+    let asker = call.asker.clone();
+    let answers = call.answers.clone();
     let keep = |waiting| node.state::<CommandSessions>().put(session.clone(), &asker, waiting, node.now());
     let told = |step: &Step| asked.result(Some(answer(command.node(), &session, answers.len(), step)));
     let span = tracing::info_span!("request", by = %asker);
     let done = match command.next(call).instrument(span).await {
         Ok(step) => {
             if let Step::Ask { form, last } = &step {
-                let (asked, answers) = (form.clone(), answers.clone());
+                let asked = form.clone();
+                let answers = answers.clone();
                 let waiting = Waiting { command: command.node(), answers, asked, last: *last };
                 if keep(waiting) {
                     Ok(told(&step))

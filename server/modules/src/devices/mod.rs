@@ -64,7 +64,9 @@ impl Module for Devices {
             let text = "a device password can only revoke itself: use the account page";
             return Outcome::refuse(packet, StanzaError::new(StanzaCondition::Forbidden, text));
         }
-        let (node, user, packet) = (Arc::clone(view.node), user.clone(), packet.clone());
+        let node = Arc::clone(view.node);
+        let user = user.clone();
+        let packet = packet.clone();
         Outcome::background(async move {
             let answered = answer(&node, &user, revoked.as_deref(), &packet).await;
             answered.unwrap_or_else(|error| storage_failed(&packet, &error))
@@ -112,7 +114,8 @@ pub async fn revoke(
     user: &BareJid,
     device: Option<DeviceId>,
 ) -> Result<devices::Revoked, StorageError> {
-    let (own, user) = (Arc::clone(node), user.clone());
+    let own = Arc::clone(node);
+    let user = user.clone();
     let task = node.runtime.spawn(async move { devices::revoke(&own, &user, device).await });
     task.await.unwrap_or(Err(StorageError::Closed))
 }

@@ -64,13 +64,15 @@ impl Module for Disco {
 
     fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
         let found = ask(packet, view);
-        let (asked, stored) = (packet.clone(), stored_items(packet, view));
+        let asked = packet.clone();
+        let stored = stored_items(packet, view);
         match &packet.pass {
             Pass::Account(account) if !packet.is_from_account(account) => {
                 let Some(asker) = packet.stanza.from().map(|from| from.to_bare()) else {
                     return Outcome::refuse(packet, StanzaCondition::ServiceUnavailable);
                 };
-                let (storage, owner) = (view.node.storage.clone(), account.clone());
+                let storage = view.node.storage.clone();
+                let owner = account.clone();
                 Outcome::background(async move {
                     let Ok(item) = storage.ask(GetRosterItem { owner, contact: asker }).await else {
                         return refusal(&asked, StanzaCondition::InternalServerError);
@@ -180,7 +182,8 @@ async fn answer(packet: &Packet, found: Discovered) -> Vec<Effect> {
 
 /// Creates the answer.
 fn answer_stanza(packet: &Packet, found: &Discovered) -> Option<Stanza> {
-    let (asked, node) = (&packet.stanza, node_of(packet));
+    let asked = &packet.stanza;
+    let node = node_of(packet);
     match found {
         Discovered::Info(info) => Some(asked.result(Some(info.to_element(node)))),
         Discovered::Items(items) => Some(asked.result(Some(Item::list(node, items)))),

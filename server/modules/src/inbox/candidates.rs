@@ -147,7 +147,8 @@ mod tests {
             let archive = Some(ArchiveDefault::Always);
             let owners =
                 vec![MessageOwner { owner: user.clone(), peer, outgoing: true, archive, inbox: None }];
-            let (id, stamp) = (StanzaId::named(&number.to_string()), Timestamp::from_millis(number));
+            let id = StanzaId::named(&number.to_string());
+            let stamp = Timestamp::from_millis(number);
             let message = StoreMessage { id, stamp, xml: "<message/>".into(), owners, name: None };
             storage.store_message(message).await.unwrap();
         }
@@ -181,7 +182,8 @@ mod tests {
         let storage = archive(&user, 0..0).await;
         let mut candidates = Candidates::of(&storage, &user, None).await.unwrap();
         for kind in [ConversationKind::Room, ConversationKind::Chat] {
-            let (with, latest) = (BareJid::new("room@rooms.d").unwrap(), Some(Timestamp::from_millis(1)));
+            let with = BareJid::new("room@rooms.d").unwrap();
+            let latest = Some(Timestamp::from_millis(1));
             candidates.add(vec![ConversationHead { with, kind, latest }]);
         }
         assert_eq!(candidates.next_batch(9).await.unwrap()[0].head.kind, ConversationKind::Room);

@@ -258,7 +258,8 @@ impl Search<'_> {
         if conversation.kind == ConversationKind::Room {
             return Ok(());
         }
-        let (node, with) = (self.node, &conversation.with);
+        let node = self.node;
+        let with = &conversation.with;
         let item = GetRosterItem { owner: self.user.clone(), contact: with.clone() };
         let (item, policy) = node
             .storage
@@ -284,11 +285,14 @@ impl Search<'_> {
     }
 
     async fn read(&self, candidate: &Candidate) -> Result<Reading, StorageError> {
-        let (storage, with, kind) = (&self.node.storage, &candidate.head.with, candidate.head.kind);
+        let storage = &self.node.storage;
+        let with = &candidate.head.with;
+        let kind = candidate.head.kind;
         if !self.is_in_scope(&candidate.head) {
             return Ok(Reading::Nothing);
         }
-        let (mut name, mut created) = (None, None);
+        let mut name = None;
+        let mut created = None;
         if kind == ConversationKind::Room {
             let policy = CheckPeer { owner: self.user.clone(), peer: with.clone().into() };
             let (policy, head) = storage.ask((policy, GetRoomHead { room: with.clone() })).await?;
@@ -300,9 +304,12 @@ impl Search<'_> {
         }
         let mut tally =
             Tally::new(self.user, kind, Reader::new(self.node, self.user, with).positions().await?);
-        let (mut before, mut messages, mut cost) = (None, FIRST_STEP_MESSAGES, 0);
+        let mut before = None;
+        let mut messages = FIRST_STEP_MESSAGES;
+        let mut cost = 0;
         let is_exact = loop {
-            let (user, limit) = (self.user.clone(), messages as u32);
+            let user = self.user.clone();
+            let limit = messages as u32;
             let step = storage.ask(CountUnread { user, with: with.clone(), kind, before, limit }).await?;
             before = step.rows.last().map(|message| message.archived.id);
             let step_cost: usize =

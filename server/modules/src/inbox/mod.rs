@@ -71,7 +71,8 @@ impl Module for Inbox {
                 Ok(query) => query,
                 Err(error) => return Outcome::refuse(packet, error),
             };
-        let (node, packet) = (Arc::clone(view.node), packet.clone());
+        let node = Arc::clone(view.node);
+        let packet = packet.clone();
         let jid = session.jid().clone();
         Outcome::background(async move {
             match conversations::list(&node, &jid.to_bare(), &selection, |_| true).await {

@@ -101,7 +101,8 @@ impl<'a> Reader<'a> {
     ) -> Result<Option<ArchivedMessage>, StorageError> {
         let mut before = None;
         for limit in SEARCH_PAGES {
-            let (user, with) = (self.user.clone(), self.with.clone());
+            let user = self.user.clone();
+            let with = self.with.clone();
             let page =
                 self.node.storage.ask(CountUnread { user, with, kind: self.kind, before, limit }).await?;
             for message in page.rows {
@@ -131,10 +132,13 @@ impl<'a> Reader<'a> {
             return Ok(Reading::Read);
         }
         let mut tally = Tally::new(self.user, self.kind, positions);
-        let (mut before, mut is_retracted, mut oldest_unread) = (None, None, None);
+        let mut before = None;
+        let mut is_retracted = None;
+        let mut oldest_unread = None;
         let mut corrected = Vec::<String>::new();
         'pages: for limit in SEARCH_PAGES {
-            let (user, with) = (self.user.clone(), self.with.clone());
+            let user = self.user.clone();
+            let with = self.with.clone();
             let page =
                 self.node.storage.ask(CountUnread { user, with, kind: self.kind, before, limit }).await?;
             for message in page.rows {

@@ -100,7 +100,8 @@ impl<'a> Tally<'a> {
 
     /// Sets the last message, as its author has last corrected it (XEP-0308 §4).
     fn set_last(&mut self, original: Version<ConversationMessage>, stanza: &Stanza, is_own: bool) {
-        let (id, mut last) = (original.id, original.message.clone());
+        let id = original.id;
+        let mut last = original.message.clone();
         let mut versions = vec![original];
         for correction in self.corrections.drain(..).rev() {
             if correction.is_own == is_own && correction.version.message.author == last.author {

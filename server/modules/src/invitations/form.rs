@@ -118,7 +118,8 @@ impl Form {
 
     /// The password, or what is wrong with it.
     fn password(&self) -> Result<Secret, Text> {
-        let (password, repeated) = (self.field("password"), self.field("repeated"));
+        let password = self.field("password");
+        let repeated = self.field("repeated");
         // A mistyped password would use up the link. A program that sends the form need not repeat it.
         if !repeated.is_empty() && repeated != password {
             return Err(Text::PasswordsDiffer);

@@ -39,7 +39,8 @@ impl Language {
     /// The language with the highest weight in the lines of the header `Accept-Language` (RFC 9110 §12.5.4), or else English.
     /// Of equal ones the first wins. Regions and malformed entries are ignored.
     pub fn preferred<'a>(lines: impl Iterator<Item = &'a str>) -> Self {
-        let (mut best, mut best_weight) = (Language::ENGLISH, 0.0);
+        let mut best = Language::ENGLISH;
+        let mut best_weight = 0.0;
         for (language, weight) in lines.flat_map(|line| line.split(',')).filter_map(parse_entry) {
             if weight > best_weight {
                 (best, best_weight) = (language, weight);

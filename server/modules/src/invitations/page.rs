@@ -335,7 +335,8 @@ impl LandingPage<'_> {
     /// The page that the link opens.
     pub(super) fn page(&self) -> Html {
         let Invitation { purpose, domain, user, contact, expires, .. } = self.invitation;
-        let (frame, inviter) = (self.frame, self.invitation.inviter());
+        let frame = self.frame;
+        let inviter = self.invitation.inviter();
         let title = match inviter.and_then(|inviter| inviter.node()) {
             Some(name) => frame.text_with(Text::InvitedBy, "name", html! { (name.as_str()) }),
             None => frame.text(Text::Invited),
@@ -491,7 +492,8 @@ impl LandingPage<'_> {
     }
 
     fn form(&self, entered: &Entered) -> Html {
-        let (frame, domain) = (self.frame, html! { (self.invitation.domain.as_str()) });
+        let frame = self.frame;
+        let domain = html! { (self.invitation.domain.as_str()) };
         let prescribed = self.invitation.user.as_ref().and_then(|user| user.node()).map(|name| name.as_str());
         html! {
             form method="post" {

@@ -67,7 +67,8 @@ pub(super) async fn find_permit(
     node: &NodeContext,
     token: &Token,
 ) -> Result<(Permit, Preauth), InvitationError> {
-    let (hash, presented) = (token.hash(), node.now());
+    let hash = token.hash();
+    let presented = node.now();
     let permit = match find_open(node, hash, presented).await {
         Err(InvitationError::Refused(InvitationRefusal::Unknown)) => {
             Permit::Reset(reset::find_open(node, hash, presented).await?)

@@ -78,7 +78,8 @@ pub(super) async fn set_password(
         return Err(InvitationRefusal::OtherName.into());
     }
     let change = UseResetLink { hash, presented, credentials: derive_keys(node, password, salt).await? };
-    let (node, user) = (Arc::clone(node), user.clone());
+    let node = Arc::clone(node);
+    let user = user.clone();
     // The task continues if a browser closes its connection.
     let task = boxed::spawn(async move { commit(&node, change, &user, peer).await });
     task.await.unwrap_or(Err(InvitationError::Unavailable))
@@ -90,7 +91,8 @@ async fn commit(
     user: &BareJid,
     peer: IpAddr,
 ) -> Result<(), InvitationError> {
-    let (hash, presented) = (change.hash, change.presented);
+    let hash = change.hash;
+    let presented = change.presented;
     if !node.storage.run(change).await? {
         // Another request was faster. The link says what has happened.
         find_open(node, hash, presented).await?;

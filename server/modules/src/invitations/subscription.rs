@@ -52,9 +52,12 @@ async fn use_token(
     inviter: &BareJid,
     invitee: &BareJid,
 ) -> Result<Option<Changed>, InvitationError> {
-    let (hash, now) = (token.hash(), node.now());
+    let hash = token.hash();
+    let now = node.now();
     // The query comes first, so that an invented token causes no write.
     find_open(node, hash, now).await?.check_subscription(inviter, now)?;
-    let (inviter, invitee, limits) = (inviter.clone(), invitee.clone(), node.roster_limits());
+    let inviter = inviter.clone();
+    let invitee = invitee.clone();
+    let limits = node.roster_limits();
     Ok(node.storage.run(ApproveInvitee { hash, inviter, invitee, now, limits }).await??)
 }

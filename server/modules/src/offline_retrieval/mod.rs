@@ -113,7 +113,8 @@ fn perform(
     session: &SessionState,
     node: &Arc<NodeContext>,
 ) -> Outcome {
-    let (reader, packet) = (Reader::new(node, session), packet.clone());
+    let reader = Reader::new(node, session);
+    let packet = packet.clone();
     match asked {
         RetrievalRequest::View(positions) => Outcome::First(
             vec![stop_automatic_delivery()],
@@ -183,7 +184,9 @@ fn info(count: usize) -> Info {
 async fn list(reader: &Reader, Headers { after, max, paged }: Headers) -> Result<Element, StorageError> {
     let most = reader.most_bytes();
     let live = reader.live().await?;
-    let (mut items, mut bytes, mut after) = (Vec::new(), 0, after);
+    let mut items = Vec::new();
+    let mut bytes = 0;
+    let mut after = after;
     let complete = 'pages: loop {
         let page = reader.page(&live, after, PAGE).await?;
         for entry in &page.entries {
@@ -202,7 +205,8 @@ async fn list(reader: &Reader, Headers { after, max, paged }: Headers) -> Result
     let mut query = Item::list(Some(OFFLINE), &items);
     if paged || !complete {
         let node = |item: Option<&Item>| item.and_then(|item| item.node.clone());
-        let (first, last) = (node(items.first()), node(items.last()));
+        let first = node(items.first());
+        let last = node(items.last());
         query.append_child(rsm::page(first.as_deref().zip(last.as_deref()), None));
     }
     Ok(query)
@@ -236,7 +240,8 @@ async fn view(
 /// §2.6: sends all messages, as fast as the client reads.
 async fn fetch(reader: &Reader, packet: &Packet) -> Result<Effects, StorageError> {
     let live = reader.live().await?;
-    let (mut copies, mut after) = (Copies::default(), None);
+    let mut copies = Copies::default();
+    let mut after = None;
     loop {
         let page = reader.page(&live, after, PAGE).await?;
         if !copies.add(reader, &page.entries).await? {

@@ -16,7 +16,8 @@ use althing_storage::CheckPeer;
 /// presence get `unavailable` (§4.3.2 rule 3), and others get `unsubscribed` (rule 1).
 pub(super) fn of_account(packet: &Packet, account: &BareJid, view: &View<'_>) -> Outcome {
     let Some(from) = packet.stanza.from().cloned() else { return Outcome::Done(Vec::new()) };
-    let (node, account) = (Arc::clone(view.node), account.clone());
+    let node = Arc::clone(view.node);
+    let account = account.clone();
     if packet.is_from_account(&account) {
         return Outcome::Done(vec![Effect::Notify { account, event: UserEvent::Probe { from } }]);
     }
@@ -101,8 +102,8 @@ mod tests {
     #[actix_rt::test]
     async fn p13_a_session_that_shows_nothing_looks_away_but_to_its_own_account() {
         let node = Arc::new(crate::testing::context());
-        let (account, friend) =
-            (BareJid::new("b@localhost").unwrap(), BareJid::new("friend@localhost").unwrap());
+        let account = BareJid::new("b@localhost").unwrap();
+        let friend = BareJid::new("friend@localhost").unwrap();
         let password = althing_proto::sasl::Secret::new("secret".to_owned());
         althing_engine::auth::create_account(&node, &account, password).await.unwrap();
         for (direction, kind) in [

@@ -39,7 +39,8 @@ pub(super) fn outbound(packet: &Packet, kind: PresenceType, view: &View<'_>) -> 
         return Outcome::refuse(packet, error);
     }
     let may_inherit = kind == SubscriptionKind::Subscribe && former_contacts::may_include(view, &contact);
-    let (node, packet) = (Arc::clone(view.node), packet.clone());
+    let node = Arc::clone(view.node);
+    let packet = packet.clone();
     Outcome::later(async move {
         let mut cancellation = None;
         if may_inherit {
@@ -69,7 +70,8 @@ pub(crate) async fn send(
     stanza: Stanza,
 ) -> Result<Result<Effects, RosterError>, StorageError> {
     let event = SubscriptionEvent { direction: Direction::Outbound, kind, request: None };
-    let (change, limits) = (RosterChange::Subscription(event), node.roster_limits());
+    let change = RosterChange::Subscription(event);
+    let limits = node.roster_limits();
     let change = ChangeRoster { owner: owner.clone(), contact: contact.clone(), change, limits };
     let changed = match node.storage.run(change).await? {
         Ok(changed) => changed,
@@ -107,7 +109,9 @@ pub(super) fn inbound(packet: &Packet, owner: &BareJid, kind: PresenceType, view
     if let Err(error) = check_size(kind, &stanza) {
         return Outcome::refuse(packet, error);
     }
-    let (node, owner, packet) = (Arc::clone(view.node), owner.clone(), packet.clone());
+    let node = Arc::clone(view.node);
+    let owner = owner.clone();
+    let packet = packet.clone();
     Outcome::later(async move {
         match node.storage.ask(GetAccount { user: owner.clone() }).await {
             Ok(Some(_)) => {}
@@ -219,7 +223,9 @@ fn check_size(kind: SubscriptionKind, stanza: &Stanza) -> Result<(), StanzaError
 /// it, so that the user learns that the contact cannot be reached. Other errors are discarded.
 pub(super) fn failed(packet: &Packet, owner: &BareJid, view: &View<'_>) -> Outcome {
     let Some(contact) = packet.stanza.from().map(|from| from.to_bare()) else { return Outcome::Pass };
-    let (storage, owner, stanza) = (view.node.storage.clone(), owner.clone(), packet.stanza.clone());
+    let storage = view.node.storage.clone();
+    let owner = owner.clone();
+    let stanza = packet.stanza.clone();
     Outcome::later(async move {
         match storage.ask(GetRosterItem { owner: owner.clone(), contact: contact.clone() }).await {
             Ok(Some(item)) if item.ask => {

@@ -68,7 +68,9 @@ impl Module for Privacy {
 
 /// §2.3: answers with the names of the active list, the default list and all lists.
 fn names(packet: &Packet, owner: &BareJid, session: &SessionState, view: &View<'_>) -> Outcome {
-    let (storage, owner, packet) = (view.node.storage.clone(), owner.clone(), packet.clone());
+    let storage = view.node.storage.clone();
+    let owner = owner.clone();
+    let packet = packet.clone();
     let active = session.active_list();
     Outcome::later(async move {
         match storage.ask(LoadPrivacy { owner: owner.clone(), which: WhichList::None }).await {
@@ -95,7 +97,9 @@ fn named(lists: &Lists, active: Option<u32>) -> Element {
 
 /// §2.3: answers with one list.
 fn list(packet: &Packet, owner: &BareJid, name: String, view: &View<'_>) -> Outcome {
-    let (storage, owner, packet) = (view.node.storage.clone(), owner.clone(), packet.clone());
+    let storage = view.node.storage.clone();
+    let owner = owner.clone();
+    let packet = packet.clone();
     Outcome::later(async move {
         match storage.ask(LoadPrivacy { owner: owner.clone(), which: WhichList::Named(name.clone()) }).await {
             Ok(Lists { list: Some(list), .. }) => {
@@ -134,7 +138,9 @@ fn change(
         let error = StanzaError::new(StanzaCondition::NotAcceptable, "the request is too large");
         return Outcome::refuse(packet, error);
     }
-    let (node, owner, packet) = (Arc::clone(view.node), owner.clone(), packet.clone());
+    let node = Arc::clone(view.node);
+    let owner = owner.clone();
+    let packet = packet.clone();
     Outcome::later(async move {
         match has_groups(&node, &owner, &groups).await {
             Ok(true) => {}

@@ -106,7 +106,8 @@ impl Drop for Transfer {
 
 /// Joins the two connections of a bytestream if this node has them.
 pub fn activate_here(node: &NodeContext, task: &ActivateBytestream) -> Activation {
-    let (streams, hash) = (node.state::<Streams>(), StreamHash(task.hash));
+    let streams = node.state::<Streams>();
+    let hash = StreamHash(task.hash);
     let mut all = streams.parties.lock();
     match all.get(&hash).map(Vec::len) {
         None => return Activation::Unknown,

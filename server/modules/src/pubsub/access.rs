@@ -120,7 +120,8 @@ mod tests {
     use super::*;
 
     fn user(is_owner: bool, sees_presence: bool) -> Requester {
-        let (account, groups) = (BareJid::new("romeo@montague.lit").unwrap(), vec!["Friends".to_owned()]);
+        let account = BareJid::new("romeo@montague.lit").unwrap();
+        let groups = vec!["Friends".to_owned()];
         Requester { is_owner, sees_presence, groups, ..Requester::new(account) }
     }
 

@@ -94,7 +94,8 @@ impl AccountBookmarks {
             return Ok(false);
         }
         boxed::future(make_private(request)).await?;
-        let (item, created) = (new_item(request, id, Some(&payload)), private_node());
+        let item = new_item(request, id, Some(&payload));
+        let created = private_node();
         let effects = boxed::future(publish_item(request, NODE, Some(&item), None, &created)).await?;
         self.notify(effects).await;
         Ok(true)
@@ -104,7 +105,8 @@ impl AccountBookmarks {
     pub async fn remove(&self, room: &BareJid) -> Result<bool, PublishError> {
         let request = &self.0;
         let Some((id, _)) = self.find(room).await? else { return Ok(false) };
-        let (state, ids) = (request.find(NODE).await?, [id]);
+        let state = request.find(NODE).await?;
+        let ids = [id];
         let how = Retraction { publisher: None, notifies: true };
         let retracted = boxed::future(retract_items(request, (NODE, &state), &ids, how)).await?;
         let Some(effects) = retracted else { return Ok(false) };

@@ -236,7 +236,8 @@ mod tests {
             is_open,
             is_disabled: false,
         };
-        let (public, private) = (avatar(&old, true), avatar(&old, false));
+        let public = avatar(&old, true);
+        let private = avatar(&old, false);
         for (shown, before, after, expected) in [
             (&old, &public, avatar(&new, true), Some(&new)),
             (&old, &public, avatar(&new, false), None),

@@ -34,7 +34,8 @@ pub(super) fn conferences(list: &Element) -> impl Iterator<Item = &Element> {
 
 /// The rooms of a list in its order, each with its bookmarks.
 pub(super) fn by_room(list: &Element) -> Vec<(String, Vec<&Element>)> {
-    let (mut rooms, mut indexes) = (Vec::<(String, Vec<&Element>)>::new(), HashMap::new());
+    let mut rooms = Vec::<(String, Vec<&Element>)>::new();
+    let mut indexes = HashMap::new();
     for conference in conferences(list) {
         let Some(room) = conference.attr("jid").and_then(room_of) else { continue };
         let index = *indexes.entry(room.clone()).or_insert(rooms.len());

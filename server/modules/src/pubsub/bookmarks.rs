@@ -114,7 +114,8 @@ async fn publish_stored(request: &Request, stored: &Element) -> Result<Effects, 
 }
 
 async fn stored_list(storage: &Storage, owner: &BareJid) -> Result<Option<Element>, StorageError> {
-    let (user, namespace) = (owner.clone(), ns::PRIVATE.to_owned());
+    let user = owner.clone();
+    let namespace = ns::PRIVATE.to_owned();
     let stored = storage.ask(GetPrivate { user, namespace, key: STORAGE.to_owned() }).await?;
     stored.map(|xml| own_xml::read_element(&xml)).transpose()
 }
@@ -237,7 +238,8 @@ async fn publish_all(request: &Request, list: &Element) -> Result<Effects, Refus
         return Err(StorageError::Full { what: "items", limit }.into());
     }
     let mut known = rooms(&request.node, &request.owner).await?;
-    let (mut changed, mut effects) = (Vec::new(), Effects::new());
+    let mut changed = Vec::new();
+    let mut effects = Effects::new();
     for (room, bookmarks) in listed {
         let (id, before) = known.remove(&room).map_or((room, None), |known| (known.id, Some(known.payload)));
         let item = to_item(&id, &bookmarks, before.as_ref());
@@ -252,7 +254,8 @@ async fn publish_all(request: &Request, list: &Element) -> Result<Effects, Refus
     // First, because this makes space for the others.
     if !known.is_empty() {
         let gone: Vec<String> = known.into_values().map(|room| room.id).collect();
-        let (state, how) = (request.find(NODE).await?, Retraction { publisher: None, notifies: true });
+        let state = request.find(NODE).await?;
+        let how = Retraction { publisher: None, notifies: true };
         effects.extend(retract_items(request, (NODE, &state), &gone, how).await?.unwrap_or_default());
     }
     if !changed.is_empty() {
@@ -268,7 +271,8 @@ async fn publish_all(request: &Request, list: &Element) -> Result<Effects, Refus
 pub(super) async fn make_private(request: &Request) -> Result<(), Refused> {
     let Some(before) = request.stored(NODE).find().await? else { return Ok(()) };
     let change = |state: &mut PubsubNode| {
-        let (access, publish) = (AccessModel::Whitelist, PublishModel::Publishers);
+        let access = AccessModel::Whitelist;
+        let publish = PublishModel::Publishers;
         let config = state.config.clone();
         state.config = NodeConfig { access, publish, max_items: MAX_ITEMS, persists: true, ..config };
         state.affiliations.clear();

@@ -91,7 +91,8 @@ async fn items(request: &Request, name: &str, query: &Element) -> Result<Element
     let state = expiry::before_reading(request.stored(name), state).await?;
     let page = page(query)?;
     let limit = page.max.unwrap_or(MAX_PAGE).min(MAX_PAGE);
-    let (owner, node) = (request.owner.clone(), name.to_owned());
+    let owner = request.owner.clone();
+    let node = name.to_owned();
     let read = ReadItems { owner, node, choice: page_of(&page, limit)? };
     let found = request.node.storage.ask(read).await?;
     let listed: Vec<Item> =
@@ -123,7 +124,8 @@ async fn nodes(request: &Request, query: &Element) -> Result<Element, Refused> {
     }
     let limit = page.max.unwrap_or(MAX_PAGE).min(MAX_PAGE) as usize;
     let requester = peer(&request.node, &request.owner, &request.from).await?;
-    let (mut found, mut after) = (Vec::new(), page.after);
+    let mut found = Vec::new();
+    let mut after = page.after;
     // One more than is returned, to know whether there are more.
     while found.len() <= limit {
         let nodes = request.nodes_after(after).await?;

@@ -24,7 +24,8 @@ pub(super) async fn before_reading(
     stored: StoredNode<'_>,
     state: PubsubNode,
 ) -> Result<PubsubNode, StorageError> {
-    let (options, now) = (state.config.options, stored.context.expiry_time());
+    let options = state.config.options;
+    let now = stored.context.expiry_time();
     if options.item_expire_s.is_none() || state.items == 0 {
         return Ok(state);
     }

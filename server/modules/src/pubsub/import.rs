@@ -88,7 +88,8 @@ impl ImportedNodes {
 
     /// Sets the options of a node. With an access model that is not known here, only its owner can read it.
     pub fn configure(&mut self, name: &str, fields: Vec<Field>) -> Vec<UnusedOption> {
-        let (node, mut unused) = (self.node(name), Vec::new());
+        let node = self.node(name);
+        let mut unused = Vec::new();
         let known = node.config.form(FormKind::Form);
         let (fields, others): (Vec<_>, Vec<_>) = fields
             .into_iter()
@@ -160,11 +161,12 @@ impl ImportedNodes {
         publisher: Option<Jid>,
         stamp: Option<Timestamp>,
     ) -> usize {
-        let (publisher, stamp) =
-            (publisher.unwrap_or_else(|| self.owner.clone().into()), stamp.unwrap_or(self.now));
+        let publisher = publisher.unwrap_or_else(|| self.owner.clone().into());
+        let stamp = stamp.unwrap_or(self.now);
         // A later import recognizes an unchanged item by the digest of these bytes.
         let payload = writer::hashed_form(payload.as_bytes()).into_owned();
-        let (bytes, node) = (payload.len(), self.node(name));
+        let bytes = payload.len();
+        let node = self.node(name);
         let index = *node.indexes.entry(id.clone()).or_insert(node.items.len());
         let item = PubsubItem { id, publisher, stamp, payload: payload.into(), document_bytes: 0, number: 0 };
         match node.items.get_mut(index) {
@@ -244,15 +246,17 @@ impl ImportedNodes {
 
     /// The data for the store, and the number of old items that are left out because their node keeps fewer.
     pub fn finish(self) -> (Vec<ImportData>, usize) {
-        let (mut data, mut left_out) = (Vec::new(), 0);
+        let mut data = Vec::new();
+        let mut left_out = 0;
         for (name, node) in self.nodes {
             let ImportedNode { mut config, has_limit, affiliations, subscriptions, items, .. } = node;
             if !has_limit && items.len() > config.max_items as usize {
                 config.max_items = MAX_ITEMS;
             }
             let excess = items.len().saturating_sub(config.max_items as usize);
-            let (access, options, affiliations) =
-                (config.access, config.options, affiliations.into_iter().collect());
+            let access = config.access;
+            let options = config.options;
+            let affiliations = affiliations.into_iter().collect();
             left_out += excess;
             data.push(ImportData::Node { node: name.clone(), config, options, affiliations });
             data.extend(items.into_iter().skip(excess).map(|item| ImportData::Item {

@@ -119,7 +119,8 @@ pub(crate) fn learn(
     let own = session.account();
     let others = session.probe_targets().filter(|contact| *contact != own);
     let contacts = std::iter::once(own).chain(others).cloned().collect();
-    let (jid, index) = (session.jid().clone(), session.index());
+    let jid = session.jid().clone();
+    let index = session.index();
     let client = Client { jid, index, contacts, capabilities };
     Some(Box::pin(client.learn(Arc::clone(node))))
 }
@@ -263,8 +264,11 @@ pub(super) fn remember(
     nodes: &Arc<[String]>,
 ) -> Effect {
     node.state::<KnownClients>().add(hash, Arc::clone(nodes));
-    let (node, account, jid) = (Arc::clone(node), account.clone(), jid.clone());
-    let (hash, nodes) = (hash.to_owned(), Arc::clone(nodes));
+    let node = Arc::clone(node);
+    let account = account.clone();
+    let jid = jid.clone();
+    let hash = hash.to_owned();
+    let nodes = Arc::clone(nodes);
     Effect::Later(Later(Box::pin(async move {
         try_save(&node, &account, &jid, &hash, &nodes).await;
         Effects::new()
@@ -296,10 +300,13 @@ async fn save(
         most_items: u32::MAX,
     };
     let features = nodes.iter().map(|node| format!("{node}{NOTIFY}")).collect();
-    let (info, mut payload) = (Info { features, ..Info::default() }, Vec::new());
+    let info = Info { features, ..Info::default() };
+    let mut payload = Vec::new();
     writer::write_element(&info.to_element(None), ns::CLIENT, &mut payload);
-    let (publisher, stamp) = (Jid::from(jid.clone()), node.now());
-    let (id, payload) = (hash.to_owned(), payload.into());
+    let publisher = Jid::from(jid.clone());
+    let stamp = node.now();
+    let id = hash.to_owned();
+    let payload = payload.into();
     let item = PubsubItem { id, publisher, stamp, payload, document_bytes: 0, number: 0 };
     let publish = PublishItem {
         owner,

@@ -179,7 +179,8 @@ async fn read_page(
         if is_from_end {
             found.reverse();
         }
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         for mut item in found {
             bytes += payload_bytes(&item);
             if bytes > most && !taken.is_empty() {
@@ -218,7 +219,8 @@ async fn read_by_ids(
     mut ids: &[String],
     most: usize,
 ) -> Result<Vec<PubsubItem>, Refused> {
-    let (mut all, mut bytes) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut bytes = 0;
     while !ids.is_empty() {
         let asked: Vec<String> = ids.iter().take(MAX_PAGE as usize).cloned().collect();
         let found = ask_items(stored, ItemChoice::Ids(asked.clone())).await?;
@@ -321,7 +323,8 @@ pub(super) async fn retract_items(
 ) -> Result<Option<Effects>, Refused> {
     let mut effects: Option<Effects> = None;
     for some in ids.chunks(ITEMS_PER_STEP as usize) {
-        let (owner, node) = (request.owner.clone(), name.to_owned());
+        let owner = request.owner.clone();
+        let node = name.to_owned();
         let change = RetractItems { owner, node, ids: Some(some.to_vec()), publisher: how.publisher.clone() };
         let changed = store::change(&request.node, PubsubChange::Retract(change)).await?;
         let found: Vec<String> =

@@ -112,7 +112,8 @@ impl Reader {
 
     /// The next notifications, until they have `bytes` together.
     async fn read_batch(&mut self, bytes: usize) -> Result<Vec<Stanza>, StorageError> {
-        let (mut batch, mut used) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut used = 0;
         while used < bytes {
             let Some(LastItem { owner, name, node, item }) = self.page.next() else {
                 let Some(query) = self.queries.pop() else { break };
@@ -296,7 +297,8 @@ fn batches_for_contact(mut reader: Reader, delay: Duration) -> BoxFuture<'static
         if !delay.is_zero() {
             sleep(delay).await;
         }
-        let (contact, bytes) = (reader.to.to_bare(), reader.node.config().limits.mailbox_bytes / 2);
+        let contact = reader.to.to_bare();
+        let bytes = reader.node.config().limits.mailbox_bytes / 2;
         let bytes = bytes.min(reader.node.config().limits.outbox_bytes / 2);
         let batch = match reader.read_batch(bytes).await {
             Ok(batch) => batch,

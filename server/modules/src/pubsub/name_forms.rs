@@ -79,7 +79,8 @@ impl Change {
     /// Returns the new names of `form`, given its current `names`. An unchanged name is copied only into an empty field, and
     /// removing a name clears only the fields that were equal to it.
     pub(super) fn apply(&self, form: Form, names: &Names) -> Names {
-        let (before, after) = (&self.before, &self.after);
+        let before = &self.before;
+        let after = &self.after;
         match (self.form, form) {
             // A full name stands in for a missing nickname, but never replaces one that the user has chosen.
             (_, Form::Nickname) if after.nickname.is_empty() => {

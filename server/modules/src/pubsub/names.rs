@@ -140,7 +140,8 @@ pub(crate) async fn from_vcard(request: &Request, before: Option<&Element>, afte
 /// Copies the names of a legacy vCard that an application or a directory has changed. These set the nickname themselves.
 pub(crate) fn from_application(request: Request, before: Element, after: Element) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (before, after) = (Stored::vcard(Some(before)), Stored::vcard(Some(after)));
+        let before = Stored::vcard(Some(before));
+        let after = Stored::vcard(Some(after));
         let effects = copy(&request, &before, &after, &[Form::Vcard4]).await;
         routing::drive(&request.node, effects).await;
     })

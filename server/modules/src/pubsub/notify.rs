@@ -74,7 +74,8 @@ impl Audience {
     fn retain(&mut self, is_kept: impl Fn(&BareJid) -> bool) {
         let mut subscriptions = Vec::new();
         let known = self.hidden.as_deref().map(|hidden| hidden.subscriptions.as_slice()).unwrap_or_default();
-        let (mut to, mut known) = (Vec::new(), known.iter());
+        let mut to = Vec::new();
+        let mut known = known.iter();
         for user in std::mem::take(&mut self.to) {
             let subscription = known.next();
             if is_kept(&user) {
@@ -255,7 +256,8 @@ pub(super) async fn receivers(
     state: &PubsubNode,
     with_pending: bool,
 ) -> Result<Receivers, Refused> {
-    let (node, owner) = (&request.node, &request.owner);
+    let node = &request.node;
+    let owner = &request.owner;
     if request.is_for_service() {
         return Ok(subscribers(node, (owner, name), state, with_pending).await?);
     }
@@ -267,7 +269,8 @@ pub(super) async fn receivers(
     };
     let mut audience = request.audience.clone().unwrap_or_else(|| relations.audience(owner));
     audience.retain(|user| {
-        let (is_owner, groups) = (user == owner, relations.groups(user));
+        let is_owner = user == owner;
+        let groups = relations.groups(user);
         let reader = Requester { is_owner, groups, sees_presence: true, ..Requester::new(user.clone()) };
         reader.check_read(state).is_ok()
     });

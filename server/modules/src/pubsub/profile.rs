@@ -62,8 +62,8 @@ impl PublishedProfile {
             return Ok(false);
         }
         let nick = Element::builder("nick", NICK).append(nickname).build();
-        let (item, created) =
-            (new_item(request, CURRENT.to_owned(), Some(&nick)), request.default_config(None));
+        let item = new_item(request, CURRENT.to_owned(), Some(&nick));
+        let created = request.default_config(None);
         let effects = boxed::future(publish_item(request, NICK, Some(&item), None, &created)).await?;
         boxed::future(routing::drive(&request.node, effects)).await;
         Ok(true)

@@ -177,7 +177,8 @@ async fn check_replaced(
     requester: &Requester,
     item: &PubsubItem,
 ) -> Result<(), Refused> {
-    let (most, is_limited) = (request.most_items(), !requester.may_change_all(state));
+    let most = request.most_items();
+    let is_limited = !requester.may_change_all(state);
     let is_full = name == bookmarks::NODE && state.items >= most && state.config.max_items >= most;
     if !is_full && !is_limited {
         return Ok(());
@@ -211,7 +212,8 @@ pub(super) fn new_item(request: &Request, id: String, payload: Option<&Element>)
     if let Some(payload) = payload {
         writer::write_element(payload, ns::CLIENT, &mut xml);
     }
-    let (publisher, stamp) = (request.from.clone(), request.node.now());
+    let publisher = request.from.clone();
+    let stamp = request.node.now();
     PubsubItem { id, publisher, stamp, payload: xml.into(), document_bytes: 0, number: 0 }
 }
 

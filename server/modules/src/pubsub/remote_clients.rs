@@ -141,7 +141,8 @@ impl RemoteClients<'_> {
     pub(super) async fn put(self, jid: &FullJid, client: &RemoteClient) -> Result<(), StorageError> {
         let value =
             wire::encode(client).map_err(|error| StorageError::Unavailable { why: error.to_string() })?;
-        let (user, namespace) = (self.owner.clone(), ROWS.to_owned());
+        let user = self.owner.clone();
+        let namespace = ROWS.to_owned();
         let row = PutPrivate { user, namespace, key: jid.to_string(), value };
         let bound =
             RowQuota { rows: u32::try_from(MAX_OF_ACCOUNT).unwrap_or(u32::MAX), bytes: MAX_ACCOUNT_BYTES };
@@ -204,7 +205,8 @@ mod tests {
 
     #[test]
     fn a_notification_goes_to_clients_that_want_it_or_to_the_bare_jid() {
-        let (contact, devices) = (BareJid::new("r@m").unwrap(), DEVICE_LISTS[0]);
+        let contact = BareJid::new("r@m").unwrap();
+        let devices = DEVICE_LISTS[0];
         let to = |clients: &Clients, name: &str, hidden: &str| {
             let found = addresses(&contact, clients, name, |jid| jid.as_str() != hidden);
             let mut found: Vec<String> = found.iter().map(ToString::to_string).collect();

@@ -125,12 +125,15 @@ pub(super) fn receive(node: &Arc<NodeContext>, presence: &Stanza) {
         // An occupant of a room is no contact.
         return;
     }
-    let (own, owner, sender) = (Arc::clone(node), to.to_bare(), from.clone());
+    let own = Arc::clone(node);
+    let owner = to.to_bare();
+    let sender = from.clone();
     match (kind, from.try_as_full()) {
         (PresenceType::Available, Ok(jid)) => {
             let capabilities = ClientCapabilities::find(presence.element());
             let capabilities = capabilities.filter(|found| found.node.len() <= MAX_CAPABILITIES_BYTES);
-            let (jid, is_negative) = (jid.clone(), presence.priority().is_some_and(|priority| priority < 0));
+            let jid = jid.clone();
+            let is_negative = presence.priority().is_some_and(|priority| priority < 0);
             submit(node, from, &to.to_bare(), async move {
                 arrive(&own, owner, jid, capabilities, is_negative).await
             });
@@ -352,7 +355,9 @@ impl Client {
     /// Records what the client wants, unless it has left or sent other capabilities, and sends the last items. If `nodes` are
     /// unknown, it gets the device lists, and all notifications until its next presence.
     fn settle(self, node: &Arc<NodeContext>, nodes: Option<Arc<[String]>>) {
-        let (own, from, account) = (Arc::clone(node), Jid::from(self.jid.clone()), self.owner.clone());
+        let own = Arc::clone(node);
+        let from = Jid::from(self.jid.clone());
+        let account = self.owner.clone();
         submit(node, &from, &account, async move {
             let Client { owner, jid, capabilities } = self;
             let rows = RemoteClients { node: &own, owner: &owner };

@@ -116,7 +116,8 @@ impl Request {
 
     /// A request that the server makes on behalf of an account.
     pub(crate) fn of_owner(node: &Arc<NodeContext>, owner: &BareJid) -> Self {
-        let (from, element) = (Some(owner.clone().into()), Element::bare("iq", ns::CLIENT));
+        let from = Some(owner.clone().into());
+        let element = Element::bare("iq", ns::CLIENT);
         let stanza = Stanza::from_parts(Kind::Iq(IqType::Set), from, None, element);
         let view = View { node, session: None, now: node.now() };
         Request::new(&Packet::new(stanza, Pass::Account(owner.clone())), owner, &view)
@@ -395,8 +396,9 @@ pub(super) async fn with_subscription(
     mut requester: Requester,
 ) -> Result<Requester, StorageError> {
     if !requester.is_owner && state.subscriptions > 0 && access::depends_on_subscription(state) {
-        let (owner, nodes, user) =
-            (stored.owner.clone(), vec![stored.name.to_owned()], requester.account.clone());
+        let owner = stored.owner.clone();
+        let nodes = vec![stored.name.to_owned()];
+        let user = requester.account.clone();
         let own = stored.context.storage.ask(FindSubscriptions { owner, nodes, user }).await?;
         requester.is_subscribed = own.iter().any(|own| own.state == SubscriptionState::Subscribed);
     }

@@ -117,7 +117,8 @@ impl StoredNode<'_> {
         keep: u32,
         now: Option<Timestamp>,
     ) -> Result<(), StorageError> {
-        let (owner, node) = (self.owner.clone(), self.name.to_owned());
+        let owner = self.owner.clone();
+        let node = self.name.to_owned();
         let step = TrimItems { owner, node, seen: state.revision, keep, now };
         // Counted, so that the work ends although others go on publishing.
         let mut left = state.items.saturating_sub(keep);
@@ -175,7 +176,8 @@ impl StoredNode<'_> {
     /// Deletes all items.
     pub(super) async fn purge(self, state: &PubsubNode) -> Result<ItemsChanged, StorageError> {
         self.delete_many_items(state).await?;
-        let (owner, node) = (self.owner.clone(), self.name.to_owned());
+        let owner = self.owner.clone();
+        let node = self.name.to_owned();
         change(self.context, PubsubChange::Retract(RetractItems { owner, node, ids: None, publisher: None }))
             .await
     }
@@ -184,7 +186,8 @@ impl StoredNode<'_> {
     pub(super) async fn delete(self, state: &PubsubNode) -> Result<ItemsChanged, StorageError> {
         self.delete_many_items(state).await?;
         self.end_many_subscriptions(state).await?;
-        let (owner, node) = (self.owner.clone(), self.name.to_owned());
+        let owner = self.owner.clone();
+        let node = self.name.to_owned();
         change(self.context, PubsubChange::Delete(DeletePubsubNode { owner, node })).await
     }
 }

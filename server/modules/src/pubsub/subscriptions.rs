@@ -43,7 +43,8 @@ fn element(namespace: &str, node: Option<&str>, jid: &Jid, state: SubscriptionSt
 impl Request {
     /// The subscriptions of a user to some nodes.
     async fn subscriptions_of(&self, user: &Jid, nodes: Vec<String>) -> Result<Vec<Subscription>, Refused> {
-        let (owner, user) = (self.owner.clone(), user.to_bare());
+        let owner = self.owner.clone();
+        let user = user.to_bare();
         Ok(self.node.storage.ask(FindSubscriptions { owner, nodes, user }).await?)
     }
 
@@ -229,7 +230,8 @@ pub(super) async fn own(request: &Request, wanted: &Element) -> Result<Answer, R
         let own = request.subscriptions_of(&request.from, vec![name.to_owned()]).await?;
         return Ok(for_node(ns::PUBSUB, "subscriptions", name, own.into_iter().map(element)));
     }
-    let (mut found, mut after) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut after = None;
     loop {
         let nodes = request.nodes_after(after).await?;
         let Some((last, _)) = nodes.last() else { break };
@@ -254,7 +256,8 @@ pub(super) async fn list(request: &Request, wanted: &Element) -> Result<Answer, 
 
 /// §8.8.2: approves, adds and ends subscriptions.
 pub(super) async fn change(request: &Request, wanted: &Element) -> Result<Answer, Refused> {
-    let (name, mut changes) = (name_of(wanted)?, Changes::new());
+    let name = name_of(wanted)?;
+    let mut changes = Changes::new();
     for child in wanted.children() {
         let user = child.attr("jid").and_then(|user| jid::parse(user).ok());
         let state = match child.attr("subscription") {

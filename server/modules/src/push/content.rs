@@ -43,7 +43,8 @@ pub struct Content {
 impl Content {
     /// The content of `althing push test`.
     pub(super) fn of_test() -> Self {
-        let (title, body) = ("Test notification".to_owned(), "Notifications work on this device.".to_owned());
+        let title = "Test notification".to_owned();
+        let body = "Notifications work on this device.".to_owned();
         Content { alert: true, title, body, ..Content::default() }
     }
 
@@ -58,7 +59,8 @@ impl Content {
         let title = if news.is_alert() { PLACEHOLDER } else { "" }.to_owned();
         let unknown = Content { alert: news.is_alert(), title, pending, ..Content::default() };
         let Some(message) = shown(news).filter(|_| news.is_alert()) else { return Ok(unknown) };
-        let (from, peer) = (&message.from, message.from.to_bare());
+        let from = &message.from;
+        let peer = message.from.to_bare();
         let text = if has_text { message.preview.as_str() } else { PLACEHOLDER }.to_owned();
         let is_group = message.is_groupchat || is_room(node, from);
         let (title, body) = if is_group {

@@ -33,7 +33,8 @@ pub(super) async fn register(
         StorageError::TooLarge { what: "value", size: registration.options.len(), limit: MAX_OPTIONS };
     let key = to.key();
     let row = registration.encode_with_time(node.now()).map_err(|_| too_large)?;
-    let (service, device) = (PushServiceId::of(owner, &key), Device::of(owner, to, &registration.options));
+    let service = PushServiceId::of(owner, &key);
+    let device = Device::of(owner, to, &registration.options);
     let mut existing = Registrations::read(node, owner).await?;
     existing.delete_revoked(node).await?;
     let earlier = existing.services.extract_if(.., |it| it.id == service).next();
@@ -59,7 +60,8 @@ pub(super) async fn register(
             }
         }
         for old in replaced {
-            let (user, namespace) = (owner.clone(), PUSH.to_owned());
+            let user = owner.clone();
+            let namespace = PUSH.to_owned();
             node.storage.run(DeletePrivate { user, namespace, key: old.service.key() }).await?;
         }
         let rows = u32::try_from(node.config().push.registrations).unwrap_or(u32::MAX);

@@ -133,7 +133,8 @@ impl Module for Push {
         node: &Arc<NodeContext>,
         session: &FullJid,
     ) -> Option<BoxFuture<'static, Result<bool, StorageError>>> {
-        let (node, session) = (Arc::clone(node), session.clone());
+        let node = Arc::clone(node);
+        let session = session.clone();
         node.config().push.enabled.then(|| async move { can_be_woken(&node, &session).await }.boxed())
     }
 
@@ -195,7 +196,8 @@ fn send_key(packet: &Packet, view: &View<'_>) -> Outcome {
     if !has_web_push(&view.node.config()) {
         return Outcome::Pass;
     }
-    let (node, packet) = (Arc::clone(view.node), packet.clone());
+    let node = Arc::clone(view.node);
+    let packet = packet.clone();
     Outcome::background(async move {
         match web::public_key(&node).await.map_err(anyhow::Error::downcast::<StorageError>) {
             Ok(key) => {
@@ -289,7 +291,8 @@ fn is_somebody_else(node: &NodeContext, to: &PushService, owner: &BareJid) -> bo
 /// Whether the service can be reached: on a domain of this server, on a component, or on another server that is permitted.
 /// Anonymous users do not federate.
 fn is_reachable(node: &NodeContext, to: &PushService, owner: &BareJid) -> bool {
-    let (domain, config) = (to.jid.domain(), node.config());
+    let domain = to.jid.domain();
+    let config = node.config();
     let is_anonymous = config.auth.anonymous_hosts.iter().any(|host| host == owner.domain().as_str());
     let may_federate = !is_anonymous && !config.is_excluded_from_federation(owner.domain().as_str());
     node.serves(domain.as_str())
@@ -311,7 +314,8 @@ fn enable(packet: &Packet, owner: BareJid, to: PushService, options: Vec<u8>, vi
     if let Some(session) = &session {
         registration.origin = PushOrigin { device: session.device, key: session.rights.key };
     }
-    let (node, packet) = (Arc::clone(view.node), packet.clone());
+    let node = Arc::clone(view.node);
+    let packet = packet.clone();
     Outcome::background(async move {
         match enabling::register(&node, &owner, &to, registration, session.as_deref()).await {
             Ok(_) => vec![Effect::Route(packet.stanza.result(None))],
@@ -332,7 +336,8 @@ fn disable(
     node: Option<String>,
     view: &View<'_>,
 ) -> Outcome {
-    let (context, packet) = (Arc::clone(view.node), packet.clone());
+    let context = Arc::clone(view.node);
+    let packet = packet.clone();
     Outcome::background(async move {
         let storage = &context.storage;
         let disabled = async {
@@ -341,7 +346,8 @@ fn disable(
             for (key, _) in rows {
                 let Some(registered) = PushService::of_key(&key) else { continue };
                 if registered.jid == service && (node.is_none() || registered.node == node) {
-                    let (user, namespace) = (owner.clone(), PUSH.to_owned());
+                    let user = owner.clone();
+                    let namespace = PUSH.to_owned();
                     storage.run(DeletePrivate { user, namespace, key }).await?;
                     context.record(
                         Event::of(Reason::PushUnregistered, &owner)

@@ -71,7 +71,8 @@ pub(super) fn news_of(account: &BareJid, message: &Stanza, room: RoomFacts) -> N
         false => Urgency::Silent,
     };
     let Some(from) = message.from() else { return Notice::generic(urgency) };
-    let (conversation, text) = (from.to_bare(), body_of(element));
+    let conversation = from.to_bare();
+    let text = body_of(element);
     let is_by_room =
         |id: &&Element| id.is("stanza-id", ns::STANZA_ID) && id.attr("by") == Some(conversation.as_str());
     let room_id =

@@ -54,7 +54,9 @@ impl Clock {
 /// Sends the owed notifications of this node's accounts. Never returns.
 pub async fn supervise(node: Arc<NodeContext>) {
     let count_losses = || (node.routes.losses(), node.lease.losses());
-    let (mut losses, mut nodes, mut last_loss) = (count_losses(), node.nodes_up(), node.now());
+    let mut losses = count_losses();
+    let mut nodes = node.nodes_up();
+    let mut last_loss = node.now();
     let round = async || {
         let old_losses = std::mem::replace(&mut losses, count_losses());
         let old_nodes = std::mem::replace(&mut nodes, node.nodes_up());
@@ -178,7 +180,8 @@ mod tests {
     #[test]
     fn a_time_from_a_wrong_clock_postpones_no_notification() {
         let clock = Clock { now: Timestamp::from_millis(1), last_loss: Timestamp::from_millis(0) };
-        let (soon, wrong) = (clock.now.after(MAX_RETRY_DELAY), clock.now.after(MAX_RETRY_DELAY * 2));
+        let soon = clock.now.after(MAX_RETRY_DELAY);
+        let wrong = clock.now.after(MAX_RETRY_DELAY * 2);
         assert!(!clock.is_due(PushMark { owed_since: Some(clock.now), retry_at: Some(soon) }));
         assert!(clock.is_due(PushMark { owed_since: None, retry_at: Some(wrong) }));
         assert!(clock.is_due(PushMark { owed_since: Some(wrong), retry_at: None }));

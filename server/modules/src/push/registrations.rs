@@ -190,13 +190,16 @@ impl Registrations {
         accounts: &[&BareJid],
         urgency: Urgency,
     ) -> Result<Vec<Self>, StorageError> {
-        let (storage, mut queries) = (&node.storage, Vec::new());
+        let storage = &node.storage;
+        let mut queries = Vec::new();
         for &account in accounts {
             let status = GetPushStatus { user: account.clone(), keys: Vec::new() };
             let inbox = GetInboxSummary { user: account.clone() };
             queries.push(((ListPrivate::of(account, PUSH, MOST), inbox), status));
         }
-        let (mut all, mut with_keys, mut key_queries) = (Vec::new(), Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut with_keys = Vec::new();
+        let mut key_queries = Vec::new();
         let answers = match urgency {
             Urgency::Now => storage.ask(queries).await?,
             Urgency::Unhurried => storage.ask_unhurried(queries).await?,
@@ -356,7 +359,8 @@ impl Registrations {
 
     /// Sets the routes of the devices. Returns the sessions that have to be asked.
     fn locate(&mut self, node: &NodeContext) -> Vec<Route> {
-        let (wants_all, mut routes) = (self.has_direct_service(), Vec::new());
+        let wants_all = self.has_direct_service();
+        let mut routes = Vec::new();
         node.routes.visit_account(&self.account, &mut |jid, route| {
             let mut is_wanted = wants_all;
             for it in &mut self.services {

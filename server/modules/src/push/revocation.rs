@@ -94,7 +94,8 @@ pub(super) async fn undo_if_revoked(
     if node.sessions.get(session.index).is_some() {
         return Ok(());
     }
-    let (user, grant) = (session.jid.to_bare(), session.client().and_then(|connection| connection.grant));
+    let user = session.jid.to_bare();
+    let grant = session.client().and_then(|connection| connection.grant);
     let device = Vec::from_iter(session.device.map(|device| GetTokenDevice { user: user.clone(), device }));
     let (access, device) = node.storage.ask((GetAccess { user: user.clone() }, device)).await?;
     let is_revoked = access.zip(grant).is_some_and(|(access, grant)| access.check(&grant).is_err())

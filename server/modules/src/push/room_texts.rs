@@ -209,7 +209,9 @@ pub(super) fn notify_sleeper(node: &Arc<NodeContext>, text: &RoomText<'_>) {
     {
         return;
     }
-    let (own, key, text) = (Arc::clone(node), occupant.clone(), message.clone());
+    let own = Arc::clone(node);
+    let key = occupant.clone();
+    let text = message.clone();
     let job = async move {
         if setting_of(&own, &key).await.admits(&text, &key.account, &nick) {
             own.state::<Pushes>().quiet.forget(&key);
@@ -279,7 +281,8 @@ impl AbsentDevices {
         let mut found = Registrations::read_each(node, &accounts).await?;
         found.iter_mut().for_each(|found| found.services.retain(|it| is_selected(it.id)));
         Registrations::look_at_each(node, &mut found).await;
-        let (mut absent, mut connected) = (Vec::new(), Vec::new());
+        let mut absent = Vec::new();
+        let mut connected = Vec::new();
         for mut phones in found {
             for it in phones.services.extract_if(.., |it| it.is_connected()) {
                 let device =

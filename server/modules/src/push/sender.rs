@@ -83,7 +83,8 @@ impl Queues {
 
     /// Forgets the devices that have been quiet for a while.
     pub(super) fn prune(&self) {
-        let (slots, now) = (&mut self.0.lock().slots, Instant::now());
+        let slots = &mut self.0.lock().slots;
+        let now = Instant::now();
         slots.retain(|_, slot| slot.task.is_some() || !slot.queue.is_disposable(now));
         slots.shrink_to(slots.len() * 4);
     }
@@ -101,7 +102,8 @@ pub(super) struct Target {
 
 /// Adds news to the queue of a device.
 pub(super) fn enqueue(node: &Arc<NodeContext>, target: Target, news: Vec<News>) {
-    let (key, now) = ((target.account.clone(), target.registered.id), Instant::now());
+    let key = (target.account.clone(), target.registered.id);
+    let now = Instant::now();
     let mut devices = node.state::<Pushes>().queues.0.lock();
     if devices.slots.len() < MAX_DEVICES {
         let queue = || DeviceQueue::new(target.registered.channel(), now);
@@ -168,7 +170,8 @@ async fn examine(
     Candidate { notice: news, needs_reading }: Candidate<Arc<Summary>>,
     fresh: Option<Target>,
 ) -> Result<(), StorageError> {
-    let (queues, mut facts) = (&node.state::<Pushes>().queues, Facts::default());
+    let queues = &node.state::<Pushes>().queues;
+    let mut facts = Facts::default();
     let target = match fresh {
         Some(target) => target,
         None => {
@@ -211,8 +214,9 @@ async fn examine(
             record(node, &key.0, result(through, outcome)).await;
         }
         Some(Verdict::Read(through)) => {
-            let (node, account, results) =
-                (Arc::clone(node), key.0.clone(), result(through, PushOutcome::DoneSilently));
+            let node = Arc::clone(node);
+            let account = key.0.clone();
+            let results = result(through, PushOutcome::DoneSilently);
             // The ledger has one position for all conversations, and must keep what other nodes still hold.
             let delay = if node.nodes_up().len() > 1 { OTHER_HOLDS_TIME } else { Duration::ZERO };
             boxed::spawn(async move {
@@ -228,7 +232,8 @@ async fn examine(
 
 /// Settles nothing, but renews the time since which something is owed. Otherwise another node would take the alerts for forgotten.
 async fn keep_held(node: &NodeContext, (account, service): &Key) {
-    let (through, outcome) = (Some(PushPosition::default()), PushOutcome::DoneSilently);
+    let through = Some(PushPosition::default());
+    let outcome = PushOutcome::DoneSilently;
     record(node, account, vec![PushResult { service: *service, through, outcome }]).await;
 }
 
@@ -328,7 +333,8 @@ impl Target {
         // A notification without an alert leaves the messages owed, because the node that was to alert of one may have failed.
         let through = if news.is_alert() { Some(self.position) } else { news.position };
         let earlier = self.registered.record.as_ref().map(|record| record.failure);
-        let (now, mut retry_delay) = (node.now(), None);
+        let now = node.now();
+        let mut retry_delay = None;
         let outcome = match delivery {
             // The ledger would stay as it is.
             Delivery::Accepted(_) if through.is_none() && earlier == Some(None) => return None,
@@ -363,7 +369,9 @@ impl Target {
     }
 
     async fn end_registration(&self, node: &NodeContext) -> Result<(), StorageError> {
-        let (user, namespace, key) = (self.account.clone(), PUSH.to_owned(), self.registered.service.key());
+        let user = self.account.clone();
+        let namespace = PUSH.to_owned();
+        let key = self.registered.service.key();
         let question = GetPrivate { user: user.clone(), namespace: namespace.clone(), key: key.clone() };
         // If the client has registered again in the meantime, the new registration stays.
         if node.storage.ask(question).await?.as_ref() != Some(&self.registered.row) {

@@ -63,7 +63,8 @@ pub async fn permit_account(
     }
     let lock = Arc::clone(node.state::<CreationLocks>().0.lock().entry(domain.to_owned()).or_default());
     let lock = lock.lock_owned().await;
-    let (mut count, mut after) = (0_u64, None);
+    let mut count = 0_u64;
+    let mut after = None;
     loop {
         let mut page = node.storage.ask(ListAccounts::of(domain, after.as_ref(), ACCOUNTS_PER_QUERY)).await?;
         count += page.rows.iter().filter(|account| allows(node, account, Ability::Persist)).count() as u64;

@@ -151,7 +151,9 @@ fn change(
         let text = "too many password changes: try again later";
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::ResourceConstraint, text));
     }
-    let (node, account, packet) = (Arc::clone(node), account.clone(), packet.clone());
+    let node = Arc::clone(node);
+    let account = account.clone();
+    let packet = packet.clone();
     let session = sending_session(&node, &packet);
     Outcome::background(async move {
         if let Some(refused) = refuse_old_password(&node, session, &packet).await {
@@ -201,7 +203,9 @@ fn names(username: &str, account: &BareJid) -> bool {
 
 /// §3.2: removes the account. The removal continues if the client disconnects.
 fn cancel(packet: &Packet, account: &BareJid, node: &Arc<NodeContext>) -> Outcome {
-    let (node, account, packet) = (Arc::clone(node), account.clone(), packet.clone());
+    let node = Arc::clone(node);
+    let account = account.clone();
+    let packet = packet.clone();
     let (sender, removed) = oneshot::channel();
     let session = sending_session(&node, &packet);
     Outcome::later(async move {

@@ -24,7 +24,8 @@ use crate::upload::CHECK_USER_PREFIX;
 /// # Errors
 /// [`StorageError`]. The account then still exists, or its state is unknown.
 pub async fn remove_account(node: &Arc<NodeContext>, user: &BareJid) -> Result<bool, StorageError> {
-    let (node, user) = (Arc::clone(node), user.clone());
+    let node = Arc::clone(node);
+    let user = user.clone();
     let removal = boxed::spawn(with_cause(current_cause(), async move {
         routing::drive(&node, vec![sessions_end(&user)]).await;
         let removed = remove(&node, &user).await;
@@ -118,7 +119,8 @@ mod tests {
 
     /// Creates a node on which Alice and 1,000 contacts see each other's presence.
     async fn popular() -> (Arc<NodeContext>, BareJid) {
-        let (node, alice) = (Arc::new(crate::testing::context()), BareJid::new("alice@localhost").unwrap());
+        let node = Arc::new(crate::testing::context());
+        let alice = BareJid::new("alice@localhost").unwrap();
         node.has_account(&alice).await;
         for contact in (0..CONTACTS).map(contact) {
             node.has_account(&contact).await;

@@ -98,7 +98,8 @@ pub(super) struct Envelope {
 
 impl Envelope {
     pub(super) fn new(node: &NodeContext, batch: Batch, reply: oneshot::Sender<Refusals>) -> Self {
-        let (deadline, losses) = (Instant::now() + ATTEMPT_TIMEOUT, node.lease.losses());
+        let deadline = Instant::now() + ATTEMPT_TIMEOUT;
+        let losses = node.lease.losses();
         Envelope { batch, reply, deadline, losses, completed: 0, decided: 0, refusals: Refusals::new() }
     }
 
@@ -396,7 +397,8 @@ impl Actor<'_> {
     /// A session gives up its route before it sends unavailable presence. A routine check waits for that presence, or it would
     /// report an ordinary logout as a failure (status 333). After the loss of a node or a takeover, none is expected.
     fn check_occupants(&mut self, room: &mut Room, publisher: &mut Publisher, is_routine: bool) {
-        let (earlier, now) = (std::mem::take(&mut self.departing), Instant::now());
+        let earlier = std::mem::take(&mut self.departing);
+        let now = Instant::now();
         let mut nodes = BTreeSet::new();
         room.check_sessions(|jid, known| {
             let Some(route) = self.node.routes.locate(jid.try_as_full().ok()?) else {
@@ -605,7 +607,9 @@ impl Actor<'_> {
         is_repeated: bool,
     ) -> Option<StanzaError> {
         let (AddedRequest::CheckSender { message, .. } | AddedRequest::Reply { message, .. }) = added;
-        let (stanza, bytes, found) = (message.stanza()?, message.xml().len(), Found::default());
+        let stanza = message.stanza()?;
+        let bytes = message.xml().len();
+        let found = Found::default();
         let mut sender = self.sender(room, stanza.from()?, None);
         sender.is_operator |= sender.user == *self.jid;
         let incoming = Incoming { stanza, sender, bytes, request, fingerprint: None, is_repeated, found };
@@ -634,7 +638,8 @@ impl Actor<'_> {
             return Ok(Some(PostRefusal::Repeated));
         }
         room.set_account(sender.user.clone(), None, accounts.pop().unwrap_or_default());
-        let (bytes, found) = (shared.xml().len(), Found::default());
+        let bytes = shared.xml().len();
+        let found = Found::default();
         let mut incoming =
             Incoming { stanza, sender, bytes, request, fingerprint: None, is_repeated: false, found };
         incoming.found.retracted = search::find_retracted(self.node, self.jid, room, &incoming).await?;
@@ -664,7 +669,8 @@ impl Actor<'_> {
     }
 
     fn sender(&self, room: &Room, jid: &Jid, session: Option<BindIndex>) -> Sender {
-        let (config, user) = (self.node.config(), jid.to_bare());
+        let config = self.node.config();
+        let user = jid.to_bare();
         let is_operator = self.node.is_service_admin(jid, self.jid.domain().as_str());
         let is_of_host = config.rooms_host(self.jid.domain().as_str()) == Some(jid.domain().as_str());
         let creators = config.settings_of(self.jid.domain().as_str()).room_creators;
@@ -774,7 +780,8 @@ impl Actor<'_> {
 
     /// Starts the searches among `reads`. Answers the other reads, and the searches that have finished.
     async fn answer_reads(&mut self, room: &mut Room, publisher: &mut Publisher, reads: Vec<Read>) {
-        let (node, jid) = (self.node, self.jid);
+        let node = self.node;
+        let jid = self.jid;
         let (searches, reads): (Vec<_>, Vec<_>) = reads.into_iter().partition(Read::is_search);
         for search in searches {
             self.searches.start(node, jid, search);
@@ -829,7 +836,8 @@ impl Actor<'_> {
     }
 
     fn count_occupants(&mut self, count: usize) {
-        let (metrics, before) = (&self.node.metrics.rooms, std::mem::replace(&mut self.counted, count));
+        let metrics = &self.node.metrics.rooms;
+        let before = std::mem::replace(&mut self.counted, count);
         metrics.occupants.add(count as i64 - before as i64);
         metrics.occupied.add(i64::from(count > 0) - i64::from(before > 0));
     }

@@ -40,7 +40,8 @@ pub(super) async fn store(node: &NodeContext, copies: Vec<BotCopy>) -> Result<Ve
             StoreOptions { handled: None, is_durable: true, shares: bots::SHARES },
         )
     });
-    let (results, mut entries) = (join_all(storing).await, Vec::new());
+    let results = join_all(storing).await;
+    let mut entries = Vec::new();
     for (BotCopy { id, bot, .. }, result) in copies.into_iter().zip(results) {
         let number = match result.as_deref() {
             Ok([OwnerOutcome::At(number)]) => Some(*number),

@@ -61,7 +61,8 @@ pub async fn erase_step(
 ) -> Result<RoomStep, RoomError> {
     let mut messages = 0;
     if let Some(ids) = occupant_id(node, room, user).await? {
-        let (cursor, limit) = (Vec::from_iter(before), MAX_PAGE as u32);
+        let cursor = Vec::from_iter(before);
+        let limit = MAX_PAGE as u32;
         let query = ArchiveQuery { before: cursor, backwards: true, limit, ..ArchiveQuery::default() };
         // An unknown id belongs to a message that was deleted meanwhile, together with all earlier ones.
         if let Ok(page) = node.storage.ask(ReadRoomArchive { room: room.clone(), query }).await? {
@@ -191,7 +192,8 @@ async fn replace_messages(
     mut left: Vec<RoomMessage>,
 ) -> Result<(), RoomError> {
     while !left.is_empty() {
-        let (mut tombstones, mut bytes) = (Vec::new(), 0);
+        let mut tombstones = Vec::new();
+        let mut bytes = 0;
         while tombstones.len() < REQUEST_ROWS
             && bytes < REQUEST_BYTES
             && let Some(tombstone) = left.pop()
@@ -199,7 +201,8 @@ async fn replace_messages(
             bytes += tombstone.archived.xml.len();
             tombstones.push(tombstone);
         }
-        let (user, occupant_id) = (user.clone(), ids.of(AccountId::default()).to_string());
+        let user = user.clone();
+        let occupant_id = ids.of(AccountId::default()).to_string();
         ask(node, room, Erasure::Messages { user, occupant_id, tombstones }).await?;
     }
     Ok(())

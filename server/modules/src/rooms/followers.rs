@@ -240,7 +240,9 @@ async fn play(node: &Arc<NodeContext>, room: &BareJid, round: Round) -> Result<C
         let earlier = retry(node, room, || read_texts(node, room, numbers.start..first_known)).await?;
         texts.splice(..0, earlier);
     }
-    let (mut after, mut has_more, mut devices) = (None, !texts.is_empty(), Devices::default());
+    let mut after = None;
+    let mut has_more = !texts.is_empty();
+    let mut devices = Devices::default();
     while has_more {
         let question = ListRoomFollowers { room: room.clone(), after };
         let mut indexed = None;
@@ -346,7 +348,8 @@ async fn alert(
     }
     let users: Vec<_> = absent.iter().map(|it| (it.account(), it.client_type())).collect();
     let settings = Setting::read_each(node, &users, room).await?;
-    let (mut undecided, mut alerts) = (Vec::new(), Vec::new());
+    let mut undecided = Vec::new();
+    let mut alerts = Vec::new();
     for (devices, setting) in absent.into_iter().zip(settings) {
         let Some(follower) = follower_of(devices.account()) else { continue };
         let mut earlier = unmuted(follower, setting.unwrap_or(Setting::Always), texts).into_iter();
@@ -380,7 +383,8 @@ fn unmuted<'a>(
     setting: Setting,
     texts: &'a [Text],
 ) -> Vec<&'a Text> {
-    let (mut authors, mut found) = (HashSet::from([user]), Vec::new());
+    let mut authors = HashSet::from([user]);
+    let mut found = Vec::new();
     for text in texts.iter().rev() {
         if !authors.contains(&text.author) && setting.admits(&text.message, user, nick) {
             authors.insert(&text.author);

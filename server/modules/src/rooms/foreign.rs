@@ -114,8 +114,9 @@ impl Outbound {
     pub(super) fn new(room: &BareJid, deliveries: &[Delivery]) -> Self {
         let mut outbound = Outbound::default();
         // The copies of a stanza share its buffer.
-        let (mut stanza_at, mut outbox_at, mut receiver_at) =
-            (HashMap::new(), HashMap::new(), HashMap::new());
+        let mut stanza_at = HashMap::new();
+        let mut outbox_at = HashMap::new();
+        let mut receiver_at = HashMap::new();
         for delivery in deliveries {
             let Some(domain) = delivery.to.first().map(|first| first.domain()) else { continue };
             let xml = delivery.stanza.xml();

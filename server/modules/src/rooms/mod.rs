@@ -235,7 +235,8 @@ fn read_page_request(query: &Element, service: &Jid) -> Result<ListPublicRooms, 
 
 /// §6.3.
 fn list_rooms(packet: &Packet, question: ListPublicRooms, node: &NodeContext) -> Outcome {
-    let (storage, packet) = (node.storage.clone(), packet.clone());
+    let storage = node.storage.clone();
+    let packet = packet.clone();
     Outcome::background(async move {
         let PublicRooms { rooms, count } = match storage.ask(question).await {
             Ok(page) => page,
@@ -264,7 +265,8 @@ pub(super) fn check_joined_limit(
     if !is_room(node, to) || session.occupancy(&to.to_bare()).is_some() {
         return Ok(());
     }
-    let (rooms, limit) = (session.rooms(|jid| is_room(node, jid)), node.config().rooms.joined_per_session);
+    let rooms = session.rooms(|jid| is_room(node, jid));
+    let limit = node.config().rooms.joined_per_session;
     if rooms.len() < limit || rooms.contains(&to.to_bare()) {
         return Ok(());
     }

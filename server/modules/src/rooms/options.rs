@@ -284,7 +284,8 @@ impl Options {
 
     /// The form against which a submission is checked. It accepts any number of occupants, and the rules for occupants.
     pub(super) fn accepted_form(&self) -> Form {
-        let (mut form, var) = (self.form(), Some(format!("{PREFIX}{MAX_OCCUPANTS_OPTION}")));
+        let mut form = self.form();
+        let var = Some(format!("{PREFIX}{MAX_OCCUPANTS_OPTION}"));
         form.fields.iter_mut().filter(|field| field.var == var).for_each(|field| field.options.clear());
         form.fields.extend(self.occupant_rules.fields());
         form
@@ -301,9 +302,11 @@ impl Options {
         let refuse = |text: String| StanzaError::new(StanzaCondition::NotAcceptable, text);
         let submission = &foreign_fields::translate(submission, self);
         let answers = self.accepted_form().read(submission).map_err(|error| refuse(error.to_string()))?;
-        let (mut new, mut wants_password) = (self.clone(), None);
+        let mut new = self.clone();
+        let mut wants_password = None;
         for var in submission.fields.iter().filter_map(|field| field.var.as_deref()) {
-            let (text, flag) = (answers.text(var), answers.flag(var));
+            let text = answers.text(var);
+            let flag = answers.flag(var);
             if text.len() > MAX_TEXT_BYTES {
                 return Err(refuse(format!("the field {var} has more than {MAX_TEXT_BYTES} bytes")));
             }

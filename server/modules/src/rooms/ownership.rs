@@ -31,7 +31,9 @@ pub async fn owned_rooms(node: &NodeContext, user: &BareJid) -> Result<Vec<Owned
 }
 
 async fn examine(node: &NodeContext, room: BareJid, user: &BareJid) -> Result<Option<OwnedRoom>, RoomError> {
-    let (mut after, mut is_owner, mut has_others) = (None, false, false);
+    let mut after = None;
+    let mut is_owner = false;
+    let mut has_others = false;
     loop {
         let page = members(node, &room, after, usize::MAX).await?;
         for member in page.entries {

@@ -94,7 +94,8 @@ fn sessions_of(node: &NodeContext, clients: &[Jid]) -> Vec<DeliverySession> {
 }
 
 fn command(node: &NodeContext, copy: &PrivateCopy, sessions: Vec<DeliverySession>) -> StoreMessage {
-    let (config, stamp) = (node.config(), node.now());
+    let config = node.config();
+    let stamp = node.now();
     let owner = MessageOwner {
         owner: copy.account.clone(),
         peer: copy.message.from().cloned().unwrap_or_else(|| copy.account.clone().into()),

@@ -56,7 +56,8 @@ pub async fn purge(
 ) -> Result<Purged, RoomError> {
     let Purge { room, author, reason, mut before } = purge;
     operator::overview(node, &room).await?;
-    let (deadline, mut removed) = (Instant::now() + WORK_TIME, 0);
+    let deadline = Instant::now() + WORK_TIME;
+    let mut removed = 0;
     loop {
         let (mut ids, next) = find(node, &room, &author, before, has_content).await?;
         while !ids.is_empty() {

@@ -557,7 +557,8 @@ impl Room {
 
     /// Counts a stanza against `rooms.messages_per_minute`.
     fn limit_rate(&mut self, incoming: &Incoming<'_>) -> Handled {
-        let (limits, cost) = (&self.facts.config.rooms, Cost::of(incoming.stanza, incoming.bytes));
+        let limits = &self.facts.config.rooms;
+        let cost = Cost::of(incoming.stanza, incoming.bytes);
         if self.rates.admit_paced(incoming.sender.user.clone(), cost, limits, self.facts.uptime) {
             return Ok(());
         }

@@ -57,7 +57,8 @@ pub(super) async fn find(
     }
 
     let blockers = find_blockers(node, room, incoming).await?;
-    let (id, invitees) = (retracted_id(incoming.stanza), invitees(incoming.stanza));
+    let id = retracted_id(incoming.stanza);
+    let invitees = invitees(incoming.stanza);
     let mut newcomers = appointees(incoming.stanza);
     newcomers.extend(invitees.iter().map(Jid::to_bare));
     if id.is_none() && newcomers.is_empty() || !room.deserves_search(incoming) {
@@ -191,7 +192,8 @@ async fn find_versions(
     message: &RoomMessage,
 ) -> Result<Vec<RoomMessage>, StorageError> {
     let Some(author) = &message.author else { return Ok(Vec::new()) };
-    let (id, named) = (message.archived.id, Version::in_room(message.clone()));
+    let id = message.archived.id;
+    let named = Version::in_room(message.clone());
     let mut wanted = named.replaces.clone();
     let mut messages = vec![named];
     if wanted.is_some() {
@@ -253,7 +255,8 @@ async fn find_invitee(
         return Ok(Ok(to.clone()));
     }
     // The account gets an invitation for a client that is not there, which the router would return to the room.
-    let (user, mut has_session) = (to.to_bare(), false);
+    let user = to.to_bare();
+    let mut has_session = false;
     // An anonymous user has a session, but no account.
     node.routes.visit_account(&user, &mut |_, _| has_session = true);
     let exists = has_session || has_account(node, &user).await?;

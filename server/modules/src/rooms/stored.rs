@@ -97,7 +97,9 @@ pub(super) async fn commit(
 /// The messages for the history and the last one, oldest first.
 async fn history(node: &NodeContext, room: &BareJid) -> Result<Vec<RoomMessage>, StorageError> {
     let wanted = node.config().rooms.history;
-    let (mut messages, mut texts, mut bytes) = (Vec::new(), 0, 0);
+    let mut messages = Vec::new();
+    let mut texts = 0;
+    let mut bytes = 0;
     let latest =
         ArchiveQuery { limit: wanted.clamp(1, MAX_PAGE) as u32, backwards: true, ..ArchiveQuery::default() };
     read_pages(node, room, latest, MAX_HISTORY_PAGES, |message| {

@@ -101,7 +101,8 @@ fn command(
     sessions: &Sessions<'_>,
 ) -> Result<CommitRoomAndCopy, Interruption> {
     let config = node.config();
-    let (mut accounts, mut indexes) = (Vec::new(), HashMap::new());
+    let mut accounts = Vec::new();
+    let mut indexes = HashMap::new();
     let mut text_of = |event: &FanOut| -> Result<CopiedText, Interruption> {
         let mut copies = Vec::with_capacity(event.copies.len());
         for (user, id) in &event.copies {
@@ -116,7 +117,8 @@ fn command(
         }
         Ok(CopiedText { parts: parts_of(event)?, copies })
     };
-    let (mut tombstones, mut messages) = (Vec::new(), Vec::new());
+    let mut tombstones = Vec::new();
+    let mut messages = Vec::new();
     for event in events {
         if let Some(StoragePolicy { is_pending, archive }) = storage_of(event) {
             let text = text_of(event)?;
@@ -155,7 +157,8 @@ fn deliver(
     sessions: &Sessions<'_>,
     stored: &[StoredCopy],
 ) {
-    let (mut stored, mut deliveries) = (stored.iter().copied(), Deliveries::default());
+    let mut stored = stored.iter().copied();
+    let mut deliveries = Deliveries::default();
     let has_inboxes = node.config().offline.enabled;
     for event in events.iter().filter(|event| matches!(event.purpose, Purpose::Message(_))) {
         let policy = storage_of(event);

@@ -149,8 +149,10 @@ pub(super) fn list_for_sender(packet: &Packet, node: &Arc<NodeContext>) -> Outco
     let (Some(from), Some(service), true) = (packet.stanza.from(), packet.stanza.to(), is_list) else {
         return Outcome::refuse(packet, StanzaCondition::BadRequest);
     };
-    let (user, service) = (from.to_bare(), service.to_bare());
-    let (node, packet) = (Arc::clone(node), packet.clone());
+    let user = from.to_bare();
+    let service = service.to_bare();
+    let node = Arc::clone(node);
+    let packet = packet.clone();
     Outcome::background(async move {
         let mut found = match read_of_user(&node, &user).await {
             Ok(found) => found,

@@ -34,7 +34,9 @@ pub(super) struct TextSearches {
 
 impl TextSearches {
     pub(super) fn start(&mut self, node: &Arc<NodeContext>, room: &BareJid, read: Read) {
-        let (node, room, request) = (Arc::clone(node), room.clone(), read.request.clone());
+        let node = Arc::clone(node);
+        let room = room.clone();
+        let request = read.request.clone();
         let task = self.tasks.spawn(boxed::future(async move { stored::answer(&node, &room, read).await }));
         self.requests.insert(task.id(), request);
     }

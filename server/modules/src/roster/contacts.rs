@@ -127,9 +127,11 @@ pub async fn withdraw_requests(
 ) -> Result<u64, StorageError> {
     let mut events = Vec::new();
     for item in pending_requests(node, owner, sender).await? {
-        let (direction, kind) = (Direction::Inbound, SubscriptionKind::Unsubscribe);
+        let direction = Direction::Inbound;
+        let kind = SubscriptionKind::Unsubscribe;
         let change = RosterChange::Subscription(SubscriptionEvent { direction, kind, request: None });
-        let (contact, limits) = (item.jid.clone(), node.roster_limits());
+        let contact = item.jid.clone();
+        let limits = node.roster_limits();
         match node.storage.run(ChangeRoster { owner: owner.clone(), contact, change, limits }).await {
             Ok(Ok(changed)) => events.push(event(&item.jid, &changed)),
             // The request or the account has gone in the meantime.
@@ -173,7 +175,8 @@ async fn set(
     if owner == contact {
         return Err(ContactError::OwnAddress);
     }
-    let (is_mutual, limits) = (sides == Sides::Both, node.roster_limits());
+    let is_mutual = sides == Sides::Both;
+    let limits = node.roster_limits();
     let change = SetContact { owner: owner.clone(), contact: contact.clone(), fields, is_mutual, limits };
     let changed = node.storage.run(change).await??;
     let is_changed = changed.own.is_some() || changed.other.is_some();

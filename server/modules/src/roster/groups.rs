@@ -255,7 +255,8 @@ pub async fn is_visible(node: &NodeContext, group: &str) -> Result<bool, Storage
 /// and a repetition completes it.
 pub async fn set_visible(node: &Arc<NodeContext>, group: &str, is_visible: bool) -> Result<bool, GroupError> {
     let nonce = u64::from_be_bytes(node.random().ok_or(StorageError::Busy)?);
-    let (node, name) = (Arc::clone(node), group.to_owned());
+    let node = Arc::clone(node);
+    let name = group.to_owned();
     let task = async move {
         let outcome = node.storage.run(SetGroupVisible { name: name.clone(), is_visible, nonce }).await?;
         match outcome {
@@ -334,7 +335,8 @@ struct Update {
 
 impl Update {
     fn new(node: &Arc<NodeContext>, name: &str, deadline: Option<Instant>) -> Self {
-        let (node, name) = (Arc::clone(node), name.to_owned());
+        let node = Arc::clone(node);
+        let name = name.to_owned();
         let voids_invitations = node.storage.engine.supports(ProtocolFeature::BoundInvitations);
         Update { node, name, deadline, voids_invitations, outcomes: Vec::new(), skipped: 0, version: None }
     }
@@ -412,7 +414,8 @@ impl Update {
             }
         }
         if skipped > 0 {
-            let (jid, roster_group) = (step.user.as_str(), step.name.as_str());
+            let jid = step.user.as_str();
+            let roster_group = step.name.as_str();
             tracing::warn!(
                 jid,
                 roster_group,

@@ -82,7 +82,8 @@ impl Bucket {
                  them, or set SSL_CERT_FILE"
             );
         }
-        let (region, key_id) = (settings.bucket_region.clone(), key_id.clone());
+        let region = settings.bucket_region.clone();
+        let key_id = key_id.clone();
         Ok(Some(Bucket { signer: Signer { location, region, key_id, secret, session_token: None }, client }))
     }
 
@@ -234,7 +235,8 @@ pub(super) mod tests {
     #[test]
     fn a_prefix_is_listed_in_path_style_and_virtual_hosted_style() {
         let listings = bucket("https://s3.example/a/b").signer.key_listings("c", Timestamp::from_millis(0));
-        let (path_style, hosted) = (&listings[0], &listings[1]);
+        let path_style = &listings[0];
+        let hosted = &listings[1];
         assert!(
             path_style.url.starts_with("https://s3.example/a/?") && path_style.url.contains("&prefix=b%2Fc&")
         );

@@ -196,7 +196,8 @@ async fn delete_in_bucket(
         }
         return Ok(ids.to_vec());
     };
-    let (mut gone, mut in_bucket) = (Vec::new(), Vec::new());
+    let mut gone = Vec::new();
+    let mut in_bucket = Vec::new();
     for (id, file) in ids.iter().zip(files) {
         // After the deletion of an account, it is not known where its files are.
         if file.is_none_or(|file| file.node == IN_BUCKET) { in_bucket.push(*id) } else { gone.push(*id) }
@@ -221,7 +222,9 @@ async fn settle_slots(
     while Scope::OneNode.includes(node) {
         let due = node.storage.ask(FindDueSlots { after, now }).await?;
         for ids in [&due.open[..], &due.closed[..]].concat().chunks(FILES_PER_CHANGE) {
-            let (mut uploaded, mut missing, mut unused) = (Vec::new(), Vec::new(), Vec::new());
+            let mut uploaded = Vec::new();
+            let mut missing = Vec::new();
+            let mut unused = Vec::new();
             for (id, exists) in requests.send(ids, |id| bucket.exists(id, node.now())).await {
                 match exists {
                     true => uploaded.push(id),

@@ -142,7 +142,8 @@ impl Reader {
     }
 
     fn request(&mut self, length: u32, reservation: Option<Reservation>) {
-        let (node, source) = (Arc::clone(&self.node), self.source);
+        let node = Arc::clone(&self.node);
+        let source = self.source;
         let piece = ReadUpload { id: self.id, from: self.unread.start, length };
         self.unread.start += u64::from(length);
         self.requested.push_back(Box::pin(async move {

@@ -373,7 +373,8 @@ mod tests {
     async fn only_files_of_the_server_are_listed() {
         let directory = tempfile::tempdir().unwrap();
         let files = Files::new(directory.path().to_owned());
-        let (done, begun) = ("ab".repeat(16), format!("{}.07.part", "cd".repeat(16)));
+        let done = "ab".repeat(16);
+        let begun = format!("{}.07.part", "cd".repeat(16));
         for name in [&done, &begun, "notes.txt"] {
             std::fs::write(directory.path().join(name), "x").unwrap();
         }

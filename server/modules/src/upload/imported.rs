@@ -25,14 +25,16 @@ pub fn imported_file(
     expires: Option<Timestamp>,
 ) -> Upload {
     let media_type = media_type.filter(|text| media_type::is_valid(text)).unwrap_or(media_type::UNKNOWN);
-    let (name, media_type) = (slot::file_name(name), media_type::served(media_type));
+    let name = slot::file_name(name);
+    let media_type = media_type::served(media_type);
     Upload { size, name, media_type, node: NO_NODE, stored, expires, is_lasting: false }
 }
 
 /// The id that a file with this path has if it was imported.
 pub(super) fn read_path(path: &str) -> Option<UploadId> {
     let mut segments = path.rsplit('/').map(|segment| percent_decode_str(segment).decode_utf8().ok());
-    let (name, secret) = (segments.next()??, segments.next()??);
+    let name = segments.next()??;
+    let secret = segments.next()??;
     Some(imported_id(&secret, &name))
 }
 

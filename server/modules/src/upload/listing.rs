@@ -21,7 +21,8 @@ pub struct OwnedFile {
 
 impl OwnedFile {
     fn new(node: &NodeContext, id: &UploadId, owner: BareJid, upload: Upload) -> Self {
-        let (config, domain) = (node.config(), owner.domain().as_str());
+        let config = node.config();
+        let domain = owner.domain().as_str();
         // Every domain serves every file, so any of them will do for a component.
         let host = if config.serves(domain) {
             Some(domain)

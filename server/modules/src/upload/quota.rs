@@ -174,7 +174,9 @@ async fn record_within(
     limit_bytes: Option<u64>,
 ) -> Result<bool, StorageError> {
     let now = node.now();
-    let (owner, id, upload) = (slot.user.clone(), slot.id, slot.file(holder, now));
+    let owner = slot.user.clone();
+    let id = slot.id;
+    let upload = slot.file(holder, now);
     let slot = (holder == IN_BUCKET).then(|| open_slot(slot.size, now));
     node.storage.run(RecordUpload { owner, id, upload, limit_bytes, slot }).await
 }

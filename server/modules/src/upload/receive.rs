@@ -192,7 +192,8 @@ impl<B: Body<Data = Bytes, Error: Display>> Incoming<'_, B> {
 /// Copies a file of this node to the replicas, and records it. This goes on if the client leaves: a file without a record would
 /// take space on all replicas and count towards no limit.
 async fn copy_and_record(node: &Arc<NodeContext>, slot: &Slot, digest: Digest) -> Result<(), Refusal> {
-    let (node, slot) = (Arc::clone(node), slot.clone());
+    let node = Arc::clone(node);
+    let slot = slot.clone();
     let work = tokio::spawn(async move {
         let uploads = node.state::<Uploads>();
         let copied =

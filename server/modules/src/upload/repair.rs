@@ -213,11 +213,14 @@ pub(super) async fn run(node: &Arc<NodeContext>) {
         return;
     }
     let repair = &node.state::<Uploads>().repair;
-    let (mut seen, mut delay) = (None, FIRST_DELAY);
-    let (mut rested_at, mut due_at) = (Instant::now(), Instant::now());
+    let mut seen = None;
+    let mut delay = FIRST_DELAY;
+    let mut rested_at = Instant::now();
+    let mut due_at = Instant::now();
     loop {
         let _ = timeout(CHECK_INTERVAL, repair.asked.notified()).await;
-        let (view, began) = (View::of(node), Instant::now());
+        let view = View::of(node);
+        let began = Instant::now();
         if repair.is_requested.swap(false, Ordering::Relaxed) || view != seen {
             seen.clone_from(&view);
             (delay, due_at) = (FIRST_DELAY, rested_at);
@@ -296,12 +299,16 @@ impl MissingFiles {
 
 /// Counts the missing files, and then copies them. A file that fails does not hold up the others.
 async fn copy_missing(node: &Arc<NodeContext>) -> Result<(), RoundError> {
-    let (mut pages, mut missing) = (MissingFiles::default(), Amount::default());
+    let mut pages = MissingFiles::default();
+    let mut missing = Amount::default();
     while let Some(files) = pages.next_page(node).await? {
         files.into_iter().for_each(|file| missing.add(file));
     }
     change_missing(node, |known| *known = missing);
-    let (mut copied, mut unavailable, mut failed, mut first_error) = (0_u64, 0_u64, Amount::default(), None);
+    let mut copied = 0_u64;
+    let mut unavailable = 0_u64;
+    let mut failed = Amount::default();
+    let mut first_error = None;
     let mut pages = MissingFiles { after: None, has_ended: missing.files == 0 };
     while let Some(files) = pages.next_page(node).await? {
         let work = find_sources(node, files).await;

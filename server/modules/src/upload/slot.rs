@@ -233,7 +233,8 @@ impl SlotKey {
     pub(super) fn verify(&self, authorization: &str) -> Option<Slot> {
         let (scheme, token) = authorization.split_once(' ')?;
         let (fields, tag) = token.trim().split_once('.').filter(|_| scheme.eq_ignore_ascii_case("bearer"))?;
-        let (fields, tag) = (URL_SAFE_NO_PAD.decode(fields).ok()?, URL_SAFE_NO_PAD.decode(tag).ok()?);
+        let fields = URL_SAFE_NO_PAD.decode(fields).ok()?;
+        let tag = URL_SAFE_NO_PAD.decode(tag).ok()?;
         hmac::verify(&self.for_headers, &fields, &tag).ok()?;
         wire::decode(&fields).ok()
     }

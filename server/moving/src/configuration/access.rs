@@ -51,7 +51,9 @@ impl<'a> Access<'a> {
     }
 
     fn of_rule(rule: &'a Node, scope: &Scope<'a>, host: Option<&str>) -> Self {
-        let (mut access, mut seen, mut count) = (Access::default(), HashSet::new(), 0);
+        let mut access = Access::default();
+        let mut seen = HashSet::new();
+        let mut count = 0;
         for step in steps(rule) {
             let name = if std::ptr::eq(step, rule) { "" } else { step.name.as_str() };
             let (verdict, patterns) = match (name, step.as_text()) {

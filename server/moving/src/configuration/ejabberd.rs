@@ -52,7 +52,8 @@ const MAX_OFFLINE_BYTES: u64 = 1 << 30;
 const REGISTRATIONS_PER_HOUR: i64 = 6;
 
 pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Result<Translation, Unreadable> {
-    let (mut out, file) = (Translation::new("ejabberd"), loader.place(path));
+    let mut out = Translation::new("ejabberd");
+    let file = loader.place(path);
     let mut root = Node::new(file.clone(), Value::Table(load(text, path, 0, loader, &mut out)?));
     let definitions = ["define_macro", "define_keyword"].into_iter().filter_map(|name| root.get(name));
     let macros = definitions
@@ -72,7 +73,8 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
             ))
         })
     };
-    let (hosts, listeners) = (required("hosts")?, required("listen")?);
+    let hosts = required("hosts")?;
+    let listeners = required("listen")?;
     let global = Scope(vec![&root]);
     let mut scopes = Vec::new();
     for name in hosts.items() {
@@ -85,7 +87,8 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
             own.reverse();
             own
         };
-        let (appended, replaced) = (own("append_host_config"), own("host_config"));
+        let appended = own("append_host_config");
+        let replaced = own("host_config");
         let scope = Scope([&appended[..], &replaced, &[&root]].concat());
         // `host_config` replaces the modules, and `append_host_config` adds to them.
         let base = Scope(replaced.into_iter().chain([&root]).collect()).get("modules");
@@ -173,7 +176,8 @@ fn load(
             }
         }
     }
-    let (mut joined, mut positions) = (Vec::<Node>::new(), HashMap::new());
+    let mut joined = Vec::<Node>::new();
+    let mut positions = HashMap::new();
     for option in found {
         let position = *positions.entry(option.name.clone()).or_insert(joined.len());
         match (joined.get_mut(position), option) {
@@ -224,7 +228,8 @@ fn expand(
 
 fn add_listener(listener: &Node, out: &mut Translation) {
     let options = Scope(vec![listener]);
-    let (module, port) = (options.text("module").unwrap_or_default(), options.parse::<u16>("port"));
+    let module = options.text("module").unwrap_or_default();
+    let port = options.parse::<u16>("port");
     let name = format!("{module} on port {} ({})", port.unwrap_or_default(), listener.place);
     let Some((_, keys)) = LISTENERS.iter().find(|(known, _)| *known == module) else {
         listener.settle();
@@ -255,8 +260,8 @@ fn add_listener(listener: &Node, out: &mut Translation) {
             }
         }
         "ejabberd_service" => {
-            let (shared, hosts) =
-                (options.text("password"), options.get("hosts").or_else(|| options.get("host")));
+            let shared = options.text("password");
+            let hosts = options.get("hosts").or_else(|| options.get("host"));
             for host in hosts.into_iter().flat_map(Node::entries) {
                 out.add_component(host.read(), &host.name, host.get("password").map_or(shared, Node::text));
             }
@@ -275,7 +280,8 @@ fn add_listener(listener: &Node, out: &mut Translation) {
 
 /// Whether an HTTP listener has a handler that Althing replaces. Reports the others.
 fn serves_clients(options: &Scope<'_>, address: SocketAddr, out: &mut Translation) -> bool {
-    let (mut is_needed, mut has_logins) = (false, options.flag("http_bind", false));
+    let mut is_needed = false;
+    let mut has_logins = options.flag("http_bind", false);
     for handler in options.get("request_handlers").into_iter().flat_map(Node::entries) {
         let module = handler.read().text().unwrap_or_default();
         let Some((_, paths)) = HANDLERS.iter().find(|(known, _)| *known == module) else {
@@ -402,7 +408,8 @@ impl<'a> Host<'a> {
             if let Some(rule) = proxy.get("access").filter(|_| !is_open) {
                 out.note(rule, advice::CLOSED_PROXY);
             }
-            let (ip, port) = (proxy.parse("ip").unwrap_or(IpAddr::from([0_u16; 8])), proxy.parse("port"));
+            let ip = proxy.parse("ip").unwrap_or(IpAddr::from([0_u16; 8]));
+            let port = proxy.parse("port");
             out.listen("proxy65.listen", SocketAddr::new(ip, port.unwrap_or(7777)));
             proxy.text("hostname").into_iter().for_each(|name| out.set("proxy65.host", self.with_host(name)));
         }
@@ -788,8 +795,8 @@ impl<'a> Host<'a> {
             let kind = fields.text("type").unwrap_or("stun");
             let (port, transport) = if kind.ends_with('s') { (5349, "tcp") } else { (3478, "udp") };
             let host = self.with_host(fields.text("host").unwrap_or("@HOST@"));
-            let (port, transport) =
-                (fields.parse("port").unwrap_or(port), fields.text("transport").unwrap_or(transport));
+            let port = fields.parse("port").unwrap_or(port);
+            let transport = fields.text("transport").unwrap_or(transport);
             out.add_call_service(kind, &host, port, transport, secret);
         }
     }

@@ -68,7 +68,9 @@ pub(super) fn parse(text: &str, file: &Place, budget: &mut Budget) -> Result<Vec
 /// The tokens with their lines.
 fn tokenize(text: &str, file: &Place) -> Result<Vec<(Token, usize)>, Unreadable> {
     let is_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-    let (mut tokens, mut rest, mut line) = (Vec::new(), text, 1);
+    let mut tokens = Vec::new();
+    let mut rest = text;
+    let mut line = 1;
     while let Some(first) = rest.chars().next() {
         let unclosed = |what| file.at(line).error(format!("{what} is not closed; the file may be truncated"));
         let length_of =
@@ -118,7 +120,9 @@ fn long_bracket(text: &str) -> Option<Option<(&str, usize)>> {
 
 /// The content and the whole length of a string, if it ends. The content is `None` if it has a numeric escape.
 fn quoted(text: &str, quote: char) -> Option<(Option<String>, usize)> {
-    let (mut letters, mut content, mut is_known) = (text.char_indices().skip(1), String::new(), true);
+    let mut letters = text.char_indices().skip(1);
+    let mut content = String::new();
+    let mut is_known = true;
     loop {
         match letters.next()? {
             (at, letter) if letter == quote => return Some((is_known.then_some(content), at + 1)),
@@ -179,7 +183,8 @@ impl<'a> Parser<'a> {
 
     fn statement(&mut self) -> Result<(), Unreadable> {
         let first = self.at;
-        let (place, is_local) = (self.place(), self.accept("local"));
+        let place = self.place();
+        let is_local = self.accept("local");
         if self.accept(";") {
             return Ok(());
         }
@@ -211,7 +216,8 @@ impl<'a> Parser<'a> {
         } else if is_local && self.word(0) != "," {
             self.locals.insert(name, code);
         } else {
-            let (start, mut arguments) = (self.at, Vec::new());
+            let start = self.at;
+            let mut arguments = Vec::new();
             while let Some(more) = self.arguments(0)? {
                 arguments.extend(more);
             }
@@ -255,7 +261,9 @@ impl<'a> Parser<'a> {
 
     /// Skips a control structure or a function. The variables that it names are unknown afterwards.
     fn skip_block(&mut self, depth: usize) -> Result<(), Unreadable> {
-        let (start, mut open, mut has_section) = (self.place(), 0_usize, false);
+        let start = self.place();
+        let mut open = 0_usize;
+        let mut has_section = false;
         while self.at < self.tokens.len() {
             let word = self.word(0);
             self.at += 1;
@@ -336,7 +344,8 @@ impl<'a> Parser<'a> {
     fn fields(&mut self, depth: usize) -> Result<Vec<Node>, Unreadable> {
         let mut fields = Vec::new();
         while !self.accept("}") {
-            let (place, mut name) = (self.place(), String::new());
+            let place = self.place();
+            let mut name = String::new();
             if self.accept("[") {
                 name = self.expression(0, depth)?.as_text().unwrap_or("[...]").to_owned();
                 self.expect("]")?;
@@ -386,7 +395,8 @@ impl<'a> Parser<'a> {
 }
 
 fn evaluate(left: &Node, operator: &str, right: &Node) -> Option<String> {
-    let (left, right) = (left.as_text()?, right.as_text()?);
+    let left = left.as_text()?;
+    let right = right.as_text()?;
     if operator == ".." {
         return Some(format!("{left}{right}"));
     }

@@ -46,11 +46,13 @@ impl Section {
 }
 
 pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Result<Translation, Unreadable> {
-    let (mut out, file) = (Translation::new("prosody"), loader.place(path));
+    let mut out = Translation::new("prosody");
+    let file = loader.place(path);
     let mut sections = vec![Section::new(Node::new(file.clone(), Value::Text(String::new())), None)];
     load(text, path, 0, loader, &mut sections, &mut out)?;
     let global = &sections[0].options;
-    let (mut hosts, mut components) = (Vec::new(), Vec::new());
+    let mut hosts = Vec::new();
+    let mut components = Vec::new();
     for section in &sections {
         for option in section.options.children() {
             if option.has_code() && RESTRICTING.iter().any(|word| option.name.contains(word)) {
@@ -396,10 +398,8 @@ impl Host<'_> {
                 out.note_on(&format!("mod_{module}"), advice::CALLS);
                 continue;
             };
-            let (host, port) = (
-                scope.text(&option("host")).unwrap_or(&self.name),
-                scope.parse(&option("port")).unwrap_or(3478),
-            );
+            let host = scope.text(&option("host")).unwrap_or(&self.name);
+            let port = scope.parse(&option("port")).unwrap_or(3478);
             out.add_call_service("stun", host, port, "udp", secret);
             out.add_call_service("turn", host, port, "udp", secret);
             if scope.flag(&option("tcp"), false) {
@@ -525,7 +525,8 @@ impl Host<'_> {
 }
 
 fn add_component(section: &Section, scope: &Scope<'_>, hosts: &[Host<'_>], out: &mut Translation) {
-    let (name, own) = (&section.name, Scope(vec![&section.options]));
+    let name = &section.name;
+    let own = Scope(vec![&section.options]);
     let Some(address) = name.convert(domain) else { return out.note(name, advice::INVALID) };
     out.check_service_address(&address, &name.place);
     let server = Scope(scope.0[1..].to_vec());

@@ -361,7 +361,8 @@ impl Translation {
         let Some(admin) = BareJid::new(address).ok().filter(|admin| admin.node().is_some()) else {
             return false;
         };
-        let (domain, admin) = (admin.domain().as_str(), Value::from(admin.as_str()));
+        let domain = admin.domain().as_str();
+        let admin = Value::from(admin.as_str());
         if !self.domains.iter().any(|known| known == domain) || host.is_some_and(|host| host != domain) {
             return false;
         }
@@ -387,8 +388,8 @@ impl Translation {
         let Some(address) = domain(address).filter(|address| !self.domains.contains(address)) else {
             return self.note(name, advice::INVALID);
         };
-        let (file, secret) =
-            (format!("{address}.secret"), secret.filter(|text| text.chars().count() >= LEAST_SECRET));
+        let file = format!("{address}.secret");
+        let secret = secret.filter(|text| text.chars().count() >= LEAST_SECRET);
         if secret.is_none() {
             let advice = format!(
                 "Its secret is unknown or shorter than {LEAST_SECRET} characters. Give the component the new one in {file}."
@@ -611,7 +612,8 @@ impl Translation {
             let listeners = self.listeners(key);
             self.settings.remove(key);
             for address in listeners {
-                let (subject, ip) = (format!("{key} {address}"), address.ip());
+                let subject = format!("{key} {address}");
+                let ip = address.ip();
                 if is_public || ip.is_loopback() || permitted.contains(&ip) {
                     self.listen(key, address);
                 } else {

@@ -162,7 +162,8 @@ pub(super) fn subject(subject: &Element) -> Outcome<Record> {
 }
 
 pub(super) fn read_member(item: &Element, out: &mut Output<'_>) -> Outcome {
-    let (jid, affiliation) = (attribute(item, "jid")?, attribute(item, "affiliation")?);
+    let jid = attribute(item, "jid")?;
+    let affiliation = attribute(item, "affiliation")?;
     let reason = item.children().find(|child| child.name() == "reason").map(Element::text);
     let mut hats = Vec::new();
     for hat in item.children().filter(|child| child.is("hat", NAMESPACE)) {

@@ -82,7 +82,9 @@ pub(super) fn dialect(start: &[u8]) -> Option<Dialect> {
         return Dialect::of(start);
     }
     // The decoder fails at the end of `start`, so it is asked for single bytes.
-    let (mut decoder, mut text, mut byte) = (MultiGzDecoder::new(start), Vec::new(), [0_u8]);
+    let mut decoder = MultiGzDecoder::new(start);
+    let mut text = Vec::new();
+    let mut byte = [0_u8];
     while (text.len() as u64) < START_BYTES && decoder.read_exact(&mut byte).is_ok() {
         text.push(byte[0]);
     }
@@ -121,7 +123,10 @@ fn load_server(
     let total = file.metadata()?.len();
     let mut dump = Dump::new(BufReader::with_capacity(BUFFER_BYTES, input), dialect);
     let mut current = Database { name: String::new(), dialect, schemas: BTreeMap::new(), columns: 0 };
-    let (mut charset, mut target, mut found, mut items) = (None, TableName::default(), None, 0_u64);
+    let mut charset = None;
+    let mut target = TableName::default();
+    let mut found = None;
+    let mut items = 0_u64;
     let mut lobs = Lobs::of_script(path);
     while let Some(item) = dump.next_item()? {
         match item {

@@ -118,7 +118,8 @@ impl Dump {
         let columns = Columns::new(
             &erlang::parse(&records.next().ok_or("the file is empty")??)?.unwrap_or(Term::Other),
         );
-        let (mut index, mut has_accounts) = (Index::new()?, false);
+        let mut index = Index::new()?;
+        let mut has_accounts = false;
         let mut visible = VisibleGroups::default();
         out.each(records, |out, record| {
             let record = record?;
@@ -202,8 +203,9 @@ fn is_true(term: &Term) -> bool {
 /// `{User, Server}`, `{User, Server, Resource}` or `{jid, User, Server, Resource, ..}` as text.
 fn address(term: &Term) -> Outcome<String> {
     let first = usize::from(term.at(0).atom() == Some("jid"));
-    let (user, server, resource) =
-        (text(term.at(first))?, text(term.at(first + 1))?, term.at(first + 2).text());
+    let user = text(term.at(first))?;
+    let server = text(term.at(first + 1))?;
+    let resource = term.at(first + 2).text();
     let bare = if user.is_empty() { server.to_owned() } else { format!("{user}@{server}") };
     Ok(resource
         .filter(|resource| !resource.is_empty())
@@ -316,7 +318,8 @@ impl Reader<'_> {
         out: &mut Output<'_>,
         mut read: impl FnMut(&Term, &mut Output<'_>) -> Outcome,
     ) -> Outcome {
-        let (index, position) = (self.index, out.origin.position);
+        let index = self.index;
+        let position = out.origin.position;
         index.visit_attached(key, |entry| {
             let outcome = self.load(&entry, out).and_then(|row| read(&row, out));
             Ok(out.settle(outcome)?)
@@ -363,7 +366,8 @@ impl Reader<'_> {
                 out.put(Record::Waiting { stamp: time(row.get("timestamp")), message })
             }
             "archive_prefs" => {
-                let (always, never) = (addresses(row.get("always"))?, addresses(row.get("never"))?);
+                let always = addresses(row.get("always"))?;
+                let never = addresses(row.get("never"))?;
                 out.put(elements::archive_preferences(atom(row.get("default"))?, &always, &never))
             }
             _ => out.put(archived(row, None, message(row)?)?),
@@ -393,7 +397,8 @@ impl Reader<'_> {
     }
 
     fn read_group(&mut self, row: &Term, out: &mut Output<'_>) -> Outcome {
-        let (id, host) = (text(row.get("group_host").at(0))?, text(row.get("group_host").at(1))?);
+        let id = text(row.get("group_host").at(0))?;
+        let host = text(row.get("group_host").at(1))?;
         let Some(name) = self.visible.group_name(id, host, row.get("opts"), false, out)? else {
             return Ok(());
         };
@@ -460,7 +465,8 @@ fn read_room(
 
     read_mutes(options, &mut subscribers, out)?;
     read_affiliations(options, subscribers, out)?;
-    let (subject, author) = (options.get("subject"), options.get("subject_author"));
+    let subject = options.get("subject");
+    let author = options.get("subject_author");
     if let Some(subject) = subject.text().or(subject.at(0).at(2).text()).filter(|text| !text.is_empty()) {
         let nick = author.text().or(author.at(0).text()).filter(|nick| !nick.is_empty()).map(str::to_owned);
         out.put(Record::Subject { text: subject.to_owned(), nick, stamp: None })?;
@@ -552,7 +558,8 @@ impl VisibleGroups {
         mut members: Vec<String>,
         out: &mut Output<'_>,
     ) -> Outcome {
-        let (is_visible, own_host) = (self.has(id, host), normal_host(host));
+        let is_visible = self.has(id, host);
+        let own_host = normal_host(host);
         let is_local =
             |jid: &String| jid.split_once('@').is_some_and(|(_, host)| normal_host(host) == own_host);
         if is_visible && !members.iter().all(is_local) {
@@ -639,7 +646,8 @@ impl RosterRow<'_> {
         let RosterRow { jid, name, subscription, ask, is_approved, groups, request } = self;
         if (subscription, ask, name) != ("none", "in", "") || !groups.is_empty() {
             let is_asked = ["out", "both", "subscribe"].contains(&ask);
-            let (name, subscription) = (Some(name), Some(subscription));
+            let name = Some(name);
+            let subscription = Some(subscription);
             out.put(Contact { jid, name, subscription, is_asked, is_approved, groups }.into_record())?;
         }
         if !["in", "both"].contains(&ask) {
@@ -711,7 +719,8 @@ fn node_setting(option: &Term) -> Option<Setting> {
 }
 
 fn read_node_state(node: &str, row: &Term, out: &mut Output<'_>) -> Outcome {
-    let (node, jid) = (node.to_owned(), address(row.get("stateid").at(0))?);
+    let node = node.to_owned();
+    let jid = address(row.get("stateid").at(0))?;
     let affiliation = atom(row.get("affiliation"))?.replace('_', "-");
     if affiliation != "none" {
         out.put(Record::NodeAffiliation { node: node.clone(), jid: jid.clone(), affiliation })?;

@@ -183,7 +183,8 @@ impl EncodedKeys<'_> {
             if self.is_encoded_twice() { decode(&once) } else { Ok(once) }
         };
         let iterations = self.iterations.ok_or("the SCRAM iteration count is not a number")?;
-        let (stored_key, server_key) = (octets(self.stored_key)?, octets(self.server_key)?);
+        let stored_key = octets(self.stored_key)?;
+        let server_key = octets(self.server_key)?;
         Ok(Record::Keys(
             self.hash,
             ScramKeys { iterations, salt: octets(self.salt)?, stored_key, server_key },

@@ -142,7 +142,9 @@ impl Index {
     pub(super) fn add(&mut self, entry: &Entry) -> Outcome {
         let Entry { host, owner, part, order, file, offset, line, spelling, defines_owner, server_host } =
             entry;
-        let (file, offset, line) = (file.as_os_str().as_bytes(), offset.cast_signed(), line.cast_signed());
+        let file = file.as_os_str().as_bytes();
+        let offset = offset.cast_signed();
+        let line = line.cast_signed();
         let Spelling { name, host: spelled_host } = spelling;
         let row =
             (host, owner, part, order, file, offset, line, name, spelled_host, defines_owner, server_host);
@@ -170,7 +172,8 @@ impl Index {
         let query = "SELECT * FROM entries WHERE host > '' \
                      ORDER BY host, owner, part IN ('muc_log', 'state'), part, place, \
                      spelled_name = owner, spelled_host = host, spelled_name, spelled_host, rowid";
-        let (mut first, mut namesakes) = (Entry::default(), Namesakes::default());
+        let mut first = Entry::default();
+        let mut namesakes = Namesakes::default();
         self.select(query, (), |entry| {
             if !entry.has_owner_of(&first) {
                 namesakes = self.skip_namesakes(&entry, out)?;

@@ -90,7 +90,8 @@ impl Lobs {
     }
 
     fn read_bytes(&self, id: u64, length: u64) -> io::Result<Vec<u8>> {
-        let (mut file, mut bytes) = (File::open(&self.path)?, Vec::new());
+        let mut file = File::open(&self.path)?;
+        let mut bytes = Vec::new();
         for (_, extent) in self.extents.range((id, 0)..=(id, u64::MAX)) {
             file.seek(SeekFrom::Start(extent.first.saturating_mul(self.block_bytes)))?;
             let wanted = extent.count.saturating_mul(self.block_bytes).min(length - bytes.len() as u64);

@@ -498,7 +498,8 @@ impl Walk {
             }
             (Level::Affiliations, "affiliation", _) => {
                 document.skip()?;
-                let (jid, affiliation) = (attribute(tag, "jid")?, attribute(tag, "affiliation")?);
+                let jid = attribute(tag, "jid")?;
+                let affiliation = attribute(tag, "affiliation")?;
                 Record::RoomAffiliation { jid, affiliation, nick: tag.attr("nick").map(str::to_owned) }
             }
             (_, name, _) => {
@@ -557,7 +558,8 @@ fn settings(form: &Element) -> Vec<Setting> {
 fn read_node_list(list: &Element, out: &mut Output<'_>) -> Outcome {
     let node = attribute(list, "node")?;
     out.each(list.children(), |out, entry| {
-        let (node, jid) = (node.clone(), attribute(entry, "jid")?);
+        let node = node.clone();
+        let jid = attribute(entry, "jid")?;
         out.put(match list.name() {
             "affiliations" => {
                 Record::NodeAffiliation { node, jid, affiliation: attribute(entry, "affiliation")? }
@@ -578,7 +580,8 @@ fn old_ejabberd_keys(values: &str) -> Outcome<Record> {
     let &[stored_key, server_key, salt, iterations] = rest else {
         return Err("the password begins with `scram:`, but does not have its four values".into());
     };
-    let (hash, iterations) = (elements::erlang_hash(hash)?, iterations.parse().ok());
+    let hash = elements::erlang_hash(hash)?;
+    let iterations = iterations.parse().ok();
     EncodedKeys { hash, iterations, salt, stored_key, server_key }.to_record()
 }
 
@@ -632,7 +635,9 @@ fn read_privacy(query: &Element, out: &mut Output<'_>) -> Outcome {
 
 /// §4.10.2.
 fn item(node: &str, mut item: Element) -> Outcome<Record> {
-    let (node, id, published) = (node.to_owned(), attribute(&item, "id")?, time(&item, "published")?);
+    let node = node.to_owned();
+    let id = attribute(&item, "id")?;
+    let published = time(&item, "published")?;
     let publisher = item.attr("publisher").map(str::to_owned);
     match item.unshift_child() {
         Some(payload) => Ok(Record::Item { node, id, published, publisher, payload }),
@@ -649,9 +654,7 @@ fn archived(mut result: Element) -> Outcome<Record> {
     let stamp = time(delay, "stamp")?.ok_or("<delay> has no `stamp`")?;
     let message = forwarded.take_contents_as_children().find(|child| child.name() == "message");
     let message = into_client(message.ok_or("<forwarded> has no <message>")?, &[ns::FORWARD]);
-    let (id, author) = (
-        result.attr("id").map(str::to_owned),
-        result.attr("sender").or(result.attr("author")).map(str::to_owned),
-    );
+    let id = result.attr("id").map(str::to_owned);
+    let author = result.attr("sender").or(result.attr("author")).map(str::to_owned);
     Ok(Record::Archived { id, stamp, author, message })
 }

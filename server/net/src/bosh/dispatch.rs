@@ -145,7 +145,8 @@ struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        let (bosh, id) = (self.node.state::<Bosh>(), self.requester.id);
+        let bosh = self.node.state::<Bosh>();
+        let id = self.requester.id;
         if bosh.waiting.lock().remove(&id).is_none() {
             return;
         }
@@ -227,7 +228,9 @@ fn forward(node: &Arc<NodeContext>, owner: NodeId, task: ForwardBoshRequest) -> 
         LinkError::NotMember(_) => unknown_session(),
         _ => Answer::busy(),
     };
-    let (own, id, bytes) = (Arc::downgrade(node), task.id, task.body.len());
+    let own = Arc::downgrade(node);
+    let id = task.id;
+    let bytes = task.body.len();
     let failed = move |error: LinkError| {
         if let Some(node) = own.upgrade() {
             // The owner may have held the request, and crashed before it has confirmed the task.

@@ -117,7 +117,9 @@ async fn post(
 /// no memory for it, or if the connection fails.
 async fn read(node: &NodeContext, budget: &SendBudget, mut body: Incoming) -> Option<Bytes> {
     let most = most_bytes(node) + 1;
-    let (mut bytes, mut reservations, mut reserved) = (Vec::new(), Vec::new(), SMALL_BYTES);
+    let mut bytes = Vec::new();
+    let mut reservations = Vec::new();
+    let mut reserved = SMALL_BYTES;
     while bytes.len() < most
         && let Some(frame) = body.frame().await
     {

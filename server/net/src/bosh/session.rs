@@ -37,13 +37,15 @@ pub(super) fn start(
         refusals::connection_rejected(node, client.address, rejection);
         Answer::busy()
     })?;
-    let (clock, inactivity) = (Clock(Instant::now()), Duration::from_secs(config.web.bosh_inactivity_s));
+    let clock = Clock(Instant::now());
+    let inactivity = Duration::from_secs(config.web.bosh_inactivity_s);
     let session = Session::new(sid, inactivity, request, node.stream_config().limits_before, clock.now())?;
     let (pipe, shared) = Pipe::new(session);
     let (sender, mut events) = mpsc::channel(MAX_EVENTS);
     node.state::<Bosh>().add_session(sid, sender, client.secured);
     node.metrics.bosh_sessions().changed(0, 1);
-    let (node, sid) = (Arc::clone(node), sid.to_owned());
+    let node = Arc::clone(node);
+    let sid = sid.to_owned();
     actix_rt::spawn(async move {
         let requests = async {
             serve_requests(&node, &shared, &mut events, clock, client.address).await;

@@ -57,10 +57,13 @@ impl Connection {
         user: &BareJid,
         claim: (&str, Count),
     ) -> Option<(Destination, Resumption)> {
-        let (node, connection, stream) = (&self.node, self.describe(), self.machine.continuation()?);
+        let node = &self.node;
+        let connection = self.describe();
+        let stream = self.machine.continuation()?;
         let Claimed { jid, route, claim } =
             resume::locate(node, user, claim, &self.outbox, connection).await?;
-        let (request, opened) = (AttachRequest { claim, connection, stream }, self.outbox.opened());
+        let request = AttachRequest { claim, connection, stream };
+        let opened = self.outbox.opened();
         let (destination, handled) = if route.node == node.node_id {
             let (sender, socket) = oneshot::channel();
             let serve = serve_local(Arc::clone(node), socket);

@@ -101,7 +101,8 @@ impl Established {
 
         let (reader, write_half) = tokio::io::split(socket);
         let writer = {
-            let (node, outbox) = (Arc::clone(&node), Rc::clone(&outbox));
+            let node = Arc::clone(&node);
+            let outbox = Rc::clone(&outbox);
             actix_rt::spawn(async move { writer::run(&node, write_half, outbox, Some(&*tap)).await })
         };
         let silence = Silence::new(&node.config().limits);
@@ -163,7 +164,8 @@ impl Established {
             if self.node.lease.holds() {
                 elements.retain(|element| !self.outbox.take_acknowledgement(element));
             }
-            let (node, mut search) = (Arc::clone(&self.node), None);
+            let node = Arc::clone(&self.node);
+            let mut search = None;
             let mut bytes = std::mem::take(&mut self.uncharged_bytes);
             loop {
                 let limit = AccountLimit::of(&node.config().limits);
@@ -241,7 +243,8 @@ impl Established {
     /// Lets the session process the work, and awaits the futures that it returns, except for that of a held request. Reads
     /// acknowledgements meanwhile.
     async fn advance_reading(&mut self, mut work: Work, later: &mut VecDeque<Element>) -> Progress {
-        let (node, session) = (Arc::clone(&self.node), Arc::clone(&self.session));
+        let node = Arc::clone(&self.node);
+        let session = Arc::clone(&self.session);
         if self.next_backlog_check.is_some() && node.sessions.get(session.index).is_none() {
             // A closed mailbox would discard the work.
             ended_backlogs::settle(&node, &session.jid, session.pressure(), work.elements);
@@ -272,7 +275,8 @@ impl Established {
 
     /// Keeps the client connected until the session's `future` is complete. If the client leaves, its stanzas are still processed.
     async fn outlast_failover(&mut self, mut future: BoxFuture<'static, Effects>) -> Effects {
-        let (mut examined, mut is_connected) = (0, true);
+        let mut examined = 0;
+        let mut is_connected = true;
         loop {
             let arrived = self.read_ahead.iter_mut().skip(examined).filter_map(|action| match action {
                 Action::Element(element) => Some(element),
@@ -405,7 +409,8 @@ impl Established {
         }
         self.end_backlog();
         let Established { node, session, machine, reader, outbox, silence, kept, uncharged_bytes, .. } = self;
-        let (mut actions, drained) = (Vec::new(), outbox.drained_bytes());
+        let mut actions = Vec::new();
+        let drained = outbox.drained_bytes();
         tokio::select! {
             // Received data is checked before the silence, because the process may have stood still.
             biased;
@@ -499,7 +504,9 @@ impl Established {
 
 /// Logs the first stop of a stanza. There is no span yet, so the event contains its fields.
 fn log_arrival(element: &Element, session: &SessionHandle) {
-    let (kind, id, jid) = (element.name(), element.attr("id"), &session.jid);
+    let kind = element.name();
+    let id = element.attr("id");
+    let jid = &session.jid;
     debug!(stop = "stream.connection", direction = "in", kind, id, %jid);
 }
 

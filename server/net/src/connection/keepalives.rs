@@ -20,7 +20,8 @@ pub(super) fn respond<'a>(
     outbox: &Outbox,
     waiting: impl Iterator<Item = &'a mut Element>,
 ) {
-    let (account, mut has_ack_request) = (client.to_bare(), false);
+    let account = client.to_bare();
+    let mut has_ack_request = false;
     for element in waiting {
         has_ack_request |= element.is("r", ns::STREAM_MANAGEMENT);
         if is_server_ping(element, &account)

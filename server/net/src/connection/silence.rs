@@ -151,7 +151,8 @@ mod tests {
     fn silence_is_asked_about_and_then_the_end() {
         let begun = tokio::time::Instant::now();
         let at = |seconds| begun + Duration::from_secs(seconds);
-        let (ping_interval, ping_timeout) = (Some(Duration::from_secs(180)), Duration::from_secs(60));
+        let ping_interval = Some(Duration::from_secs(180));
+        let ping_timeout = Duration::from_secs(60);
         let mut watch = Watch { last_activity: begun, asked: None };
         assert_eq!(watch.check(at(179), ping_interval, ping_timeout), (at(180), None));
         assert_eq!(watch.check(at(181), ping_interval, ping_timeout), (at(241), Some(SilenceAction::Silent)));

@@ -115,7 +115,8 @@ impl Targets {
             *self = late.targets().await;
         }
         let mut host = self.hosts.pop()?;
-        let (addresses, is_last) = (host.addresses.clone(), self.hosts.is_empty() && self.late.is_none());
+        let addresses = host.addresses.clone();
+        let is_last = self.hosts.is_empty() && self.late.is_none();
         let limit = if is_last { self.timeout } else { HOST_TIMEOUT.min(self.timeout / 3) };
         let raced = timeout(limit, race(&mut host)).await.unwrap_or_else(|_| {
             Err(ConnectFailure {

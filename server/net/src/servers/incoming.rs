@@ -104,8 +104,8 @@ fn limits(config: &Config) -> IncomingLimits {
         attributes: limits.attributes,
         children: limits.children,
     };
-    let (stanza_bytes, children) =
-        (limits.stanza_bytes.max(STANZA_BYTES), limits.children.max(STANZA_CHILDREN));
+    let stanza_bytes = limits.stanza_bytes.max(STANZA_BYTES);
+    let children = limits.children.max(STANZA_CHILDREN);
     IncomingLimits { before, after: Limits { stanza_bytes, children, ..before } }
 }
 
@@ -154,7 +154,8 @@ impl Facts {
 
 impl Policy for Facts {
     fn serves(&self, local: &DomainRef) -> bool {
-        let (config, local) = (self.node.config(), local.as_str());
+        let config = self.node.config();
+        let local = local.as_str();
         config.is_own_domain(local)
             && !config.auth.anonymous_hosts.iter().any(|host| host == local)
             && !config.is_excluded_from_federation(local)
@@ -243,10 +244,11 @@ impl Connection {
 
     async fn run(&mut self, is_direct_tls: bool) -> io::Result<()> {
         let node = Arc::clone(&self.node);
-        let (mut stopping, mut reloads) =
-            (node.stopping.subscribe(), node.state::<IncomingStreams>().reloads.subscribe());
+        let mut stopping = node.stopping.subscribe();
+        let mut reloads = node.state::<IncomingStreams>().reloads.subscribe();
         let mut lost = Box::pin(node.lease.lost());
-        let (mut is_stopping, mut bytes) = (false, Vec::new());
+        let mut is_stopping = false;
+        let mut bytes = Vec::new();
         if is_direct_tls {
             self.perform(vec![IncomingAction::StartTls(None)]).await?;
         }
@@ -420,13 +422,15 @@ impl Connection {
     }
 
     async fn add_pair(&mut self, pair: Pair, authentication: Authentication) {
-        let (node, peer) = (&self.node, self.peer);
+        let node = &self.node;
+        let peer = self.peer;
         flush(node, &pair).await;
         node.metrics.incoming.count(match authentication {
             Authentication::Certificate => IncomingEvent::Certificate,
             Authentication::Dialback => IncomingEvent::Dialback,
         });
-        let (from, to) = (pair.remote().as_str(), pair.local().as_str());
+        let from = pair.remote().as_str();
+        let to = pair.local().as_str();
         info!(%peer, from, to, mechanism = ?authentication, "remote server authenticated");
         if !*node.stopping.borrow() && self.deadline.take().is_some() {
             from.clone_into(&mut self.payer);
@@ -442,7 +446,8 @@ impl Connection {
             Received::Stanza(stanza) => {
                 node.metrics.incoming.count(IncomingEvent::Stanza);
                 node.state::<Traffic>().count(&stanza);
-                let (kind, from) = (stanza.kind().element_name(), stanza.from());
+                let kind = stanza.kind().element_name();
+                let from = stanza.from();
                 debug!(
                     direction = "in",
                     kind,

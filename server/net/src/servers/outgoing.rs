@@ -350,7 +350,8 @@ impl<'a> Attempt<'a> {
         mut tcp: TcpStream,
         is_direct_tls: bool,
     ) -> Result<(Box<TlsStream<TcpStream>>, Outcome), ConnectFailure> {
-        let (opening, address) = (self.opening, self.address);
+        let opening = self.opening;
+        let address = self.address;
         let node = opening.node;
         let keepalive = Duration::from_secs(node.config().limits.tcp_keepalive_s);
         socket::prepare(&tcp, keepalive).map_err(|error| self.explain_io(&error))?;

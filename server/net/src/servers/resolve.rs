@@ -177,7 +177,8 @@ impl Patience {
         for (index, question) in questions.into_iter().enumerate() {
             pending.push(async move { (index, question.await) });
         }
-        let (mut answers, mut deadline) = (Vec::new(), None);
+        let mut answers = Vec::new();
+        let mut deadline = None;
         loop {
             let next = match deadline {
                 Some(deadline) => timeout_at(deadline, pending.next()).await.ok().flatten(),
@@ -261,7 +262,8 @@ async fn find_within(
         });
         return found(Source::Configuration, hosts.collect());
     }
-    let (dns, name) = (node.state::<Dns>(), a_label(domain.as_str()));
+    let dns = node.state::<Dns>();
+    let name = a_label(domain.as_str());
     // Without records for STARTTLS, the domain itself can be tried. The reverse does not hold: few domains have those for direct TLS.
     let is_usable = |index: usize, answer: &Result<Vec<Service>, DnsError>| {
         answer.as_ref().is_ok_and(|all| all.iter().any(Service::is_offered) || (all.is_empty() && index == 0))

@@ -282,7 +282,8 @@ mod tests {
 
     impl Authority {
         fn new(only_below: Option<&str>) -> Self {
-            let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+            let mut params = CertificateParams::default();
+            let key = KeyPair::generate().unwrap();
             params.distinguished_name.push(DnType::CommonName, only_below.unwrap_or("Test"));
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             params.name_constraints = only_below.map(|domain| NameConstraints {
@@ -335,7 +336,8 @@ mod tests {
 
     #[test]
     fn issuer_usage_and_constraints_count() {
-        let (authority, limited) = (Authority::new(None), Authority::new(Some("a.example")));
+        let authority = Authority::new(None);
+        let limited = Authority::new(Some("a.example"));
         let issue = |usage| authority.issue(vec![dns("a.example")], usage);
         assert!(authority.accepts(&issue(ClientAuth), "a.example"));
         assert!(!authority.accepts(&issue(CodeSigning), "a.example"));

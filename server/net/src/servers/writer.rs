@@ -154,7 +154,8 @@ impl Writer {
     async fn run(mut self, socket: impl AsyncRead + AsyncWrite, mut stanzas: mpsc::Receiver<Bytes>) {
         let (mut reading, mut writing) = tokio::io::split(socket);
         let result = self.serve(&mut reading, &mut writing, &mut stanzas).await;
-        let (from, to) = (self.pair.local(), self.pair.remote());
+        let from = self.pair.local();
+        let to = self.pair.remote();
         match &result {
             Ok(_) if self.is_overdue => {
                 info!(%from, %to, reason = %Abort::Unconfirmed, "stream to server failed")
@@ -188,7 +189,8 @@ impl Writer {
 
     /// A future that borrows only the node, because the pings cannot be shared between threads.
     fn has_lease(&self) -> impl Future<Output = bool> + '_ {
-        let (lease, losses) = (&self.node.lease, self.losses);
+        let lease = &self.node.lease;
+        let losses = self.losses;
         async move { (lease.holds() || lease.serving().await) && lease.losses() == losses }
     }
 
@@ -361,7 +363,8 @@ impl Writer {
     }
 
     fn handle_timer(&mut self) -> Result<(), Abort> {
-        let (now, request_timeout) = (Instant::now(), self.request_timeout());
+        let now = Instant::now();
+        let request_timeout = self.request_timeout();
         match self.phase {
             _ if now < self.deadline() => {}
             Phase::Closing(_) if self.is_overdue => return Err(Abort::Unconfirmed),

@@ -26,7 +26,8 @@ pub(crate) async fn follow(node: Arc<NodeContext>, cluster: Arc<Cluster>) {
     let announcing = node_loss::announce(Arc::clone(&node), ended);
     actix_rt::spawn(node.links.supervisor().finite("node_losses", announcing));
     let lease = cluster.lease().clone();
-    let (mut serves, mut state_log) = (Box::pin(lease.held()), NodeStateLog::default());
+    let mut serves = Box::pin(lease.held());
+    let mut state_log = NodeStateLog::default();
     let mut fences = Fences::default();
     loop {
         let event = tokio::select! {
@@ -44,7 +45,8 @@ pub(crate) async fn follow(node: Arc<NodeContext>, cluster: Arc<Cluster>) {
                     && let Some(state) = node.routes.node_state(ended.node)
                     && state_log.note(ended.node, state)
                 {
-                    let (member, sessions) = (cluster.links().name(ended.node), ended.sessions.len());
+                    let member = cluster.links().name(ended.node);
+                    let sessions = ended.sessions.len();
                     match state {
                         NodeState::Up(_) => info!(member, "another node is up"),
                         NodeState::Down(LAST_INCARNATION) => {

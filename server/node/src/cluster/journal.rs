@@ -20,7 +20,8 @@ const CHECKS_UNTIL_LOST: u32 = 8;
 
 /// Logs lost and restored connections, and new leaders. Runs until it is dropped.
 pub(crate) async fn log_changes(cluster: Arc<Cluster>) {
-    let (own, mut journal) = (cluster.node(), Journal::default());
+    let own = cluster.node();
+    let mut journal = Journal::default();
     let mut ticks = tokio::time::interval_at(althing_cluster::tick::next(PERIOD), PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -106,7 +107,8 @@ impl Journal {
 /// Logs when this node begins, interrupts and resumes its service, and counts the interruptions.
 pub(crate) async fn follow_standing(cluster: Arc<Cluster>, metrics: ClusterMetrics, serves: impl Fn()) {
     let mut changes = cluster.lease().changes();
-    let (mut before, mut has_served) = (LeaseState::Lost, false);
+    let mut before = LeaseState::Lost;
+    let mut has_served = false;
     loop {
         let now = *changes.borrow_and_update();
         match now {
@@ -202,7 +204,8 @@ mod tests {
 
     #[test]
     fn each_change_is_told_once() {
-        let (own, mut journal) = (NodeId::new(0), Journal::default());
+        let own = NodeId::new(0);
+        let mut journal = Journal::default();
         let mut observe = |members: [bool; 2], leader: Option<u64>| {
             let members = [member(0, true), member(1, members[0]), member(2, members[1])];
             journal.observe(own, &members, &[routes(leader)])

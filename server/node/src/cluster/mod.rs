@@ -88,7 +88,8 @@ impl ClusterPart {
         }
         let listener = TcpListener::bind(config.cluster.listen)
             .with_context(|| format!("cluster.listen: cannot listen on {}", config.cluster.listen))?;
-        let (batches, downs) = (metrics.clone(), metrics.clone());
+        let batches = metrics.clone();
+        let downs = metrics.clone();
         let hooks = Hooks {
             on_batch: Arc::new(move |group, commands, took| batches.batch(group, commands, took)),
             on_down: Box::new(move |_| downs.node_down()),
@@ -192,7 +193,8 @@ fn cluster_config(
     fresh: ClusterId,
     tls: LinkTls,
 ) -> anyhow::Result<ClusterConfig> {
-    let (cluster, name) = (&config.cluster, config.node.name.clone());
+    let cluster = &config.cluster;
+    let name = config.node.name.clone();
     let address = cluster
         .advertised(&name)
         .context("cluster.advertise: not set, and cluster.initial does not list this node")?;

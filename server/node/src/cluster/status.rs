@@ -15,7 +15,8 @@ use althing_cluster::routes::NodeState;
 
 /// Returns a function that reads the status at each call.
 pub(crate) fn source(cluster: &Arc<Cluster>, name: &str) -> StatusSource {
-    let (cluster, name) = (Arc::clone(cluster), name.to_owned());
+    let cluster = Arc::clone(cluster);
+    let name = name.to_owned();
     Arc::new(move || show(&cluster.view(), &name))
 }
 
@@ -57,14 +58,16 @@ fn group(view: &ClusterView, group: &GroupNumbers, wanted: &BTreeSet<NodeId>) ->
         names.sort_by(|left, right| name::compare(left, right));
         names
     };
-    let (name, seats) = (group.name.to_owned(), &view.state.metadata.seats);
+    let name = group.name.to_owned();
+    let seats = &view.state.metadata.seats;
     if group.name == "store"
         && !seats.is_empty()
         && !seats.contains(&view.node)
         && !wanted.contains(&view.node)
     {
         // A log that this node has from an earlier seat is outdated.
-        let (voters, learners) = (names(&mut seats.iter()), names(&mut wanted.difference(seats)));
+        let voters = names(&mut seats.iter());
+        let learners = names(&mut wanted.difference(seats));
         let leader = group.leader.filter(|leader| seats.contains(leader) && is_connected(view, *leader));
         let leader = leader.map(|leader| view.state.name(leader));
         return GroupStatus { name, leader, term: 0, last_log: None, applied: None, voters, learners };

@@ -144,7 +144,8 @@ impl<'a> BotChange<'a> {
     }
 
     fn check_address(&self, user: &BareJid, domains: &[String]) -> Result<(), BotError> {
-        let (node, domain) = (self.node, user.domain().as_str());
+        let node = self.node;
+        let domain = user.domain().as_str();
         let problem = if !node.serves(domain) {
             "is not in a domain of this server"
         } else if !domains.is_empty() && !domains.iter().any(|own| own == domain) {
@@ -261,13 +262,15 @@ impl<'a> BotChange<'a> {
     }
 
     async fn record(&self, user: &BareJid, created: Option<Timestamp>) -> Result<(), StorageError> {
-        let (owner, value) = (ValueOwner { plugin: self.head.id, user: None }, created.map(record_of));
+        let owner = ValueOwner { plugin: self.head.id, user: None };
+        let value = created.map(record_of);
         let change = SwapPluginValue { owner, key: record_key(user), expected: None, value, quota: u64::MAX };
         self.node.storage.run(change).await.map(drop)
     }
 
     async fn create(&self, user: &BareJid) -> Result<(), BotError> {
-        let (node, created) = (self.node, self.node.now());
+        let node = self.node;
+        let created = self.node.now();
         let _permit = permit_account(node, user).await.map_err(limit_error)?;
         // First, so that a crash leaves no account without an owner.
         self.record(user, Some(created)).await?;

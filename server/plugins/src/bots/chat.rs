@@ -316,7 +316,8 @@ impl Chat {
         let mut message = Element::builder("message", ns::CLIENT).append_all(content).build();
         message.set(name!("id"), name.map_or_else(|| id.to_string(), str::to_owned));
         message.set(name!("type"), kind.name());
-        let (from, to) = (Some(self.bot.clone().into()), Some(reply_to.clone()));
+        let from = Some(self.bot.clone().into());
+        let to = Some(reply_to.clone());
         let stanza = Stanza::from_parts(Kind::Message(kind), from, to, message);
         let submission =
             Submission { stanza, id, application: self.plugin.head.id, key, is_delivered: false };

@@ -166,7 +166,8 @@ impl Server<'_> {
     }
 
     fn report(&self, reason: &str) {
-        let (bot, reason) = (self.bot.user.clone(), reason.to_owned());
+        let bot = self.bot.user.clone();
+        let reason = reason.to_owned();
         self.bot.plugin.diagnostics.report(Problem::Backlog { bot, reason });
     }
 
@@ -194,12 +195,14 @@ impl Server<'_> {
 
     /// Reads the messages after a number, and acknowledges those that need no reply.
     async fn read_page(&self, after: Option<u64>) -> Result<Page, StorageError> {
-        let (storage, user) = (&self.node.storage, || self.bot.user.clone());
+        let storage = &self.node.storage;
+        let user = || self.bot.user.clone();
         let entries =
             storage.ask(ListInbox { user: user(), device: None, after, limit: PAGE_MESSAGES }).await?;
-        let (last, has_more) =
-            (entries.last().map(|entry| entry.seq).or(after), entries.len() == PAGE_MESSAGES as usize);
-        let (mut questions, mut ignored) = (Vec::new(), Vec::new());
+        let last = entries.last().map(|entry| entry.seq).or(after);
+        let has_more = entries.len() == PAGE_MESSAGES as usize;
+        let mut questions = Vec::new();
+        let mut ignored = Vec::new();
         if !entries.is_empty() {
             let seqs = entries.iter().map(|entry| entry.seq).collect();
             let messages = storage.ask(ReadInbox { user: user(), seqs }).await?;
@@ -252,7 +255,9 @@ impl Server<'_> {
     /// Runs the handler until it succeeds or has failed too often. Returns the result for the metrics.
     async fn answer(&self, conversation: &Conversation, entry: &InboxEntry) -> &'static str {
         let (Server { node, bot, .. }, is_crowded) = (self, self.enter(conversation));
-        let (mut failures, mut backoff, mut first_run) = (0, RERUN_BACKOFF, None);
+        let mut failures = 0;
+        let mut backoff = RERUN_BACKOFF;
+        let mut first_run = None;
         self.set_due(conversation, Instant::now() + MAX_QUIET_WAIT);
         loop {
             let share = bot.plugin.conversations.take(self.holder(&conversation.sender)).await;
@@ -362,13 +367,15 @@ impl Server<'_> {
 
     /// Remote servers can make up any number of users and domains, so they all form one group.
     fn holder(&self, sender: &BareJid) -> Holder {
-        let (hasher, is_local) = (&self.node.seen_keys, self.node.serves(sender.domain().as_str()));
+        let hasher = &self.node.seen_keys;
+        let is_local = self.node.serves(sender.domain().as_str());
         Holder { sender: hasher.hash_one(sender), group: (!is_local).then(|| hasher.hash_one("remote")) }
     }
 
     /// Registers a question in its room. The result is true from when the room has two, until it has none.
     fn enter(&self, conversation: &Conversation) -> Arc<AtomicBool> {
-        let (mut rooms, own) = (self.rooms.lock(), Arc::default());
+        let mut rooms = self.rooms.lock();
+        let own = Arc::default();
         let Some(room) = &conversation.room else { return own };
         rooms.retain(|_, is_crowded| is_crowded.strong_count() > 0);
         let shared = rooms.entry(room.clone()).or_insert_with(|| Arc::downgrade(&own)).upgrade();

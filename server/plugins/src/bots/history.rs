@@ -76,9 +76,11 @@ struct Entry {
 impl Entry {
     /// PURE: `author` is the real sender of a message in a room.
     fn parse(archived: &ArchivedMessage, author: Option<&BareJid>, bot: &BareJid) -> Option<Self> {
-        let (id, stanza) = (archived.id, own_xml::read_stanza(&archived.xml)?);
+        let id = archived.id;
+        let stanza = own_xml::read_stanza(&archived.xml)?;
         let sender = author.cloned().or_else(|| Some(stanza.from()?.to_bare()))?;
-        let (message, is_alert) = (stanza.element(), alerts::is_alert(stanza.element()));
+        let message = stanza.element();
+        let is_alert = alerts::is_alert(stanza.element());
         let name_in = |name, namespace| message.get_child(name, namespace)?.attr("id").map(Name::of);
         let replaces = name_in("replace", CORRECTION);
         let names =
@@ -123,7 +125,8 @@ pub(super) async fn read(
     // While the question was queued, the bot may have answered earlier ones.
     let (mut later, _) = page(ArchiveQuery { after: vec![question.id], ..query.clone() }).await?;
     later.retain(|entry| entry.retracts.is_some() || entry.replaces.is_some() || entry.answers.is_some());
-    let (mut earlier, mut before) = (Vec::new(), question.id);
+    let mut earlier = Vec::new();
+    let mut before = question.id;
     for _ in 0..MAX_PAGES {
         let (entries, next) =
             page(ArchiveQuery { before: vec![before], backwards: true, ..query.clone() }).await?;
@@ -230,7 +233,9 @@ fn assemble(earlier: &[Entry], later: &[Entry]) -> Vec<Line> {
             (None, None, Some(body)) if entry.is_alert => {
                 let place = lines.iter().rposition(|line| Some(line.turn) == *answers).map(|last| last + 1);
                 if let Some(place) = place.or((index < earlier.len()).then_some(lines.len())) {
-                    let (sender, names, turn) = (sender.clone(), names.clone(), answers.unwrap_or(*id));
+                    let sender = sender.clone();
+                    let names = names.clone();
+                    let turn = answers.unwrap_or(*id);
                     lines.insert(place, Line { sender, nick: entry.nick.clone(), body, names, turn });
                 }
             }

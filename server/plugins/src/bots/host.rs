@@ -41,16 +41,18 @@ type Problems = RefCell<BTreeMap<BareJid, Condition>>;
 
 /// Runs the bots of all plug-ins whenever this node is their host. Never returns.
 pub async fn run_bots(node: Arc<NodeContext>) {
-    let (running, problems) = (RefCell::new(HashSet::new()), Problems::default());
-    let (mut changes, mut hosts) = (node.state::<Plugins>().installed.subscribe(), FuturesUnordered::new());
+    let running = RefCell::new(HashSet::new());
+    let problems = Problems::default();
+    let mut changes = node.state::<Plugins>().installed.subscribe();
+    let mut hosts = FuturesUnordered::new();
     loop {
         let plugins = Arc::clone(&changes.borrow_and_update());
         let declared = plugins.active().flat_map(|plugin| declarations(&plugin.description));
         for user in
             declared.map(|bot| bot.user.clone()).filter(|user| running.borrow_mut().insert(user.clone()))
         {
-            let (host, running) =
-                (Host { node: &node, user, invited: Arc::default(), problems: &problems }, &running);
+            let host = Host { node: &node, user, invited: Arc::default(), problems: &problems };
+            let running = &running;
             hosts.push(Box::pin(async move {
                 host.run().await;
                 running.borrow_mut().remove(&host.user);
@@ -90,7 +92,8 @@ impl Host<'_> {
     }
 
     fn is_responsible(&self) -> bool {
-        let (node, stopping) = (self.node, self.node.routes.stopping_nodes());
+        let node = self.node;
+        let stopping = self.node.routes.stopping_nodes();
         node.nodes_up().into_iter().filter(|up| !stopping.contains(up)).min() == Some(node.node_id)
             && !*node.stopping.borrow()
             && node.serves(self.user.domain().as_str())
@@ -116,8 +119,10 @@ impl Host<'_> {
 
     /// Runs the bot of the plug-in with this id, until this node must not.
     async fn serve(&self, id: u64) {
-        let (node, losses) = (self.node, self.node.lease.losses());
-        let (has_ended, session_ended) = (watch::Sender::new(false), Notify::new());
+        let node = self.node;
+        let losses = self.node.lease.losses();
+        let has_ended = watch::Sender::new(false);
+        let session_ended = Notify::new();
         // Whichever part first finds the plug-in gone ends all of them, even if it is enabled again a moment later.
         let current = || {
             let bot = self.bot().filter(|bot| bot.plugin.head.id == id && !*has_ended.borrow());
@@ -172,8 +177,8 @@ impl Host<'_> {
 
     /// Waits until a change of the plug-ins meets a condition, or the hosting has ended.
     async fn until(&self, is_met: impl Fn() -> bool, has_ended: &watch::Sender<bool>) {
-        let (mut changes, mut ended) =
-            (self.node.state::<Plugins>().installed.subscribe(), has_ended.subscribe());
+        let mut changes = self.node.state::<Plugins>().installed.subscribe();
+        let mut ended = has_ended.subscribe();
         while !is_met() && !*ended.borrow_and_update() {
             tokio::select! {
                 _ = changes.changed() => {}
@@ -184,7 +189,9 @@ impl Host<'_> {
 
     /// Whether the bot may use its account; `None` if that is unknown. If `is_reported`, problems become a health condition.
     async fn check(&self, is_reported: bool) -> Option<bool> {
-        let (node, user, head) = (self.node, &self.user, self.bot()?.plugin.head.clone());
+        let node = self.node;
+        let user = &self.user;
+        let head = self.bot()?.plugin.head.clone();
         let state = match account_state(node, head.id, user).await {
             Ok(state) => state,
             Err(error) => {

@@ -61,7 +61,8 @@ impl Text {
 impl Question {
     /// The question in the inbox message `inbox_id`, whose real sender is `from`. `nick` is the bot's nickname in rooms.
     pub(super) fn parse(inbox_id: StanzaId, from: &Jid, stanza: &Stanza, nick: &str) -> Option<Self> {
-        let (message, sender) = (stanza.element(), from.to_bare());
+        let message = stanza.element();
+        let sender = from.to_bare();
         let question = |id, room: Option<BareJid>, reply_to, text| {
             let nick = room.as_ref().and(stanza.from()).and_then(|from| from.resource());
             let nick = nick.map(|nick| nick.as_str().to_owned());

@@ -48,7 +48,8 @@ impl Invitation {
     /// PURE: reads a mediated invitation (XEP-0045 §7.8.2) or a direct one (XEP-0249).
     fn parse(stanza: &Stanza, is_from_room: bool) -> Option<Self> {
         let is_message = matches!(stanza.kind(), Kind::Message(MessageType::Normal | MessageType::Chat));
-        let (from, message) = (stanza.from().filter(|_| is_message)?, stanza.element());
+        let from = stanza.from().filter(|_| is_message)?;
+        let message = stanza.element();
         let mediated = message.get_child("x", ns::MUC_USER);
         if let Some((x, invite)) = mediated.and_then(|x| Some((x, x.get_child("invite", ns::MUC_USER)?))) {
             let inviter =
@@ -58,8 +59,8 @@ impl Invitation {
             return Some(Invitation { room: from.to_bare(), inviter, password, is_mediated: is_from_room });
         }
         let direct = message.get_child("x", ns::DIRECT_INVITATION)?;
-        let (room, password) =
-            (BareJid::new(direct.attr("jid")?).ok()?, direct.attr("password").map(str::to_owned));
+        let room = BareJid::new(direct.attr("jid")?).ok()?;
+        let password = direct.attr("password").map(str::to_owned);
         Some(Invitation { room, inviter: from.clone(), password, is_mediated: false })
     }
 }
@@ -115,7 +116,8 @@ pub(super) async fn accept_invitation(
     if room.node().is_none() || !is_room(node, &room) || !bot.plugin.covers(&node.config(), &room) {
         return decline("it is not a room of this server in one of the plug-in's domains");
     }
-    let (user, service) = (inviter.to_bare(), room.domain().as_str());
+    let user = inviter.to_bare();
+    let service = room.domain().as_str();
     let is_admin = node.is_admin_of(&user, service);
     // The API sends direct invitations from the domain that the room belongs to.
     let is_server = node.serves(user.as_str())
@@ -210,7 +212,8 @@ fn local_part(user: &BareJid) -> &str {
 }
 
 fn has_status(presence: &Stanza, status: Status) -> bool {
-    let (x, code) = (presence.element().get_child("x", ns::MUC_USER), (status as u16).to_string());
+    let x = presence.element().get_child("x", ns::MUC_USER);
+    let code = (status as u16).to_string();
     x.into_iter()
         .flat_map(Element::children)
         .any(|child| child.name() == "status" && child.attr("code") == Some(&code))

@@ -65,7 +65,8 @@ pub(super) async fn run(
         Framing::Tcp,
         node.metrics.presence_waiting(),
     );
-    let (outbox, client) = (Rc::new(outbox), bot.user.with_resource_str(RESOURCE).map_err(|_| Ended)?);
+    let outbox = Rc::new(outbox);
+    let client = bot.user.with_resource_str(RESOURCE).map_err(|_| Ended)?;
     let resource = client.resource().to_owned();
     let (session, _) = bind(node, &bot.user, &resource, &outbox, None, SessionFeatures::default())
         .await
@@ -128,7 +129,8 @@ async fn react(
     let effects = [Effect::Session(SessionChange::Fetches)].into();
     let mut work =
         Work { effects, elements: [Element::bare("presence", ns::CLIENT)].into(), ..Work::default() };
-    let (mut rooms, mut ticks) = (Occupancy::new(node, bot), interval(JOIN_INTERVAL));
+    let mut rooms = Occupancy::new(node, bot);
+    let mut ticks = interval(JOIN_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         match session.advance(work).await {

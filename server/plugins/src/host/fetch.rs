@@ -97,7 +97,8 @@ pub(super) async fn run(host: Arc<CallHost>, mut request: FetchRequest) -> Resul
         let body = std::mem::take(&mut request.body).into();
         let (head, body) = follow_redirects(&host, request, body).await?.response.into_parts();
         let body = read_all(body).await?;
-        let (headers, body) = (header_fields(&head.headers), String::from_utf8_lossy(&body));
+        let headers = header_fields(&head.headers);
+        let body = String::from_utf8_lossy(&body);
         Ok(json!({ "status": head.status.as_u16(), "headers": headers, "body": body }).to_string())
     });
     let late = || Err(network(format_args!("no response within {} ms", limit.as_millis())));
@@ -179,7 +180,8 @@ async fn follow_redirects(
     mut body: Bytes,
 ) -> Result<Fetched, RequestError> {
     let FetchRequest { url: mut text, method, mut headers, redirect, .. } = request;
-    let (mut method, mut first_origin) = (method.parse::<Method>().map_err(invalid)?, None);
+    let mut method = method.parse::<Method>().map_err(invalid)?;
+    let mut first_origin = None;
     let bad_url = || invalid("the URL must be an encoded http or https URL without credentials");
     for hop in 0..=MAX_REDIRECTS {
         let url = text.parse::<Uri>().ok().filter(|_| text.is_ascii()).ok_or_else(bad_url)?;

@@ -11,7 +11,9 @@ use crate::api::RequestError;
 pub(super) fn run(host: &CallHost, text: &str) -> Result<String, RequestError> {
     let address =
         jid::parse(text).map_err(|_| RequestError::invalid(format!("{text:?} is not an address")))?;
-    let (config, name, has_node) = (host.node.config(), address.domain().as_str(), address.node().is_some());
+    let config = host.node.config();
+    let name = address.domain().as_str();
+    let has_node = address.node().is_some();
     let domain = config.domain_of(name).filter(|_| host.plugin.covers(&config, &address));
     let kind = match domain {
         Some(domain) if domain == name && has_node => "user",

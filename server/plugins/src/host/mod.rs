@@ -96,8 +96,9 @@ impl CallHost {
         event: Option<Arc<EventCall>>,
         chat: Option<Arc<Chat>>,
     ) -> Self {
-        let (node, plugin, running) =
-            (Arc::clone(node), Arc::clone(plugin), Semaphore::new(CONCURRENT_REQUESTS));
+        let node = Arc::clone(node);
+        let plugin = Arc::clone(plugin);
+        let running = Semaphore::new(CONCURRENT_REQUESTS);
         CallHost {
             node,
             plugin,

@@ -89,10 +89,11 @@ pub(super) fn prepare(
     request: StoreRequest,
 ) -> Result<Response, RequestError> {
     let user = request.user.as_deref().map(|user| parse_user(&host, user)).transpose()?;
-    let (key, quota) =
-        (format!("{PREFIX}{}", request.key), if user.is_some() { USER_QUOTA } else { SHARED_QUOTA });
+    let key = format!("{PREFIX}{}", request.key);
+    let quota = if user.is_some() { USER_QUOTA } else { SHARED_QUOTA };
     let hash = host.node.seen_keys.hash_one((user.as_ref().map(|user| user.as_str()), &key));
-    let (owner, kind) = (ValueOwner { plugin: host.plugin.head.id, user }, kind.to_owned());
+    let owner = ValueOwner { plugin: host.plugin.head.id, user };
+    let kind = kind.to_owned();
     let work = async move {
         let storage = &host.node.storage;
         Ok::<Value, RequestError>(match kind.as_str() {

@@ -118,13 +118,13 @@ impl Engine {
         let refusal =
             "api, store, fetch() and locate() can only be used in a handler, not while the plug-in loads";
         let exchange = Exchange { allowance: Allowance { requests: 0, refusal }, ..Exchange::default() };
-        let (exchange, context) =
-            (Rc::new(RefCell::new(exchange)), Context::full(&runtime).map_err(internal)?);
+        let exchange = Rc::new(RefCell::new(exchange));
+        let context = Context::full(&runtime).map_err(internal)?;
         let tracked = Rc::clone(&exchange);
         runtime.set_host_promise_rejection_tracker(Some(Box::new(
             move |ctx, promise, reason, is_handled| {
-                let (promise, rejections) =
-                    (Persistent::save(&ctx, promise), &mut tracked.borrow_mut().rejections);
+                let promise = Persistent::save(&ctx, promise);
+                let rejections = &mut tracked.borrow_mut().rejections;
                 if is_handled {
                     rejections.retain(|[other, _]| *other != promise);
                 } else if rejections.len() < MAX_REJECTIONS {
@@ -269,7 +269,8 @@ fn host<'js>(
     diagnostics: &Arc<Diagnostics>,
 ) -> rquickjs::Result<Object<'js>> {
     let [registered, requested, cancelled, woken, finished, failed] = [(); 6].map(|()| Rc::clone(exchange));
-    let (catalog, diagnostics) = (program.catalog, Arc::clone(diagnostics));
+    let catalog = program.catalog;
+    let diagnostics = Arc::clone(diagnostics);
     let register = move |json: String| {
         let handlers = &mut registered.borrow_mut().handlers;
         if handlers.len() >= MAX_HANDLERS {

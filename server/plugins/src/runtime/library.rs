@@ -97,7 +97,8 @@ fn hmac_key(hash: &str, key: &[u8]) -> Result<hmac::Key> {
 
 /// PURE: the text, and the number of bytes at the end that the next chunk may complete. `None` for a fatal error.
 fn decode_utf8(data: &[u8], is_last: bool, is_fatal: bool) -> Option<(String, usize)> {
-    let (mut text, mut rest) = (String::new(), data);
+    let mut text = String::new();
+    let mut rest = data;
     loop {
         let error = match str::from_utf8(rest) {
             Ok(valid) => return Some((text + valid, 0)),

@@ -196,7 +196,8 @@ impl Runtime {
         let (inputs, received) = mpsc::channel();
         let status = Arc::new(Status { loaded: watch::Sender::new(None), busy_since: Mutex::default() });
         let thread = std::thread::Builder::new().name(format!("plugin {}", setup.program.name));
-        let (shared, own) = (Arc::clone(&status), Arc::clone(&setup));
+        let shared = Arc::clone(&status);
+        let own = Arc::clone(&setup);
         let started = thread.stack_size(STACK_BYTES).spawn(move || {
             own.priority.apply();
             worker::run(&own.program, &received, &shared, &own.diagnostics, &own.tasks);

@@ -222,7 +222,10 @@ impl Worker<'_> {
             Err(failure) => return drop(reply.send(failure.into())),
         };
         let Call { handler, input, tree, host, deadline, cpu_limit } = call;
-        let (host, reply, cpu, requests) = (Ok(host), Some(reply), Duration::ZERO, HashMap::new());
+        let host = Ok(host);
+        let reply = Some(reply);
+        let cpu = Duration::ZERO;
+        let requests = HashMap::new();
         self.calls.insert(id, OpenCall { engine, host, inputs, reply, deadline, cpu, cpu_limit, requests });
         self.step(id, |engine, allowance| engine.invoke(id, handler, [&input, &tree], allowance));
     }
@@ -238,7 +241,8 @@ impl Worker<'_> {
     fn end(&mut self, id: u64, ending: Ending) {
         let Some(call) = self.calls.get_mut(&id).filter(|call| call.host.is_ok()) else { return };
         call.host = Err(ending);
-        let (mut ended, mut had_timer) = (Vec::new(), false);
+        let mut ended = Vec::new();
+        let mut had_timer = false;
         for (request, pending) in call.requests.extract_if(|_, it| !matches!(it, Pending::Wake)) {
             pending.cancel();
             ended.push(request);
@@ -348,7 +352,8 @@ impl OpenCall {
     ) {
         let Ok(host) = &self.host else { return };
         let work = Arc::clone(host).request(&kind, &input);
-        let (inputs, deadline) = (self.inputs.clone(), self.deadline);
+        let inputs = self.inputs.clone();
+        let deadline = self.deadline;
         // A timer cannot fail, so the sweep ends it.
         let is_timer = ["sleep", "timeout"].contains(&kind.as_str());
         // These may be waiting for a jump of the time, so the jump cannot wait for their end.

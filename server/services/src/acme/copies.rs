@@ -148,6 +148,7 @@ fn read(path: &Path, name: &str) -> anyhow::Result<Option<(Issued, Certificate)>
     let (directory, pem) = parts.context("its first line does not name the CA")?;
     let certificate = Certificate::of_acme(name, pem)?;
     let Certificate { not_before, not_after, .. } = certificate;
-    let (directory, pem) = (directory.to_owned(), pem.to_owned());
+    let directory = directory.to_owned();
+    let pem = pem.to_owned();
     Ok(Some((Issued { directory, pem, not_before, not_after, received: not_before }, certificate)))
 }

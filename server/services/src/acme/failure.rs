@@ -139,7 +139,8 @@ mod tests {
     use super::*;
 
     fn problem(kind: &str, status: u16, detail: &str) -> Problem {
-        let (kind, detail) = (format!("{ERROR_NAMESPACE}{kind}"), Some(detail.to_owned()));
+        let kind = format!("{ERROR_NAMESPACE}{kind}");
+        let detail = Some(detail.to_owned());
         Problem { r#type: Some(kind), detail, status: Some(status), subproblems: Vec::new() }
     }
 

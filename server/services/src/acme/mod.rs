@@ -52,7 +52,8 @@ pub fn check_files(config: &Config) -> anyhow::Result<()> {
 
 /// Keeps the certificates of this node current, and orders them while it is the first node. Runs until it is dropped.
 pub async fn run(node: Arc<NodeContext>, health: Arc<Health>, copies: Copies) {
-    let (rows, unused) = (Rows::default(), BTreeSet::new());
+    let rows = Rows::default();
+    let unused = BTreeSet::new();
     let mut manager = CertificateManager { node: Arc::clone(&node), health, copies, rows, unused };
     let round = async || match Box::pin(manager.round()).await {
         Ok(true) => Ok(Next::After(Duration::ZERO)),
@@ -88,7 +89,8 @@ impl CertificateManager {
         self.publish_missing(&names);
         refreshed?;
 
-        let (acme, now) = (&config.acme, self.node.now());
+        let acme = &config.acme;
+        let now = self.node.now();
         let authority = self.rows.authority(acme);
         let failing = names.iter().filter(|name| self.rows.name(name, acme).error(&authority, now).is_some());
         self.node.metrics.acme.set_failing(failing.count());

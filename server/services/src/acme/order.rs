@@ -101,7 +101,8 @@ impl<'a> Attempt<'a> {
     }
 
     async fn record(&mut self, failure: &Failure) -> Result<(), RowError> {
-        let (now, mut authority) = (self.node.now(), self.rows.authority(self.acme));
+        let now = self.node.now();
+        let mut authority = self.rows.authority(self.acme);
         if self.concerns_all_names {
             authority.fail(failure, now);
             self.row.unfinished = 0;
@@ -181,7 +182,8 @@ impl<'a> Attempt<'a> {
 
     /// Reads the directory, and creates the account or brings its address up to date (RFC 8555 §7.3).
     async fn open_account(&mut self) -> Result<Account, Stop> {
-        let (acme, ca) = (self.acme, self.acme.ca.clone());
+        let acme = self.acme;
+        let ca = self.acme.ca.clone();
         let client = tokio::task::spawn_blocking(move || HttpClient::new(ca.as_deref())).await;
         let client = client.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
             Stop::Failed(Failure::new(FailureKind::Passing, format!("acme.ca cannot be read: {error}")))

@@ -68,12 +68,15 @@ fn names(config: &Config) -> Vec<String> {
 
 /// Describes the certificates. It works without the store too.
 pub async fn report(node: &NodeContext) -> CertificatesReport {
-    let (config, mut rows) = (Arc::clone(&node.config()), Rows::default());
+    let config = Arc::clone(&node.config());
+    let mut rows = Rows::default();
     let problem = match config.acme.enabled {
         true => rows.refresh(node).await.err().map(|error| error.to_string()),
         false => None,
     };
-    let (tls, ordered, now) = (node.tls(), config.acme_names(), node.now());
+    let tls = node.tls();
+    let ordered = config.acme_names();
+    let now = node.now();
     let authority = rows.authority(&config.acme);
     let describe = |name: String| {
         let served = tls.as_ref().map(|tls| tls.certificates.choose(Some(&name)));
@@ -122,7 +125,8 @@ pub async fn renew(node: &NodeContext, name: Option<&str>) -> anyhow::Result<Cer
         let known = known.with_context(unknown)?;
         names = vec![known];
     }
-    let (mut rows, mut attempts) = (Rows::default(), 1);
+    let mut rows = Rows::default();
+    let mut attempts = 1;
     loop {
         match request(node, &mut rows, &config, &names, name.is_some()).await {
             Err(RowError::Changed) if attempts < RENEW_ATTEMPTS => attempts += 1,

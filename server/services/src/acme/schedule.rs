@@ -56,8 +56,8 @@ impl Issued {
     /// a third of its lifetime after its arrival.
     fn renewal(&self, now: Timestamp) -> Timestamp {
         let third = self.lifetime() / 3;
-        let (due, kept) =
-            (self.not_before.after(third * 2), self.received.after(third.max(FIRST_RETRY_DELAY)));
+        let due = self.not_before.after(third * 2);
+        let kept = self.received.after(third.max(FIRST_RETRY_DELAY));
         if is_within(now, self.received, kept) { due.max(kept) } else { due }
     }
 }
@@ -237,7 +237,8 @@ impl AuthorityRow {
         if self.directory == acme.directory && self.email == acme.email {
             return self;
         }
-        let (directory, email) = (acme.directory.clone(), acme.email.clone());
+        let directory = acme.directory.clone();
+        let email = acme.email.clone();
         AuthorityRow { account: self.account, directory, email, failures: 0, pause: None }
     }
 
@@ -308,7 +309,8 @@ mod tests {
 
     #[test]
     fn refusals_stay_below_five_an_hour_and_end_at_one_a_day() {
-        let (mut row, mut times) = (NameRow::default(), vec![day(1)]);
+        let mut row = NameRow::default();
+        let mut times = vec![day(1)];
         for index in 0..100 {
             row.fail(&failure(FailureKind::Refused, None), times[index]);
             times.push(next(&row, times[index]));

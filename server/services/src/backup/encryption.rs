@@ -64,7 +64,8 @@ fn generate_key_pair(is_post_quantum: bool) -> (Box<dyn Recipient + Send>, Priva
 /// `input` fails. If it cannot be decrypted, here or in later reads, the error is [`ErrorKind::InvalidData`] or
 /// [`ErrorKind::UnexpectedEof`].
 pub fn plaintext<'a>(input: &'a mut dyn Read, keys: &Keys) -> io::Result<Box<dyn Read + 'a>> {
-    let (mut input, mut start) = (BufReader::new(input), Vec::new());
+    let mut input = BufReader::new(input);
+    let mut start = Vec::new();
     input.by_ref().take(MAGIC.len() as u64).read_to_end(&mut start)?;
     let is_encrypted = start == MAGIC;
     let input = Cursor::new(start).chain(input);

@@ -243,7 +243,8 @@ impl<W: Write> Writer<W> {
     pub fn piece(&mut self, piece: &FilePiece) -> io::Result<()> {
         self.end_rows()?;
         self.totals.files += u64::from(piece.is_last());
-        let (size, from) = (piece.file.size.to_be_bytes(), piece.from.to_be_bytes());
+        let size = piece.file.size.to_be_bytes();
+        let from = piece.from.to_be_bytes();
         self.frame(&[&piece.file.id[..], &size[..], &from[..], &piece.bytes[..]].concat())
     }
 
@@ -550,7 +551,8 @@ mod tests {
         ) {
             let mut pieces = Vec::new();
             for (id, (parts, is_cut)) in (0..).zip(&files) {
-                let (size, mut from) = (parts.concat().len() as u64 + u64::from(*is_cut), 0);
+                let size = parts.concat().len() as u64 + u64::from(*is_cut);
+                let mut from = 0;
                 for part in parts {
                     pieces.push(piece(id, size, from, part));
                     from += part.len() as u64;

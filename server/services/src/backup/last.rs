@@ -259,7 +259,8 @@ mod tests {
 
     #[test]
     fn a_backup_that_is_old_or_never_ends_is_a_warning() {
-        let (start, mut config) = (Timestamp::from_millis(0), Config::default());
+        let start = Timestamp::from_millis(0);
+        let mut config = Config::default();
         config.backup.destination = Some("s3://backups".into());
         let severities = |results: &Results| {
             [MAX_AGE, MAX_AGE * 2].map(|age| {
@@ -277,7 +278,8 @@ mod tests {
     fn a_cron_job_that_never_runs_is_a_warning() {
         let job =
             BackupJob { namespace: "chat".into(), name: "nightly".into(), schedule: "0 3 * * *".into() };
-        let (start, mut results) = (Timestamp::from_millis(0), Results::default());
+        let start = Timestamp::from_millis(0);
+        let mut results = Results::default();
         results.history.enabled_at = Some(start);
         let found = results.conditions(&Config::default(), Some(&job), None, start.after(MAX_AGE * 2));
         assert_eq!(found[0].severity, Severity::Warning);

@@ -161,7 +161,8 @@ mod tests {
     #[actix_rt::test]
     async fn an_abandoned_backup_lets_the_next_one_start_at_once() {
         let dir = tempfile::tempdir().unwrap();
-        let (node, making) = (node(dir.path(), 0), CurrentBackup::default());
+        let node = node(dir.path(), 0);
+        let making = CurrentBackup::default();
         making.begin(&node, 1).await.unwrap();
         let second = making.begin(&node, 2).await.unwrap_err().to_string();
         assert!(second.contains("another backup is in progress"), "{second}");
@@ -181,7 +182,8 @@ mod tests {
     #[actix_rt::test]
     async fn a_nearly_full_disk_is_backed_up_but_not_filled() {
         let dir = tempfile::tempdir().unwrap();
-        let (node, making) = (node(dir.path(), u64::MAX), CurrentBackup::default());
+        let node = node(dir.path(), u64::MAX);
+        let making = CurrentBackup::default();
         making.begin(&node, 1).await.unwrap();
         while making.next(1).await.unwrap().is_some() {}
         let space = |free| FreeSpace { free, is_low: free < 100 };

@@ -115,7 +115,8 @@ mod tests {
     #[test]
     fn a_file_is_replaced_only_by_a_complete_one() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, link) = (dir.path().join("b"), dir.path().join("link"));
+        let path = dir.path().join("b");
+        let link = dir.path().join("link");
         fs::write(&path, "old").unwrap();
         drop(PartialFile::make(&path, true).unwrap());
         let mut new = PartialFile::make(&path, true).unwrap();
@@ -145,7 +146,8 @@ mod tests {
     #[test]
     fn a_backup_that_is_being_written_is_left_alone_and_what_a_crash_has_left_goes() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, part) = (dir.path().join("b"), dir.path().join("b.part"));
+        let path = dir.path().join("b");
+        let part = dir.path().join("b.part");
         fs::write(&part, "left by a crash").unwrap();
         let mut first = PartialFile::make(&path, false).unwrap();
         first.file.write_all(b"first").unwrap();

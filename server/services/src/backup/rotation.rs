@@ -154,7 +154,8 @@ impl Rotation {
         new: &Manifest,
         limit: Limit,
     ) -> anyhow::Result<()> {
-        let (entries, mut older) = (destination.list()?, Vec::new());
+        let entries = destination.list()?;
+        let mut older = Vec::new();
         let mut newer = 1;
         for entry in entries.iter().rev().filter(|entry| is_dated(&entry.name) && entry.name != name) {
             match describe(destination, entry, &entries) {

@@ -298,7 +298,8 @@ impl Client {
             let value = if role.is_some() { Some(String::new()) } else { variable(name) };
             value.with_context(|| format!("a bucket needs the variable {name}, or a role"))
         };
-        let (key_id, secret) = (needed("AWS_ACCESS_KEY_ID")?, needed("AWS_SECRET_ACCESS_KEY")?.into());
+        let key_id = needed("AWS_ACCESS_KEY_ID")?;
+        let secret = needed("AWS_SECRET_ACCESS_KEY")?.into();
         let endpoint = variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL"));
         let url = bucket_url(bucket, &region, endpoint.as_deref())?;
         let location = Location::parse(&url).context("AWS_ENDPOINT_URL is no URL")?;

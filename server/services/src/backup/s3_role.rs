@@ -123,7 +123,8 @@ impl Role {
     /// Gives `signer` new credentials.
     pub(super) async fn renew(&self, http: &HttpClient, signer: &mut Signer) -> anyhow::Result<()> {
         let response = http.fetch(self.request()?, TIMEOUT, MAX_RESPONSE_BYTES).await?;
-        let (status, text) = (response.status(), String::from_utf8_lossy(response.body()));
+        let status = response.status();
+        let text = String::from_utf8_lossy(response.body());
         ensure!(status.is_success(), "the response is {}", s3::ErrorResponse::parse(status, response.body()));
         // STS responds with XML, and the agent with JSON.
         let json: Value = serde_json::from_str(&text).unwrap_or_default();

@@ -48,7 +48,8 @@ pub fn next_due(config: &Backup, history: &BackupHistory, now: Timestamp) -> Tim
         return now;
     }
     let slot = slot_after(config, since);
-    let (mut backoff, mut due) = (RETRY_DELAYS, slot);
+    let mut backoff = RETRY_DELAYS;
+    let mut due = slot;
     for _ in history.scheduled().take_while(|run| run.error.is_some()) {
         due = slot.min(since.after(backoff.next_delay()));
     }
@@ -103,7 +104,8 @@ pub(super) async fn make_due_backup(
     for run in unsaved.runs.iter().rev() {
         history.record(run.clone());
     }
-    let (now, unfinished) = (node.now(), history.scheduled().find(|run| run.ended.is_none()).cloned());
+    let now = node.now();
+    let unfinished = history.scheduled().find(|run| run.ended.is_none()).cloned();
     if let Some(run) = unfinished {
         // As a failure it is retried with backoff, so a backup that crashes its node causes no crash loop.
         unsaved.record(BackupRun { ended: Some(now), error: Some(CANCELLED.to_owned()), ..run });

@@ -193,9 +193,11 @@ fn withhold_urls(tables: &mut Value) {
 /// The entries of `xmpp.hosts` that `config` needs, as TOML. Without them, a restore would end an isolation, make rooms or pubsub nodes
 /// unreachable, or delete archived messages early.
 pub fn missing_hosts(recorded: &[Host], config: &Config) -> Vec<String> {
-    let (config, mut entries) = (config.without_added(), Vec::new());
+    let config = config.without_added();
+    let mut entries = Vec::new();
     for host in recorded {
-        let (domain, mut keys) = (host.domain.as_str(), Vec::new());
+        let domain = host.domain.as_str();
+        let mut keys = Vec::new();
         if host.isolated == Some(true) && !config.is_isolated(domain) {
             keys.push("isolated = true".to_owned());
         }

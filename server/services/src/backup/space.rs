@@ -66,7 +66,8 @@ impl DataDisk {
     }
 
     pub(super) fn contains(&self, file: &File) -> io::Result<bool> {
-        let (own, data) = (file.metadata()?, self.path.metadata()?);
+        let own = file.metadata()?;
+        let data = self.path.metadata()?;
         // Btrfs subvolumes and ZFS datasets have their own device numbers, but share their free space.
         Ok((own.is_file() || own.is_dir())
             && (own.dev() == data.dev() || fstatvfs(file)?.f_bavail == statvfs(&self.path)?.f_bavail))

@@ -190,7 +190,8 @@ impl Options {
         path: &Path,
         may_replace: bool,
     ) -> anyhow::Result<Written> {
-        let (mut partial, location) = (PartialFile::make(path, may_replace)?, path.display().to_string());
+        let mut partial = PartialFile::make(path, may_replace)?;
+        let location = path.display().to_string();
         let written = self.write_stream(source, &partial.file)?;
         partial.file.sync_all().context(NOT_WRITTEN)?;
         // Where the file system supports this, verification reads the disk instead of the page cache.

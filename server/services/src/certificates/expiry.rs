@@ -19,15 +19,18 @@ pub fn expires_soon(from: Timestamp, until: Timestamp, now: Timestamp) -> bool {
 
 /// The conditions for the certificates that clients and remote servers get. There are at most two, for any number of domains.
 pub(super) fn of_served(tls: &TlsContext, config: &Config, now: Timestamp) -> Vec<Condition> {
-    let (node, domains) = (&config.node.name, &config.xmpp.domains);
+    let node = &config.node.name;
+    let domains = &config.xmpp.domains;
     let services = match config.acme.enabled {
         true => config.acme_names(),
         false => [config.federated_services(), config.tls_site_hosts()].concat(),
     };
-    let (mut missing, mut has_domain) = (Vec::new(), false);
+    let mut missing = Vec::new();
+    let mut has_domain = false;
     let mut expiring: Vec<(Severity, &String, &Certificate)> = Vec::new();
     for (index, name) in domains.iter().chain(&services).enumerate() {
-        let (is_domain, label) = (index < domains.len(), a_label(name).into_owned());
+        let is_domain = index < domains.len();
+        let label = a_label(name).into_owned();
         let served = tls.certificates.choose(Some(&label));
         if served.source == Source::SelfSigned || !served.covers(&label) {
             missing.push(label);
@@ -64,7 +67,8 @@ pub(super) fn of_served(tls: &TlsContext, config: &Config, now: Timestamp) -> Ve
 
 /// The condition for the certificate that other nodes get. Its expiry does not end the open links.
 pub(super) fn of_node(certificate: &NodeCertificate, node: &str, now: Timestamp) -> Option<Condition> {
-    let (from, until) = (certificate.from, certificate.until);
+    let from = certificate.from;
+    let until = certificate.until;
     expires_soon(from, until, now).then(|| {
         let summary = format!("The cluster certificate of {node} {}.", describe(from, until, now));
         let fix = "Issue a new one with `althing cert cluster`. Without it, the node cannot reconnect to other nodes.";

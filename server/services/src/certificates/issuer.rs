@@ -174,7 +174,8 @@ mod tests {
     fn a_certificate_is_renewed_long_before_it_expires() {
         let dir = tempfile::tempdir().unwrap();
         let (certificate, key) = authority(&rcgen::PKCS_ECDSA_P256_SHA256);
-        let (config, start) = (config(dir.path(), &certificate, &key), clock::now());
+        let config = config(dir.path(), &certificate, &key);
+        let start = clock::now();
         let first = NodeCertificate::load(&config, start).unwrap();
         assert!(!first.is_due(start) && !first.is_due(start.after(DAY * 29)));
         let later = start.after(DAY * 30);

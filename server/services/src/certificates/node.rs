@@ -44,7 +44,8 @@ impl NodeCertificate {
     /// # Errors
     /// A file is missing or invalid. The text contains the configuration key.
     pub fn load(config: &Config, now: Timestamp) -> anyhow::Result<Self> {
-        let (cluster, name) = (&config.cluster, &config.node.name);
+        let cluster = &config.cluster;
+        let name = &config.node.name;
         let files = NodeCertificate::hash_files(config);
         let ca = read(cluster.ca.as_ref().context("cluster.ca is not set")?).context("cluster.ca")?;
         let pair = match &cluster.ca_key {
@@ -98,7 +99,8 @@ fn refusal(
     for root in CertificateDer::pem_slice_iter(ca) {
         roots.add(root.context("cluster.ca")?).context("cluster.ca")?;
     }
-    let (roots, provider) = (Arc::new(roots), althing_storage::x509::crypto_provider());
+    let roots = Arc::new(roots);
+    let provider = althing_storage::x509::crypto_provider();
     let now = UnixTime::since_unix_epoch(Duration::from_millis(now.as_millis()));
     let host = ServerName::try_from(name).with_context(|| format!("node.name: \"{name}\""))?;
     let server =

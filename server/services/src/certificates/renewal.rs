@@ -63,7 +63,8 @@ pub async fn follow_client_certificate(node: Arc<NodeContext>, health: Arc<Healt
 fn load_for_clients(config: &Config, served: &TlsContext) -> anyhow::Result<Arc<TlsContext>> {
     let tls = TlsContext::of(config, Arc::clone(served.issued())).context("[tls]")?;
     let tls = tls.context("tls.certificate is not set")?;
-    let (from, until) = (tls.not_before.to_xep0082(), tls.not_after.to_xep0082());
+    let from = tls.not_before.to_xep0082();
+    let until = tls.not_after.to_xep0082();
     ensure!(tls.is_valid(clock::now()), "[tls]: the certificate is only valid from {from} to {until}");
     Ok(Arc::new(tls))
 }
@@ -75,9 +76,12 @@ pub async fn follow_node_certificate(
     mut current: NodeCertificate,
     metrics: ClusterMetrics,
 ) {
-    let (mut files, links, admin) = (FileWatch::default(), current.tls.clone(), current.admin.clone());
+    let mut files = FileWatch::default();
+    let links = current.tls.clone();
+    let admin = current.admin.clone();
     repeat(move || {
-        let (config, now) = (node.config(), clock::now());
+        let config = node.config();
+        let now = clock::now();
         let expiring = expiry::of_node(&current, &config.node.name, now);
         conditions::set(&node, Topic::NodeCertificate, Vec::from_iter(expiring));
         if !files.should_load(NodeCertificate::hash_files(&config), current.files, current.is_due(now)) {

@@ -177,7 +177,8 @@ pub fn reading(node: &NodeContext) -> ClockReading {
 
 /// Follows the clocks and saves the time, until it is dropped.
 pub async fn run(node: Arc<NodeContext>, cluster: Option<Arc<Cluster>>) {
-    let (mut next_vote, mut last_save) = (Instant::now(), None);
+    let mut next_vote = Instant::now();
+    let mut last_save = None;
     let round = async || {
         match &cluster {
             None => update(&node, |state| state.keeper.observe_alone(system_offset())),

@@ -29,7 +29,9 @@ const STEP_DELAY: Duration = Duration::from_millis(20);
 
 /// Runs until it is dropped.
 pub async fn run(node: Arc<NodeContext>) {
-    let (mut searched, mut repeat_at, mut last_times) = (None::<u64>, None::<Instant>, None::<Times>);
+    let mut searched = None::<u64>;
+    let mut repeat_at = None::<Instant>;
+    let mut last_times = None::<Times>;
     let round = async || {
         if !node.lease.holds() || node.storage.engine.is_restoring() {
             return Ok(Next::NotReady);
@@ -98,7 +100,8 @@ async fn lower_tail(node: &NodeContext, kind: ArchiveKind, owner: BareJid) -> Re
 
 /// Returns whether it has lowered any. The search reads the whole log, so it runs only if lowering is allowed.
 async fn lower_events(node: &NodeContext) -> Result<bool, StorageError> {
-    let (mut after, mut is_found) = (None, false);
+    let mut after = None;
+    let mut is_found = false;
     while let Some(now) = repair_time(node) {
         let page = node.storage.ask(FindFutureEvents { after, now }).await?;
         if !page.chunks.is_empty() {

@@ -56,7 +56,8 @@ mod tests {
     #[test]
     fn the_times_survive_and_a_damaged_file_is_a_gap() {
         let folder = tempfile::tempdir().unwrap();
-        let (path, times) = (folder.path().join("clock"), Times { now: 90 * DAY, expiry: 50 * DAY });
+        let path = folder.path().join("clock");
+        let times = Times { now: 90 * DAY, expiry: 50 * DAY };
         assert_eq!(read(&path), None);
         write(&path, times).unwrap();
         assert!(!read(&path).unwrap().has_jumped(times));

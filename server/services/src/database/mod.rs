@@ -166,7 +166,8 @@ impl Database {
 
     /// Why the node cannot use the database now; `None` if it can.
     pub fn problem(&self) -> Option<String> {
-        let (status, obstacle) = (self.engine.status(), self.obstacle.borrow().clone());
+        let status = self.engine.status();
+        let obstacle = self.obstacle.borrow().clone();
         obstacle.or_else(|| {
             let problem =
                 || status.problem.as_ref().map_or("not connected yet".to_owned(), ToString::to_string);
@@ -230,7 +231,9 @@ impl Database {
 #[async_trait]
 impl ExternalStore for Database {
     async fn prepare(&self, cluster: ClusterId, incarnation: Incarnation) {
-        let (began, mut backoff, mut logged) = (Instant::now(), RETRY_DELAYS, None);
+        let began = Instant::now();
+        let mut backoff = RETRY_DELAYS;
+        let mut logged = None;
         while let Err(error) = Box::pin(self.attempt(cluster, incarnation)).await {
             let reason = Some(format!("{error:#}"));
             // The engine logs its other errors.

@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn brief_incidents_stay_listed_and_then_clear() {
-        let (mut trouble, start) = (Trouble::default(), Instant::now());
+        let mut trouble = Trouble::default();
+        let start = Instant::now();
         let mut subjects = |is_full: bool, elapsed: Duration| -> Vec<String> {
             let status = Status { is_full, losses: 1, ..Status::default() };
             trouble.update(&status, start + elapsed).into_iter().filter_map(|found| found.subject).collect()

@@ -24,11 +24,13 @@ impl Database {
     /// Ends the sessions of all nodes each time the database has lost commits. It then gives the numbers of the lost messages to
     /// new ones, which these sessions would take for duplicates. Also reports health conditions. Runs until it is dropped.
     pub async fn follow_losses(&self, node: &NodeContext) {
-        let (mut known, mut trouble) = (0, Trouble::default());
+        let mut known = 0;
+        let mut trouble = Trouble::default();
         loop {
             sleep(CHECK_INTERVAL).await;
             // Before the status: a node gets a new lease only after it has attached again.
-            let (losses, holds) = (node.lease.losses(), node.lease.holds());
+            let losses = node.lease.losses();
+            let holds = node.lease.holds();
             let status = self.engine.status();
             conditions::set(node, Topic::Database, trouble.update(&status, Instant::now()));
             if std::mem::replace(&mut known, status.losses) < status.losses {
@@ -47,7 +49,8 @@ impl Database {
     async fn end_all_sessions(&self, node: &NodeContext) {
         if !node.config().cluster.enabled {
             // RFC 6120 §4.9.3.16.
-            let (reason, sessions) = (EndReason::Error(StreamCondition::Reset.into()), node.sessions.all());
+            let reason = EndReason::Error(StreamCondition::Reset.into());
+            let sessions = node.sessions.all();
             join_all(sessions.iter().map(|session| session.end(reason.clone()))).await;
             return;
         }

@@ -181,7 +181,8 @@ impl Round<'_> {
     }
 
     async fn read_accounts(&self) -> Result<Stored, SyncError> {
-        let (storage, list) = (&self.node.storage, ListAccounts::of(&self.config.domain, None, usize::MAX));
+        let storage = &self.node.storage;
+        let list = ListAccounts::of(&self.config.domain, None, usize::MAX);
         let accounts = storage.list(list.clone()).await?;
         let links: BTreeMap<_, _> =
             storage.list(ListEntryLinks { list: list.clone() }).await?.into_iter().collect();
@@ -202,7 +203,8 @@ impl Round<'_> {
         source: &Source,
         locked: &mut BTreeMap<BareJid, Vec<u8>>,
     ) -> Result<BTreeMap<BareJid, Person>, SyncError> {
-        let (config, now) = (self.config, self.node.now());
+        let config = self.config;
+        let now = self.node.now();
         let filter =
             format!("(&({}=*){})", config.name_attribute, config.filter.as_deref().unwrap_or_default());
         let mut attributes = user_attributes(config);
@@ -211,9 +213,11 @@ impl Round<'_> {
                 attributes.push(attribute);
             }
         }
-        let (mut people, mut seen) = (BTreeMap::new(), BTreeSet::new());
+        let mut people = BTreeMap::new();
+        let mut seen = BTreeSet::new();
         let visit = |entry: Entry| {
-            let (accounts, is_active) = (entry.accounts(config), entry.lock(now).is_none());
+            let accounts = entry.accounts(config);
+            let is_active = entry.lock(now).is_none();
             // A pattern leaves out the users of other domains on purpose.
             if accounts.is_empty() && is_active && config.name_pattern.is_none() {
                 self.note(format_args!(

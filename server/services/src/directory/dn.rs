@@ -5,7 +5,9 @@ const SEPARATORS: &[u8] = b",+=";
 
 /// A form that is equal for all usual spellings of a name: without capital letters, spaces around separators, and needless escapes.
 pub(super) fn normalize(dn: &str) -> String {
-    let (mut normal, mut part, mut rest) = (String::new(), Vec::new(), dn.as_bytes());
+    let mut normal = String::new();
+    let mut part = Vec::new();
+    let mut rest = dn.as_bytes();
     while let Some((&byte, after)) = rest.split_first() {
         rest = after;
         if SEPARATORS.contains(&byte) {

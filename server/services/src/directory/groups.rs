@@ -119,7 +119,9 @@ impl<'a> Groups<'a> {
         if !self.names.contains_key(&top) {
             return Ok(None);
         }
-        let (mut users, mut seen, mut open) = (BTreeSet::new(), HashSet::from([top.clone()]), vec![top]);
+        let mut users = BTreeSet::new();
+        let mut seen = HashSet::from([top.clone()]);
+        let mut open = vec![top];
         while let Some(group) = open.pop() {
             if !self.members.contains_key(&group) {
                 let members = Box::pin(self.read(&group)).await?;

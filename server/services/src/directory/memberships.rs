@@ -38,7 +38,8 @@ impl Round<'_> {
         source: &Source,
         users: &Users,
     ) -> Result<Wanted, SyncError> {
-        let (settings, mut wanted) = (self.settings, Wanted::default());
+        let settings = self.settings;
+        let mut wanted = Wanted::default();
         if settings.roster_groups.is_none() && settings.admin_group.is_none() && settings.rooms.is_empty() {
             return Ok(wanted);
         }
@@ -231,7 +232,8 @@ impl Round<'_> {
     ) -> Result<BTreeSet<String>, SyncError> {
         let config = self.config;
         let needs_own = self.node.config().is_isolated(&config.domain);
-        let (mut chosen, mut undecided) = (BTreeSet::new(), Vec::new());
+        let mut chosen = BTreeSet::new();
+        let mut undecided = Vec::new();
         for name in wanted.roster_groups.keys() {
             let own = GroupName { domain: Some(&config.domain), name }.key();
             if needs_own || filled.contains(&own) {

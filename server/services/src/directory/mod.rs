@@ -103,7 +103,8 @@ async fn make_rounds(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
     while !bots::are_known(node) {
         sleep(BOTS_CHECK_INTERVAL).await;
     }
-    let (config, mut result) = (Arc::clone(&node.config()), Ok(Next::Interval));
+    let config = Arc::clone(&node.config());
+    let mut result = Ok(Next::Interval);
     for (source, settings) in config.sources.synchronized() {
         if let Err(error) = Box::pin(make_due_round(node, source, settings)).await {
             result = Err(anyhow::Error::new(error).context(source.domain.clone()));

@@ -143,7 +143,8 @@ impl Round<'_> {
         entry: &Entry,
         before: &[u64],
     ) -> Result<Vec<u64>, SyncError> {
-        let (node, picture) = (self.node, first_value(entry, PHOTO));
+        let node = self.node;
+        let picture = first_value(entry, PHOTO);
         let texts = TEXTS.map(|(_, attributes)| digest(text(entry, attributes).as_bytes()));
         let digests: Vec<u64> = [digest(picture)].into_iter().chain(texts).collect();
         let old = |index: usize| before.get(index).copied().unwrap_or(0);

@@ -96,7 +96,8 @@ impl<'a> Round<'a> {
 
     pub(super) async fn run(mut self) -> SyncReport {
         let failure = Box::pin(self.synchronize()).await.err().map(shorten);
-        let (request, ended) = (self.state.requested, self.node.now());
+        let request = self.state.requested;
+        let ended = self.node.now();
         SyncReport { request, ended, counts: self.counts, problems: self.problems, failure }
     }
 

@@ -121,9 +121,11 @@ async fn read_now(
     mut next: EventCursor,
     limit: usize,
 ) -> Result<Batch, ReadError> {
-    let (kinds, config) = (filter.visible_kinds(), Arc::clone(&node.config()));
+    let kinds = filter.visible_kinds();
+    let config = Arc::clone(&node.config());
     let cutoffs = cutoffs::Cutoffs::read(node, filter).await?;
-    let (mut found, mut last) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut last = 0;
     for _ in 0..MAX_PAGES {
         let wanted = if filter.domains.is_empty() { limit - found.len() } else { MAX_PAGE };
         let EventPage { events, through, log } =

@@ -97,7 +97,8 @@ impl Reporter {
 
     fn schedule(&mut self, users: impl IntoIterator<Item = BareJid>) {
         let now = Instant::now();
-        let (quiet, latest) = (now + QUIET_PERIOD, now + MAX_DELAY);
+        let quiet = now + QUIET_PERIOD;
+        let latest = now + MAX_DELAY;
         for user in users {
             self.pending.entry(user).or_insert(Deadlines { quiet, latest }).quiet = quiet;
         }
@@ -109,7 +110,8 @@ impl Reporter {
         if is_full {
             node.routes.barrier().await?;
         }
-        let (mut after, mut has_more) = (None, is_full);
+        let mut after = None;
+        let mut has_more = is_full;
         while has_more {
             let page = node.storage.ask(ListReportedOnline { after }).await?;
             (after, has_more) = (page.rows.last().cloned(), page.more);
@@ -130,7 +132,9 @@ impl Reporter {
             self.swept = None;
         }
         self.schedule(changed);
-        let (now, mut changes, mut again) = (Instant::now(), Vec::new(), Vec::new());
+        let now = Instant::now();
+        let mut changes = Vec::new();
+        let mut again = Vec::new();
         for ((user, routes), reported) in users.iter().zip(&routes).zip(reported) {
             if self.pending.get(user).is_some_and(|due| due.quiet.min(due.latest) > now) {
                 continue;

@@ -87,7 +87,8 @@ async fn keep_alerts(
     node: &NodeContext,
     messages: Vec<WaitingMessage>,
 ) -> Result<Vec<WaitingMessage>, StorageError> {
-    let (mut left, mut kept) = (messages.into_iter(), Vec::new());
+    let mut left = messages.into_iter();
+    let mut kept = Vec::new();
     while !left.as_slice().is_empty() {
         let texts =
             left.as_slice().iter().map(|message| EventText { id: message.id, room: message.room.clone() });
@@ -120,7 +121,8 @@ async fn absent_members(
     let is_local = |user: &BareJid| user.node().is_some() && node.serves(user.domain().as_str());
     let mut members: Vec<_> = users.map(|member| member.user).filter(is_local).collect();
     let mut sessions = HashMap::<NodeId, HashMap<BindIndex, BareJid>>::new();
-    let (mut has_more, mut after) = (!members.is_empty(), None);
+    let mut has_more = !members.is_empty();
+    let mut after = None;
     while has_more {
         let page = operator::occupants(node, &room, after, usize::MAX).await?;
         let clients = page.entries.iter().flat_map(|occupant| &occupant.clients);

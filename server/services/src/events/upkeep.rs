@@ -26,7 +26,8 @@ const DAY_S: u64 = 24 * 3_600;
 
 /// Runs until it is dropped.
 pub async fn run(node: Arc<NodeContext>) {
-    let (has_watched, mut next_expiry) = (Cell::new(false), Instant::now());
+    let has_watched = Cell::new(false);
+    let mut next_expiry = Instant::now();
     let maintain = async || round(&node, &has_watched, &mut next_expiry).await;
     let check = async || check_deliveries(&node, has_watched.get()).await;
     // Only the node that maintains the log reports its size.

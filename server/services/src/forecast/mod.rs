@@ -64,7 +64,8 @@ impl Space {
             ..2 => "within two days".to_owned(),
             days => format!("in about {days} days"),
         };
-        let (title, mib) = (self.title, forecast.bytes_per_day.div_ceil(1 << 20));
+        let title = self.title;
+        let mib = forecast.bytes_per_day.div_ceil(1 << 20);
         let summary = format!("{title} will be full {when}: usage is growing by {mib} MiB a day.");
         let condition = Condition::new(Topic::Disk, Severity::Warning, summary, self.fix).about(self.subject);
         Condition { node: self.node, ..condition }
@@ -86,8 +87,10 @@ pub async fn run(node: Arc<NodeContext>) {
 }
 
 async fn update(node: &NodeContext, trends: &mut Trends, file: &Path) -> anyhow::Result<Next> {
-    let (config, compaction_bytes) = (Arc::clone(&node.config()), node.storage.engine.compaction_bytes());
-    let (mut spaces, mut next) = (Vec::new(), Next::Interval);
+    let config = Arc::clone(&node.config());
+    let compaction_bytes = node.storage.engine.compaction_bytes();
+    let mut spaces = Vec::new();
+    let mut next = Next::Interval;
     match node.storage.engine.postgres().map(|database| database.status()) {
         // An outage has its own condition, and must not resolve these.
         Some(status) if !status.is_connected => return Ok(Next::After(RETRY_DELAY)),
@@ -98,7 +101,9 @@ async fn update(node: &NodeContext, trends: &mut Trends, file: &Path) -> anyhow:
     let log_bytes = node.storage.engine.log_bytes();
     spaces.extend(spawn_blocking(move || measure_disks(&config, compaction_bytes, log_bytes)).await?);
 
-    let (day, before, mut found) = (node.now().as_millis() / DAY_MS, trends.clone(), Vec::new());
+    let day = node.now().as_millis() / DAY_MS;
+    let before = trends.clone();
+    let mut found = Vec::new();
     let free_on = |subject: &str| {
         let disk = spaces.iter().find(|space| space.subject == subject)?;
         Some(disk.capacity_bytes.saturating_sub(disk.used_bytes))
@@ -187,7 +192,8 @@ async fn check_copy_time(node: &NodeContext) -> anyhow::Result<()> {
 /// Blocks. A directory that does not exist is skipped.
 fn measure_disks(config: &Config, compaction_bytes: u64, log_bytes: u64) -> Vec<Space> {
     let measure = |disk: &str, path: &Path, reserve: u64, fix: &'static str| {
-        let (stat, name) = (rustix::fs::statvfs(path).ok()?, &config.node.name);
+        let stat = rustix::fs::statvfs(path).ok()?;
+        let name = &config.node.name;
         let total = stat.f_blocks.saturating_mul(stat.f_frsize);
         Some(Space {
             subject: format!("{disk}_growth"),

@@ -100,7 +100,8 @@ fn sustained_rate(samples: &[Sample]) -> Option<u64> {
 /// The daily growth between the two halves of the history. A sawtooth that spans several days does not raise it.
 fn net_rate(samples: &[Sample]) -> Option<u64> {
     let mut halves = samples.rchunks_exact((samples.len() / 2).max(1));
-    let (newer, older) = (halves.next()?, halves.next()?);
+    let newer = halves.next()?;
+    let older = halves.next()?;
     let high = |half: &[Sample]| half.iter().map(|sample| sample.bytes).max();
     let low = |half: &[Sample]| half.iter().map(|sample| sample.bytes).min();
     // The highs react first to faster growth, and the lows recover first after a large deletion.
@@ -124,7 +125,8 @@ mod tests {
 
     /// The days on which the warning starts or ends.
     fn changes(usage: Usage) -> Vec<u64> {
-        let (mut trend, mut days) = (Trend::default(), Vec::new());
+        let mut trend = Trend::default();
+        let mut days = Vec::new();
         for hour in 0..100 * 24 {
             let was_warning = trend.is_warning;
             if trend.update(hour / 24, usage(hour), CAPACITY).is_some() != was_warning {

@@ -365,7 +365,8 @@ async fn log_in(
     domain: &str,
     verified: &Verified,
 ) -> Result<(BareJid, Identity), Obstacle> {
-    let (source, person) = (source_for(node, domain).map_err(Obstacle::Refused)?, &verified.person);
+    let source = source_for(node, domain).map_err(Obstacle::Refused)?;
+    let person = &verified.person;
     let (user, claim) = choose(node, &source, verified).await?;
     match claim {
         Claim::Own => Box::pin(apply_missed_revocation(node, &source, &user, verified)).await?,

@@ -35,7 +35,8 @@ pub(super) async fn send(node: &Arc<NodeContext>, user: &BareJid, text: &str) ->
     message.set(name!("id"), id.to_string());
     message.set(name!("type"), MessageType::Chat.name());
     message.append_child(Element::builder("body", ns::CLIENT).append(text.to_owned()).build());
-    let (from, to) = (BareJid::from_parts(None, user.domain()).into(), user.clone().into());
+    let from = BareJid::from_parts(None, user.domain()).into();
+    let to = user.clone().into();
     let stanza = Stanza::from_parts(Kind::Message(MessageType::Chat), Some(from), Some(to), message);
     let submission = Submission { stanza, id, application: 0, key: None, is_delivered: false };
     let Err(error) = Box::pin(submit(node, submission)).await else { return true };

@@ -415,10 +415,13 @@ mod tests {
     #[test]
     fn each_situation_has_its_action() {
         let down = |now| Policy { is_provider_down: true, ..at(now) };
-        let (fresh, tokenless) = (account(true, hour(0), None), account(false, hour(0), None));
-        let (failed, lost) = (account(true, hour(1), Some(1)), account(false, hour(1), Some(1)));
+        let fresh = account(true, hour(0), None);
+        let tokenless = account(false, hour(0), None);
+        let failed = account(true, hour(1), Some(1));
+        let lost = account(false, hour(1), Some(1));
         let restored = account(false, NEVER, Some(900));
-        let (mut reminded, mut suspended) = (fresh.clone(), fresh.clone());
+        let mut reminded = fresh.clone();
+        let mut suspended = fresh.clone();
         ensure_grant(&mut reminded).reminded = Some(hour(648));
         suspended.binding.suspension = Some(Suspension { since: hour(1), reason: LoginDue });
         for (name, policy, state, action) in [

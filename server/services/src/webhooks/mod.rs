@@ -116,7 +116,8 @@ impl Senders {
         node: &Arc<NodeContext>,
         candidates: &[OutboxHolder],
     ) -> Result<bool, StorageError> {
-        let (own, mut is_settled) = (this_process(node), true);
+        let own = this_process(node);
+        let mut is_settled = true;
         let mut webhooks = node.storage.ask(ListWebhooks).await?;
         webhooks.retain(|webhook| holder_of(webhook, candidates) == Some(own));
         self.held.retain(|id, held| {
@@ -132,7 +133,8 @@ impl Senders {
                 is_settled = false;
             } else {
                 self.held.entry(id).or_insert_with(|| {
-                    let (name, oldest) = (webhook.name.clone(), Oldest::default());
+                    let name = webhook.name.clone();
+                    let oldest = Oldest::default();
                     let sending = Box::pin(sender::run(Arc::clone(node), webhook, Arc::clone(&oldest)));
                     let task = self.tasks.spawn(catch_panic("webhook_sender", sending));
                     Held { name, revision, holder: own, oldest, task }

@@ -158,7 +158,8 @@ mod tests {
     #[test]
     fn an_endpoint_that_rejects_everything_gets_the_whole_event_after_each_backoff() {
         for failure in [Failure::TooLarge, Failure::Forbidden, Failure::Rejected, Failure::Other] {
-            let (mut pace, mut backoffs) = (Pace::new(), 0);
+            let mut pace = Pace::new();
+            let mut backoffs = 0;
             for _ in 0..100 {
                 if !pace.fail(pace.limit(), failure).is_zero() {
                     assert_eq!(pace.form(), Whole);

@@ -160,7 +160,8 @@ impl Sender {
                 (Form::Whole, _) | (_, None) => {}
                 (Form::Probe, Some(event)) => {
                     let id = self.request_id("probe", &self.node.now().as_millis().to_string());
-                    let (body, oldest) = (Bytes::from_static(b"[]"), event.time.0);
+                    let body = Bytes::from_static(b"[]");
+                    let oldest = event.time.0;
                     return Ok(Delivery { id, body, events: 0, oldest, next: cursor, has_more: true });
                 }
                 (Form::Gap, Some(_)) => return self.gap_delivery(batch.next).await,
@@ -177,7 +178,9 @@ impl Sender {
     /// `None` for an empty batch.
     fn delivery_of(&self, batch: &Batch) -> Result<Option<Delivery>, Obstacle> {
         let Some((first, others)) = batch.events.split_first() else { return Ok(None) };
-        let (mut body, mut last, mut events) = (vec![b'['], first, 1);
+        let mut body = vec![b'['];
+        let mut last = first;
+        let mut events = 1;
         serde_json::to_writer(&mut body, first)?;
         for event in others {
             let before = body.len();
@@ -204,7 +207,8 @@ impl Sender {
     /// Tells the operator of a gap at once, and returns the event that tells the endpoint.
     async fn gap_delivery(&mut self, first: EventCursor) -> Result<Delivery, Obstacle> {
         let progress = self.webhook.progress.clone();
-        let (after, failing_since) = (progress.cursor, progress.failing_since);
+        let after = progress.cursor;
+        let failing_since = progress.failing_since;
         let known = progress.gap.filter(|gap| gap.after == after);
         let gap = known.unwrap_or(WebhookGap { after, noticed: self.node.now() });
         if known.is_none() {
@@ -243,7 +247,8 @@ impl Sender {
         if progress.failing_since.is_some() {
             info!(webhook = self.webhook.name, "a webhook is accepting events again");
         }
-        let (cursor, delivered) = (delivery.next, Some(self.node.now()));
+        let cursor = delivery.next;
+        let delivered = Some(self.node.now());
         self.store(WebhookProgress { cursor, delivered, failing_since: None, ..progress }).await
     }
 

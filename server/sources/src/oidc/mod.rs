@@ -390,7 +390,8 @@ impl Provider {
         mut form: Vec<(&'a str, &'a str)>,
         grant: &str,
     ) -> Result<Tokens, Failure> {
-        let (id, secret) = (self.config.client_id.as_str(), self.secret.expose());
+        let id = self.config.client_id.as_str();
+        let secret = self.secret.expose();
         let mut request = Request::post(&metadata.token_endpoint);
         // RFC 6749 §2.3.1.
         if metadata.takes_secret_in_form() {
@@ -448,7 +449,9 @@ impl Provider {
     }
 
     fn log_outage(&self, step: &Step) {
-        let (domain, reason, error) = (self.config.domain.as_str(), step.name.as_str(), step.text.as_str());
+        let domain = self.config.domain.as_str();
+        let reason = step.name.as_str();
+        let error = step.text.as_str();
         warn!(
             domain,
             reason, error, "the provider's keys or userinfo are unavailable: run `althing check sso`"

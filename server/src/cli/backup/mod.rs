@@ -87,7 +87,8 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
     }
     let Some(path) = &args.file else { return scheduled::run_now(&args.node_options, args.format) };
     let recipients = check_arguments(args, path).map_err(permanent)?;
-    let (is_encrypted, id) = (!recipients.keys.is_empty(), number()?);
+    let is_encrypted = !recipients.keys.is_empty();
+    let id = number()?;
     // With --socket, there may be no configuration.
     let config = Config::load_for_command(&args.node_options.config.path).unwrap_or_default();
     if !is_encrypted && !config.backup.recipients.is_empty() {

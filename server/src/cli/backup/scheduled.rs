@@ -67,7 +67,8 @@ fn deleted_by(options: &NodeOptions, run: &ListedBackup) -> anyhow::Result<Vec<S
 fn request(options: &NodeOptions) -> anyhow::Result<ListedBackup> {
     let mut node = options.open()?;
     let request = node.run(&StartBackup {})?.request;
-    let (mut progress, mut idle_since) = (Progress::default(), Instant::now());
+    let mut progress = Progress::default();
+    let mut idle_since = Instant::now();
     loop {
         std::thread::sleep(POLL_INTERVAL);
         for run in node.run(&GetBackups {})?.runs {

@@ -152,7 +152,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = ensure_for(dir.path(), "localhost");
         let read = |path: &Path| fs::read(path).unwrap();
-        let (ca, server) = (read(&files.ca), read(&files.server));
+        let ca = read(&files.ca);
+        let server = read(&files.server);
         ensure_for(dir.path(), "localhost");
         assert_eq!((read(&files.ca), read(&files.server)), (ca.clone(), server.clone()));
         ensure_for(dir.path(), "chat.example");

@@ -38,7 +38,8 @@ pub(super) fn status(args: &CommonOptions) -> anyhow::Result<ExitCode> {
 
 /// The exit code is 1 if an order has failed or is not complete.
 pub(super) fn renew(args: &RenewArgs) -> anyhow::Result<ExitCode> {
-    let (mut node, began) = (args.common.open()?, Instant::now());
+    let mut node = args.common.open()?;
+    let began = Instant::now();
     let mut report = ask(&mut node, Request::RenewCertificates { name: args.name.clone() })?;
     let chosen = args.name.as_deref().and_then(althing_base::config::dns_name);
     let is_chosen = |name: &&NameReport| chosen.as_ref().is_none_or(|chosen| *chosen == name.name);

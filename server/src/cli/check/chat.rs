@@ -69,7 +69,8 @@ pub(super) async fn check_chat(args: &ChatArgs) -> anyhow::Result<()> {
     let config = &Config::load_for_command(&args.node_options.config.path)?;
     // No later attempt would mend unusable cluster certificates.
     args.node_options.remote()?;
-    let (chat, lines) = (Chat::new(config)?, Lines { shown: Vec::new(), format: args.format });
+    let chat = Chat::new(config)?;
+    let lines = Lines { shown: Vec::new(), format: args.format };
     let mut check = Check { args, config, chat, may_have_account: false, lines };
     let mut signals = EndSignals::catch()?;
     end_at_second_interrupt()?;
@@ -124,7 +125,8 @@ impl Check<'_> {
     }
 
     async fn delete_account(&mut self) -> anyhow::Result<()> {
-        let (jid, began) = (self.chat.account.jid(), Instant::now());
+        let jid = self.chat.account.jid();
+        let began = Instant::now();
         while self.may_have_account {
             let request = deletion(&jid);
             match async { self.args.node_options.connect().await?.ask(&request).await }.await {

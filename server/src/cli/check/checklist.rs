@@ -87,7 +87,8 @@ pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result
 
 /// Prints each part as soon as it is done.
 async fn print(list: &Checklist, format: Format) -> anyhow::Result<()> {
-    let (mut sections, mut verdicts) = (list.run(), Vec::new());
+    let mut sections = list.run();
+    let mut verdicts = Vec::new();
     for domain in &list.setup.domains {
         let mut report =
             Report { upload: UploadReport::empty(&domain.name), works: true, checks: Vec::new() };

@@ -89,7 +89,8 @@ impl Waiting {
     ) -> anyhow::Result<()> {
         let began = Instant::now();
         let mut extension = Duration::ZERO;
-        let (mut shown, mut shown_at) = (String::new(), began);
+        let mut shown = String::new();
+        let mut shown_at = began;
         loop {
             let Some(mut what) = node.run(input)?.waiting_for else { return Ok(()) };
             for copy in read_copies(node).iter().filter(|copy| copy.is_incomplete()) {
@@ -149,7 +150,8 @@ pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
     // By its id, since a node of the same name may join while this command waits.
     let id = find(&before, &args.name)?.id.clone();
     args.waiting.until_done(&mut node, &RemoveNode { id: id.clone() })?;
-    let (format, fields) = (args.waiting.format, json!({"id": id, "name": args.name, "result": "removed"}));
+    let format = args.waiting.format;
+    let fields = json!({"id": id, "name": args.name, "result": "removed"});
     format.confirm(
         &fields,
         format_args!("{} was removed; if it is started again, it joins as a new member", args.name),
@@ -172,7 +174,8 @@ fn find<'a>(status: &'a ClusterStatus, name: &str) -> anyhow::Result<&'a MemberS
 /// Returns once the node has accepted no connection for `period`.
 async fn wait_until_quiet(options: &NodeOptions, period: Duration) -> anyhow::Result<()> {
     let mut node = options.connect_to_one().await?;
-    let (mut last_count, mut changed_at) = (None, Instant::now());
+    let mut last_count = None;
+    let mut changed_at = Instant::now();
     while changed_at.elapsed() < period {
         let answer = node.ask(&Request::AcceptedConnections).await?;
         expect_answer!(Answer::AcceptedConnections { count } = answer);

@@ -53,7 +53,8 @@ impl Child {
         let log = match process.stderr.take() {
             Some(stderr) => {
                 let log = File::from(stderr.into_owned_fd()?);
-                let (file, last) = (node.log.clone(), last_lines.clone());
+                let file = node.log.clone();
+                let last = last_lines.clone();
                 let label =
                     if node.config.cluster.enabled { format!("{} ", node.name) } else { String::new() };
                 let label = (!is_quiet).then_some(label);
@@ -61,7 +62,8 @@ impl Child {
             }
             None => None,
         };
-        let (name, started) = (node.name.clone(), Instant::now());
+        let name = node.name.clone();
+        let started = Instant::now();
         Ok(Child { name, started, stdin: process.stdin.take(), process, last_lines, log })
     }
 

@@ -353,7 +353,8 @@ mod tests {
             let made = prepare_with(dir.path(), &["--nodes", nodes]).unwrap();
             assert_eq!(made.len(), count);
             for (index, node) in made.iter().enumerate() {
-                let (config, cluster) = (&node.config, &node.config.cluster);
+                let config = &node.config;
+                let cluster = &node.config.cluster;
                 assert_eq!(config.node.name, format!("dev-{index}"));
                 assert!(cluster.enabled);
                 assert_eq!(cluster.initial, initial);

@@ -117,7 +117,8 @@ pub(super) fn dev(args: &DevArgs) -> anyhow::Result<ExitCode> {
 
 /// Reports ports that are in use, before the nodes start. Otherwise, the readiness probe could be answered by another server.
 fn check_ports(node: &NodeFiles) -> anyhow::Result<()> {
-    let (listen, cluster) = (&node.config.listen, &node.config.cluster);
+    let listen = &node.config.listen;
+    let cluster = &node.config.cluster;
     let links = cluster.enabled.then_some(&cluster.listen);
     let web =
         listen.web.iter().chain(&listen.web_tls).chain(&listen.api).chain(&node.config.components.listen);
@@ -339,7 +340,8 @@ fn introduce(args: &DevArgs, nodes: &[NodeFiles], pids: &[String]) {
     for (node, pid) in nodes.iter().zip(pids) {
         let listen = &node.config.listen;
         if is_brief(args) {
-            let (xmpp, log) = (list(&listen.c2s), node.log.display());
+            let xmpp = list(&listen.c2s);
+            let log = node.log.display();
             print_line(format_args!("{}  pid {pid}  XMPP {xmpp}  log {log}", node.name));
             continue;
         }
@@ -357,7 +359,8 @@ fn introduce(args: &DevArgs, nodes: &[NodeFiles], pids: &[String]) {
         }
         let federation = &node.config.federation;
         if federation.enabled {
-            let (starttls, direct) = (list(&federation.listen), list(&federation.listen_tls));
+            let starttls = list(&federation.listen);
+            let direct = list(&federation.listen_tls);
             print_line(format_args!("  servers  {starttls} (STARTTLS), {direct} (direct TLS)"));
         }
         for address in &listen.api {

@@ -59,7 +59,8 @@ impl Plugins {
             if plugin.seen.as_ref() == Some(&input) {
                 continue;
             }
-            let (name, is_reload) = (&plugin.origin.name, plugin.seen.replace(input.clone()).is_some());
+            let name = &plugin.origin.name;
+            let is_reload = plugin.seen.replace(input.clone()).is_some();
             let installed = match input {
                 Ok(input) => put(nodes, input).await.map_err(|error| format!("{error:#}")),
                 Err(error) => Err(error),

@@ -23,7 +23,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node is not ready after `limit`. The text says what is missing.
 pub(super) async fn wait(nodes: &[NodeFiles], limit: Duration) -> anyhow::Result<()> {
     let began = Instant::now();
-    let (mut reported, mut reported_at) = (String::new(), began);
+    let mut reported = String::new();
+    let mut reported_at = began;
     loop {
         let missing: Vec<String> = join_all(nodes.iter().map(missing)).await.into_iter().flatten().collect();
         if missing.is_empty() {

@@ -126,7 +126,8 @@ impl InitArgs {
 
 /// The configuration gets its name last, so the command can be repeated after any failure.
 pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
-    let (file, format) = (&args.config.path, args.format);
+    let file = &args.config.path;
+    let format = args.format;
     let exists = fs::symlink_metadata(file).is_ok();
     ensure!(!file.is_dir(), "{} is a directory; --config names the file", file.display());
     // Replacing a device such as /dev/null would break the whole machine.

@@ -42,7 +42,8 @@ impl Files for Disk {
     }
 
     fn find(&self, pattern: &Path) -> io::Result<Vec<PathBuf>> {
-        let (mut paths, mut is_matched) = (vec![PathBuf::new()], false);
+        let mut paths = vec![PathBuf::new()];
+        let mut is_matched = false;
         for part in pattern.components() {
             let wanted = part.as_os_str().to_string_lossy();
             if !matches!(part, Component::Normal(_)) || !wanted.contains(['*', '?']) {
@@ -152,7 +153,8 @@ impl Previous {
         let upload_host = settings.get("upload.url").and_then(|url| url.as_str()?.split(['/', ':']).nth(3));
         names.extend(upload_host.map(str::to_owned));
 
-        let (mut files, mut problems) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut problems = Vec::new();
         for pattern in certificates {
             match Disk.find(pattern) {
                 Ok(found) => files.extend(found),
@@ -208,7 +210,8 @@ impl Previous {
 
     /// Writes the draft of `file`: `template` with the translated settings.
     pub(super) fn write(&mut self, draft: &Draft, template: &str, admins: &[String]) -> anyhow::Result<()> {
-        let (directory, template) = (directory_of(&draft.path), template.parse::<Table>()?);
+        let directory = directory_of(&draft.path);
+        let template = template.parse::<Table>()?;
         let data_dir = Config::data_dir(&draft.path)?;
         let user = if data_dir.exists() { NodeUser::of_data_dir(&data_dir) } else { NodeUser::of_service() };
         self.supply_certificates(directory, user.as_ref())?;
@@ -442,7 +445,8 @@ impl Pair {
         if !(begins..=expires).contains(&clock::now()) {
             return Err(format!("it is only valid from {} to {}", begins.to_xep0082(), expires.to_xep0082()));
         }
-        let (certificate, key) = (file.to_owned(), (*key).clone());
+        let certificate = file.to_owned();
+        let key = (*key).clone();
         Ok(Some(Pair {
             certificate,
             key,

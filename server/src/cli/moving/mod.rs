@@ -128,8 +128,8 @@ pub(super) fn export(args: &ExportArgs) -> anyhow::Result<()> {
     }
     ensure!(name != "-" || !args.format.json, "--json needs standard output, so give a path, not \"-\"");
     ensure!(until.is_none() || since <= until, "--since is later than --until");
-    let (store, mut stdout) =
-        (open(Connection::open(Box::pin(AccountAccess::open(&args.options)))?)?, io::stdout());
+    let store = open(Connection::open(Box::pin(AccountAccess::open(&args.options)))?)?;
+    let mut stdout = io::stdout();
     let user = args.user.as_ref().map(|jid| account_address(jid, &store.settings.domains)).transpose()?;
     let selection =
         Selection { domain: args.domain.clone(), user, room: args.room.clone(), rooms, groups, since, until };
@@ -179,12 +179,15 @@ pub(super) fn restore_some(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
         }
         Ok(store)
     };
-    let (count, mut codes, mut errors) = (options.targets.len(), Vec::new(), Vec::new());
+    let count = options.targets.len();
+    let mut codes = Vec::new();
+    let mut errors = Vec::new();
     let mut on_result = |target: &RestoreTarget, result: anyhow::Result<Finished>| {
         let (RestoreTarget::User(jid) | RestoreTarget::Room(jid)) = target;
         let heading = if count > 1 { format!("{jid}:\n") } else { String::new() };
         let printed = result.and_then(|finished| {
-            let (report, jid) = (&finished.report, jid.as_str());
+            let report = &finished.report;
+            let jid = jid.as_str();
             args.format.print(&Restored { report, jid }, || heading + &report.text())?;
             exit_status(finished)
         });

@@ -33,9 +33,11 @@ pub(super) fn install(
         Some(_) => Config::load_for_command(&options.config.path)?.xmpp.domains,
         None => Vec::new(),
     };
-    let (began, mut shown) = (Instant::now(), String::new());
+    let began = Instant::now();
+    let mut shown = String::new();
     // A response has no error type, so only its repetition tells a rejection from a passing failure.
-    let (mut last_rejection, mut settled_at) = (None, began);
+    let mut last_rejection = None;
+    let mut settled_at = began;
     loop {
         let (error, obstacle) = match options.open() {
             Err(error) => (error, Some("no connection".to_owned())),

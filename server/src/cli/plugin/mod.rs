@@ -394,7 +394,8 @@ fn create_files(name: &str, format: Format) -> anyhow::Result<()> {
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.chars().all(|character| character.is_ascii_alphanumeric() || "-_.".contains(character));
     ensure!(is_valid, "a name has up to 64 letters, digits, -, _ and ., and begins with a letter or digit");
-    let (plugin, test) = (format!("{name}.js"), format!("{name}.test.js"));
+    let plugin = format!("{name}.js");
+    let test = format!("{name}.test.js");
     for file in [&plugin, &test] {
         ensure!(!Path::new(file).exists(), "{file} already exists: choose another name");
     }

@@ -158,12 +158,15 @@ impl TestServer {
             }
             TestRequest::Api { method, input } => self.call(&method, input).await,
             TestRequest::Fetch { method, path, headers, body } => {
-                let (plugin, web, length) = (&self.plugin, self.web, body.len());
+                let plugin = &self.plugin;
+                let web = self.web;
+                let length = body.len();
                 // With HTTP/1.0, the response is not chunked and ends with the connection.
                 let request = format!(
                     "{method} /plugins/{plugin}{path} HTTP/1.0\r\nhost: {web}\r\ncontent-length: {length}\r\n{headers}\r\n{body}"
                 );
-                let (mut stream, mut response) = (TcpStream::connect(web).await?, String::new());
+                let mut stream = TcpStream::connect(web).await?;
+                let mut response = String::new();
                 stream.write_all(request.as_bytes()).await?;
                 stream.read_to_string(&mut response).await?;
                 Ok(response.into())
@@ -219,6 +222,8 @@ fn describe(event: XmlEvent) -> anyhow::Result<Value> {
 /// Three different addresses that were free a moment ago.
 fn free_addresses() -> std::io::Result<[SocketAddr; 3]> {
     let bind = || TcpListener::bind("127.0.0.1:0");
-    let (first, second, third) = (bind()?, bind()?, bind()?);
+    let first = bind()?;
+    let second = bind()?;
+    let third = bind()?;
     Ok([first.local_addr()?, second.local_addr()?, third.local_addr()?])
 }

@@ -30,7 +30,8 @@ pub(in crate::cli) fn declarations() -> String {
         let input = input_of(operation);
         let optional = if items(&input["required"]).is_empty() { "?" } else { "" };
         let output = type_of(&operation["responses"]["200"]["content"]["application/json"]["schema"], "  ");
-        let (method, input) = (camel_case(spec.name), type_of(&input, "  "));
+        let method = camel_case(spec.name);
+        let input = type_of(&input, "  ");
         let _ = writeln!(
             out,
             "{}  {method}(input{optional}: {input}): Promise<{output}>;",
@@ -119,7 +120,8 @@ fn object_of(schema: &Value, indent: &str) -> String {
     let Some(properties) = schema["properties"].as_object() else {
         return format!("Record<string, {}>", type_of(&schema["additionalProperties"], indent));
     };
-    let (mut out, inner) = ("{\n".to_owned(), format!("{indent}  "));
+    let mut out = "{\n".to_owned();
+    let inner = format!("{indent}  ");
     for (name, field) in properties {
         let optional =
             if items(&schema["required"]).iter().any(|required| text(required) == name) { "" } else { "?" };

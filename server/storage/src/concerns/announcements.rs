@@ -70,7 +70,8 @@ impl Apply for RecordAnnouncement {
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
-        let (key, receivers_key) = (self.session.key(&ANNOUNCEMENTS), self.session.key(&RECEIVERS));
+        let key = self.session.key(&ANNOUNCEMENTS);
+        let receivers_key = self.session.key(&RECEIVERS);
         let first = rows.keys(&prefix(&ANNOUNCEMENTS, &self.session.jid), 1)?;
         let has_predecessor = first.iter().any(|other| *other < key);
         if self.receivers.is_empty() {
@@ -161,7 +162,9 @@ mod tests {
     on_every_backend!(a_session_is_withdrawn_once_and_its_successor_stays,);
 
     async fn a_session_is_withdrawn_once_and_its_successor_stays(storage: Storage) {
-        let (old, new, other) = (session("a@b/r", 1), session("a@b/r", 2), session("a@b/rr", 3));
+        let old = session("a@b/r", 1);
+        let new = session("a@b/r", 2);
+        let other = session("a@b/rr", 3);
         assert!(!storage.run(record(&old, &["c@d", "e@d", "room@f/nick"])).await.unwrap());
         assert!(!storage.run(record(&other, &["c@d"])).await.unwrap());
         assert!(storage.run(record(&new, &["c@d"])).await.unwrap());

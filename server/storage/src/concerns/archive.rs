@@ -174,7 +174,8 @@ impl ArchiveRow {
 
     /// The row for the inbox of `owner`, for a message that is only in the archive so far.
     pub(crate) fn waits(&self, owner: &BareJid, inbox: &InboxDelivery, head: &MailboxTotals) -> InboxRow {
-        let (peer, outgoing) = (self.with.clone(), self.outgoing);
+        let peer = self.with.clone();
+        let outgoing = self.outgoing;
         let of = MessageOwner { owner: owner.clone(), peer, outgoing, archive: None, inbox: None };
         InboxRow::new(self.id, self.stamp, self.size, &of, inbox, head)
     }

@@ -111,7 +111,8 @@ mod tests {
     on_every_backend!(bans_are_replaced_and_removed_and_end);
 
     fn ban(network: &str, since: u64, until: Option<u64>) -> Ban {
-        let (since, until) = (Timestamp::from_millis(since), until.map(Timestamp::from_millis));
+        let since = Timestamp::from_millis(since);
+        let until = until.map(Timestamp::from_millis);
         Ban { network: network.to_owned(), since, until, reason: None }
     }
 

@@ -65,7 +65,8 @@ impl Apply for ChangeBlockList {
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<u32, Refusal> {
         let mut revisions: BlockListRevisions = rows.read(&revisions_key())?.unwrap_or_default();
-        let (mut is_changed, mut refused) = (!revisions.lists.contains_key(&self.list), 0);
+        let mut is_changed = !revisions.lists.contains_key(&self.list);
+        let mut refused = 0;
         let first_bytes: BTreeSet<u8> = self.added.iter().chain(&self.removed).map(|hash| hash[0]).collect();
         for first_byte in first_bytes {
             let key = row_key(&self.list, first_byte);

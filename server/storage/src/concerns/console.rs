@@ -60,7 +60,8 @@ impl Apply for PutConsoleLogin {
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
-        let (own, link) = (row_key(&self.hash), self.link.as_ref().map(row_key));
+        let own = row_key(&self.hash);
+        let link = self.link.as_ref().map(row_key);
         let mut others = Vec::new();
         for (key, value) in rows.rows(&[LOGINS.kind()])? {
             // The change may be a repetition.
@@ -141,7 +142,8 @@ mod tests {
             is_read_only: false,
             expires: Timestamp::from_millis(now + 10),
         };
-        let (link, now) = (link.map(|link| [link; 32]), Timestamp::from_millis(now));
+        let link = link.map(|link| [link; 32]);
+        let now = Timestamp::from_millis(now);
         PutConsoleLogin { hash: [hash; 32], login, link, now }
     }
 

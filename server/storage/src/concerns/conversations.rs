@@ -151,7 +151,8 @@ impl Lookup for ListRoomConversations {
     type Answer = Page<ConversationHead>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
-        let (user, after) = (self.user.clone(), self.after.clone());
+        let user = self.user.clone();
+        let after = self.after.clone();
         let mut page =
             ListConversations { user, kind: ConversationKind::Room, after, limit: u64::MAX }.rooms(rows)?;
         for room in &mut page.rows {
@@ -226,7 +227,8 @@ impl Lookup for ListRecentChats {
             rows.between_batches(|tree| self.part(tree, FIRST_IMPORTED, self.ends[1]))?,
         ];
         let newest = |part: &[(u64, ArchiveRow)]| part.last().map(|(_, row)| row.stamp);
-        let (mut chats, mut seen) = (Vec::new(), HashSet::new());
+        let mut chats = Vec::new();
+        let mut seen = HashSet::new();
         for _ in 0..RECENT_MESSAGES {
             let newer = usize::from(newest(&parts[1]) > newest(&parts[0]));
             let Some((_, row)) = parts[newer].pop() else { break };
@@ -322,10 +324,12 @@ mod tests {
         with_users(&storage).await;
         let contact = |number: u8| jid(&format!("c{}@example.net", number % 70));
         for number in 1..=80_u8 {
-            let (peer, archive) = (contact(number).into(), Some(ArchiveDefault::Always));
+            let peer = contact(number).into();
+            let archive = Some(ArchiveDefault::Always);
             let owners =
                 vec![MessageOwner { owner: jid(JULIET), peer, outgoing: true, archive, inbox: None }];
-            let (id, stamp) = (id(number.into()), Timestamp::from_millis(number.into()));
+            let id = id(number.into());
+            let stamp = Timestamp::from_millis(number.into());
             let message = StoreMessage { id, stamp, xml: "<message/>".into(), owners, name: None };
             storage.store_message(message).await.unwrap();
         }

@@ -33,7 +33,8 @@ impl Counter {
 
     /// Takes a number that is higher than all earlier numbers of `subject`.
     pub(crate) fn advance(&self, rows: &mut Tx<'_, '_>, subject: &[u8]) -> Result<u64, Fault> {
-        let (bucket, shared) = (self.key(subject), vec![self.shared]);
+        let bucket = self.key(subject);
+        let shared = vec![self.shared];
         let (last, key) = match rows.read::<u64>(&bucket)? {
             Some(last) => (last, bucket),
             None if !rows.has_life_cycle => (rows.read::<u64>(&shared)?.unwrap_or(0), shared),

@@ -189,8 +189,8 @@ impl Lookup for ListEntryLinks {
     type Answer = Page<(BareJid, EntryLink)>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
-        let (prefix, after) =
-            (LINKS.of_domain(&self.list.domain), self.list.after.as_ref().map(|user| LINKS.of(user)));
+        let prefix = LINKS.of_domain(&self.list.domain);
+        let after = self.list.after.as_ref().map(|user| LINKS.of(user));
         Page::read(self.list.limit, LINKS_PER_PAGE, |limit| {
             rows.scan(&prefix, after.as_deref(), limit, |key, value| {
                 Ok((LINKS.user(&key)?, decode(&key, &value)?))
@@ -404,7 +404,8 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let (user, now) = (jid("j@d"), Timestamp::from_millis(7));
+        let user = jid("j@d");
+        let now = Timestamp::from_millis(7);
         let profile = CopiedProfile { version: 1, values: vec![2] };
         let counts = SyncCounts { users: 1, joined: 2, left: 3, profiles: 4, memberships: 5, problems: 6 };
         let report = SyncReport { request: 9, ended: now, counts, problems: vec!["p".into()], failure: None };

@@ -148,8 +148,11 @@ fn word_key(user: &BareJid, word: &Word) -> Vec<u8> {
 
 fn user_of_word(key: &[u8]) -> Option<BareJid> {
     let mut parts = key.get(1..)?.split(|byte| *byte == 0);
-    let (domain, _word, node) = (parts.next()?, parts.next()?, parts.next()?);
-    let (domain, node) = (std::str::from_utf8(domain).ok()?, std::str::from_utf8(node).ok()?);
+    let domain = parts.next()?;
+    let _word = parts.next()?;
+    let node = parts.next()?;
+    let domain = std::str::from_utf8(domain).ok()?;
+    let node = std::str::from_utf8(node).ok()?;
     Jid::from_stored(&format!("{node}@{domain}")).ok()?.try_into().ok()
 }
 
@@ -422,7 +425,8 @@ mod tests {
     #[test]
     fn rows_of_documents_are_told_apart() {
         let romeo = jid("romeo@example.net");
-        let (head, part) = (document_key(&romeo, "a"), part_key(&romeo, "a", 7, 1));
+        let head = document_key(&romeo, "a");
+        let part = part_key(&romeo, "a", 7, 1);
         assert!(is_document(&romeo, &head) && !is_document(&romeo, &part));
         assert!(head < part && part.starts_with(&parts_key(&romeo, "a")));
         assert_eq!(upload_of_part(&part), Some(7));
@@ -431,7 +435,8 @@ mod tests {
 
     #[test]
     fn words_name_their_user() {
-        let (romeo, word) = (jid("romeo@example.net"), |text: &str| Word { field: 1, text: text.to_owned() });
+        let romeo = jid("romeo@example.net");
+        let word = |text: &str| Word { field: 1, text: text.to_owned() };
         let key = word_key(&romeo, &word("montague"));
         assert_eq!(user_of_word(&key), Some(romeo));
         assert!(key.starts_with(&words_key("example.net", &word("mont"), true)));

@@ -71,7 +71,8 @@ impl Apply for SwapDomain {
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
-        let (mut stored, mut others) = (None, Vec::new());
+        let mut stored = None;
+        let mut others = Vec::new();
         for (key, value) in rows.rows(&[DOMAINS.kind()])? {
             let domain: StoredDomain = decode(&key, &value)?;
             if domain.name == self.name {

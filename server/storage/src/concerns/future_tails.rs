@@ -148,7 +148,8 @@ impl Apply for LowerArchiveTail {
 
 impl LowerArchiveTail {
     fn lower_account(&self, rows: &mut Tx<'_, '_>) -> Result<bool, Fault> {
-        let (user, now) = (&self.owner, self.now);
+        let user = &self.owner;
+        let now = self.now;
         let head: Option<MailboxTotals> = rows.read(&MAILBOXES.of(user))?;
         let Some(head) = head.filter(|head| head.stamp.is_future(now)) else { return Ok(false) };
         let mut tail =
@@ -170,7 +171,8 @@ impl LowerArchiveTail {
     }
 
     fn lower_room(&self, rows: &mut Tx<'_, '_>) -> Result<bool, Fault> {
-        let (room, now) = (&self.owner, self.now);
+        let room = &self.owner;
+        let now = self.now;
         let Some(mut head) = rows.read::<RoomHead>(&head_key(room))? else { return Ok(false) };
         if !ends_in_future(&*rows, room, &head, now)? {
             return Ok(false);
@@ -258,7 +260,8 @@ mod tests {
 
     #[test]
     fn encodings_stay() {
-        let (kind, now) = (ArchiveKind::Room, Timestamp::from_millis(7));
+        let kind = ArchiveKind::Room;
+        let now = Timestamp::from_millis(7);
         let change = LowerArchiveTail { kind, owner: jid("j@d"), first: 2, now };
         assert_golden!(Command, [("035c01036a40640207", Command::from(change))]);
         let queries: [(&str, Query); 2] = [

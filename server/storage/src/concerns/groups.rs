@@ -308,7 +308,8 @@ impl Apply for UpdateGroupRosters {
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<GroupRostersUpdated, Refusal> {
         let UpdateGroupRosters { name, user, limits } = self;
-        let (key, mut updated) = (member_key(&name, &user), GroupRostersUpdated::default());
+        let key = member_key(&name, &user);
+        let mut updated = GroupRostersUpdated::default();
         let is_derived = rows.get(&version_key(&name))?.is_some();
         let Some(member) = rows.read::<GroupMember>(&key)?.filter(|member| !member.is_complete) else {
             return Ok(updated);
@@ -336,9 +337,11 @@ fn update_all(
     limits: RosterLimits,
     updated: &mut GroupRostersUpdated,
 ) -> Result<Vec<BareJid>, Fault> {
-    let (user, others) = (&member.user, next_members(rows, name, member.after.as_ref())?);
+    let user = &member.user;
+    let others = next_members(rows, name, member.after.as_ref())?;
     for other in others.iter().filter(|other| other.user != *user) {
-        let (contact, is_shared) = (&other.user, !member.is_leaving && !other.is_leaving);
+        let contact = &other.user;
+        let is_shared = !member.is_leaving && !other.is_leaving;
         if is_shared
             && !(rosters::can_add_item(rows, user, contact, limits)?
                 && rosters::can_add_item(rows, contact, user, limits)?)
@@ -355,7 +358,8 @@ fn update_all(
 }
 
 fn next_members(rows: &Tx<'_, '_>, name: &str, after: Option<&BareJid>) -> Result<Vec<GroupMember>, Fault> {
-    let (prefix, after) = (members_prefix(name), after.map(|after| member_key(name, after)));
+    let prefix = members_prefix(name);
+    let after = after.map(|after| member_key(name, after));
     let start = after.as_deref().map_or(Included(prefix.as_slice()), Excluded);
     let found = rows.scan(&prefix, start).take(MEMBERS_PER_STEP);
     found.map(|row| row.and_then(|(key, value)| decode(&key, &value))).collect()
@@ -405,7 +409,8 @@ pub(crate) fn note_roster_change(
     contact: &BareJid,
     outcome: &RosterOutcome,
 ) -> Result<(), Fault> {
-    let (is_removed, presence) = (outcome.push && outcome.item.is_none(), outcome.presence);
+    let is_removed = outcome.push && outcome.item.is_none();
+    let presence = outcome.presence;
     if !is_removed && !presence.owner_lost && !presence.contact_lost {
         return Ok(());
     }
@@ -548,7 +553,9 @@ mod tests {
     }
 
     async fn edit(storage: &Storage, owner: usize, contact: usize, change: RosterChange) {
-        let (owner, contact, limits) = (user(owner), user(contact), RosterLimits::default());
+        let owner = user(owner);
+        let contact = user(contact);
+        let limits = RosterLimits::default();
         storage.run(ChangeRoster { owner, contact, change, limits }).await.unwrap().unwrap();
     }
 
@@ -630,7 +637,8 @@ mod tests {
     }
 
     async fn set_derived(storage: &Storage, name: &str, numbers: &[usize], is_member: bool) {
-        let (name, users) = (name.to_owned(), numbers.iter().copied().map(user).collect());
+        let name = name.to_owned();
+        let users = numbers.iter().copied().map(user).collect();
         let change = ChangeGroupMembers { name: name.clone(), users, is_member, nonce: 7 };
         for user in storage.run(change).await.unwrap().unfinished {
             let step = UpdateGroupRosters { name: name.clone(), user, limits: RosterLimits::default() };
@@ -716,7 +724,8 @@ mod tests {
 
     #[test]
     fn golden_bytes_of_derived_groups() {
-        let (name, user) = (|| "g".to_owned(), || jid("j@d"));
+        let name = || "g".to_owned();
+        let user = || jid("j@d");
         let change = ChangeGroupMembers { name: name(), users: vec![user()], is_member: true, nonce: 7 };
         let expulsion = ExpelGroupMembers(ChangeGroupMembers { is_member: false, ..change.clone() });
         assert_golden!(Command, [("0226016701036a40640107", Command::from(change))]);
@@ -743,7 +752,8 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let (name, user) = (|| "g".to_owned(), || jid("j@d"));
+        let name = || "g".to_owned();
+        let user = || jid("j@d");
         let limits = RosterLimits { items: 9, requests: 8 };
         let commands: [(&str, Command); 4] = [
             ("01400167", CreateGroup { name: name() }.into()),

@@ -291,7 +291,9 @@ impl ImportData {
                     return Ok(Imported::Conflict);
                 }
                 let parts = put_parts(rows, (&owner, &name), UPLOAD, &mut content)?;
-                let (user, document, last) = (owner, name, content);
+                let user = owner;
+                let document = name;
+                let last = content;
                 let seal = SealDocument { user, document, upload: UPLOAD, parts, last, note, words, shown };
                 added(documents::seal(rows, seal)?.is_some())
             }
@@ -303,7 +305,8 @@ impl ImportData {
                 let Some(found) = node_with(rows, &owner, &node, access)? else {
                     return Ok(Imported::Conflict);
                 };
-                let (seen, changes) = (found.revision, vec![(subscriber, Some(state))]);
+                let seen = found.revision;
+                let changes = vec![(subscriber, Some(state))];
                 added(
                     ChangeSubscriptions { owner, node, seen, changes, limit: u32::MAX, bytes: u64::MAX }
                         .apply(rows)?,
@@ -330,7 +333,8 @@ impl ImportData {
             }
             ImportData::Archived { id, stamp, position, with, outgoing, xml } => {
                 let is_own = super::archive::find_archived(rows, &owner, id)?.is_some();
-                let (id, size) = (id.in_archive_of(&owner), u32::try_from(xml.len()).unwrap_or(u32::MAX));
+                let id = id.in_archive_of(&owner);
+                let size = u32::try_from(xml.len()).unwrap_or(u32::MAX);
                 if is_own || rows.get(&text_key(id))?.is_some() {
                     return Ok(Imported::Known);
                 }
@@ -397,7 +401,9 @@ fn new_node(
     config: NodeConfig,
     affiliations: Vec<(BareJid, Affiliation)>,
 ) -> PutPubsubNode {
-    let (owner, limit, most_items) = (owner.clone(), u32::MAX, u32::MAX);
+    let owner = owner.clone();
+    let limit = u32::MAX;
+    let most_items = u32::MAX;
     PutPubsubNode { owner, node, seen: None, config, affiliations, creator: None, limit, most_items }
 }
 
@@ -431,7 +437,9 @@ fn add_item(
             put_parts(rows, (&owner, &PubsubItem::document(&node, &item.id)), UPLOAD, &mut item.payload)?;
         upload = Some(ItemUpload { number: UPLOAD, parts });
     }
-    let (seen, limit, most_items) = (state.revision, u64::MAX, u32::MAX);
+    let seen = state.revision;
+    let limit = u64::MAX;
+    let most_items = u32::MAX;
     Ok(added(PublishItem { owner, node, seen, item, upload, limit, most_items }.apply(rows)?))
 }
 

@@ -401,11 +401,13 @@ impl ClaimInbox {
             let ClaimInbox { user, drain } = self;
 
             let mut last = drain.after.unwrap_or(0);
-            let (mut fill, mut drained) = (PageFill::default(), DrainedRows { seqs: Vec::new(), next: None });
+            let mut fill = PageFill::default();
+            let mut drained = DrainedRows { seqs: Vec::new(), next: None };
             if rows.read::<MailboxTotals>(&MAILBOXES.key(user))?.is_none_or(|head| head.waiting == 0) {
                 return Ok(drained);
             }
-            let (mut inbox, mut looked) = (InboxCursor::after(last), 0);
+            let mut inbox = InboxCursor::after(last);
+            let mut looked = 0;
             while let Some((seq, mut row)) = inbox.next(rows, user)? {
                 let has_new_session = row.sessions.iter().any(|(session, _)| !is_known(&session.bind, seq));
                 let take = row.take(drain);
@@ -633,7 +635,8 @@ impl PurgeInbox {
         Scope::of(rows, |rows| {
             let PurgeInbox { user, device, live, after, limit } = self;
             let mut purged = Purged { count: 0, next: None };
-            let (mut last, mut looked) = (*after, 0);
+            let mut last = *after;
+            let mut looked = 0;
             let mut inbox = InboxCursor::after(last);
             while let Some((seq, row)) = inbox.next(rows, user)? {
                 if looked == *limit {
@@ -892,7 +895,8 @@ mod tests {
 
     #[test]
     fn devices_are_forgotten_and_bounded() {
-        let (at, mut head) = (Timestamp::from_millis, MailboxTotals::default());
+        let at = Timestamp::from_millis;
+        let mut head = MailboxTotals::default();
         assert!(head.note_device(DeviceId(1), at(5), at(0)));
         assert!(!head.note_device(DeviceId(1), at(5), at(0)));
         assert!(head.note_device(DeviceId(2), at(20), at(10)));

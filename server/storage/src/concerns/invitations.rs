@@ -589,7 +589,8 @@ impl Lookup for ListInvitations {
     type Answer = Page<Invitation>;
 
     fn read(&self, rows: &Rows) -> Result<Page<Invitation>, Fault> {
-        let (prefix, after) = (invitation_key(&self.prefix), self.after.map(|hash| invitation_key(&hash)));
+        let prefix = invitation_key(&self.prefix);
+        let after = self.after.map(|hash| invitation_key(&hash));
         Page::read(self.limit, INVITATIONS_PER_PAGE, |limit| {
             rows.scan(&prefix, after.as_deref(), limit, |key, value| decode(&key, &value))
         })
@@ -670,7 +671,8 @@ mod tests {
     }
 
     fn registration(seed: u8, user: &str, presented: u64) -> RegisterInvitee {
-        let (user, limits) = (jid(user), RosterLimits::default());
+        let user = jid(user);
+        let limits = RosterLimits::default();
         RegisterInvitee { hash: [seed; 32], presented: at(presented), user, account: account(9), limits }
     }
 
@@ -703,7 +705,9 @@ mod tests {
     }
 
     fn approval(seed: u8, inviter: &str, invitee: &str) -> ApproveInvitee {
-        let (inviter, invitee, limits) = (jid(inviter), jid(invitee), RosterLimits::default());
+        let inviter = jid(inviter);
+        let invitee = jid(invitee);
+        let limits = RosterLimits::default();
         ApproveInvitee { hash: [seed; 32], inviter, invitee, now: at(1), limits }
     }
 
@@ -854,8 +858,11 @@ mod tests {
             let text = text.replace("INVITATION", invitation).replace("KEYS", keys);
             text.replace("HASH", &"01".repeat(32)).replace(' ', "").leak()
         };
-        let (hash, user, limits) = ([1; 32], || jid("j@d"), RosterLimits { items: 9, requests: 8 });
-        let (domain, groups) = (jid("d"), vec!["g".to_owned()]);
+        let hash = [1; 32];
+        let user = || jid("j@d");
+        let limits = RosterLimits { items: 9, requests: 8 };
+        let domain = jid("d");
+        let groups = vec!["g".to_owned()];
         let invitation = Box::new(Invitation {
             domain,
             creator: Some(user()),

@@ -268,7 +268,8 @@ mod tests {
 
     #[test]
     fn a_scheduled_result_survives_late_retries_and_many_manual_backups() {
-        let (time, mut history) = (Timestamp::from_millis(7), BackupHistory::default());
+        let time = Timestamp::from_millis(7);
+        let mut history = BackupHistory::default();
         let manual = |id| BackupRun::begin(id, time, String::new(), false);
         let ended = BackupRun { request: Some(0), ended: Some(time), ..manual(0) };
         history.record(ended.clone());

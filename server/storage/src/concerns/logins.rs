@@ -40,7 +40,8 @@ impl Lookup for Login {
     type Answer = LoginData;
 
     fn read(&self, rows: &Rows) -> Result<LoginData, Fault> {
-        let (user, tree) = (&self.user, rows.tree());
+        let user = &self.user;
+        let tree = rows.tree();
         let exists = tree.contains_key(ACCOUNTS.of(user))?;
         let is_disabled = tree.contains_key(DISABLED.of(user))?;
         Ok(LoginData {

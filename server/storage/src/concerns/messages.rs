@@ -309,7 +309,8 @@ impl Scope<'_, '_, '_> {
                 row
             });
             if let Some(stamp) = stamped {
-                let (with, outgoing) = (owner.peer.clone(), owner.outgoing);
+                let with = owner.peer.clone();
+                let outgoing = owner.outgoing;
                 self.put_bytes(contact_index_key(user, &with, seq), "");
                 let name = name.filter(|_| owner.is_sender());
                 if let Some(name) = name {

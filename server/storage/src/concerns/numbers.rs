@@ -116,7 +116,8 @@ impl Lookup for ReadNumbers {
     fn read(&self, rows: &Rows) -> Result<NumberedPage, Fault> {
         rows.between_batches(|tree| {
             let (found, through) = self.find(tree)?;
-            let (mut page, mut fill) = (NumberedPage { messages: Vec::new(), through }, PageFill::default());
+            let mut page = NumberedPage { messages: Vec::new(), through };
+            let mut fill = PageFill::default();
             for (number, found) in found {
                 let Some(Summary { id, stamp, sent }) = summary(&found) else { continue };
                 let Some((xml, false)) = text_of(tree, id)? else { continue };

@@ -181,7 +181,8 @@ fn append_stored(
     stored: &StoredRow,
     limits: OutboxLimits,
 ) -> Result<Option<u64>, Fault> {
-    let (size, head) = (stored.row.size(), read_head(rows, pair)?);
+    let size = stored.row.size();
+    let head = read_head(rows, pair)?;
     let [total_key, share_key] = share_keys(&stored.row.from.to_bare(), pair);
     let total: OutboxUsage = rows.read(&total_key)?.unwrap_or_default();
     let share: OutboxUsage = rows.read(&share_key)?.unwrap_or_default();
@@ -250,7 +251,9 @@ impl Apply for StoreOutbound {
                 rows.put(key, &stream)?;
             }
         }
-        let (id, stamp, xml) = (message.id, message.stamp, message.xml.clone());
+        let id = message.id;
+        let stamp = message.stamp;
+        let xml = message.xml.clone();
         let mut outcomes = message.apply(rows)?;
         let number = if is_repeated {
             read_head(rows, &pair)?.last
@@ -393,7 +396,9 @@ impl Lookup for ReadOutbox {
         /// Rows are read in small steps, because each may be large.
         const STEP: usize = 16;
         let prefix = with_pair(vec![OUTBOXES.kind()], &self.pair);
-        let (mut found, mut after, mut bytes) = (Vec::new(), self.after, 0);
+        let mut found = Vec::new();
+        let mut after = self.after;
+        let mut bytes = 0;
         loop {
             let step = rows.scan(&prefix, Some(&row_key(&self.pair, after)), STEP, |key, value| {
                 Ok((number_in(&key)?, decode::<StoredRow>(&key, &value)?.row))

@@ -75,7 +75,8 @@ impl Apply for SwapPluginValue {
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let SwapPluginValue { owner, key, expected, value, quota } = self;
-        let (prefix, row) = (owner.row_key(""), owner.row_key(&key));
+        let prefix = owner.row_key("");
+        let row = owner.row_key(&key);
         let old = rows.get(&row)?;
         if expected.is_some_and(|expected| expected != old) {
             return Ok(false);
@@ -142,7 +143,8 @@ impl Lookup for ListPluginValues {
     }
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
-        let (start, prefix) = (self.owner.row_key("").len(), self.owner.row_key(&self.prefix));
+        let start = self.owner.row_key("").len();
+        let prefix = self.owner.row_key(&self.prefix);
         let after = self.after.as_deref().map(|after| self.owner.row_key(after));
         Page::read(u64::MAX, ROWS_PER_PAGE, |limit| {
             rows.scan(&prefix, after.as_deref(), limit, |key, value| {
@@ -177,7 +179,8 @@ impl Lookup for FindOrphanedValues {
     type Answer = (Vec<Bytes>, Option<Bytes>);
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
-        let (id, is_of_users) = (self.plugin.to_be_bytes(), OF_USERS.has(&self.after));
+        let id = self.plugin.to_be_bytes();
+        let is_of_users = OF_USERS.has(&self.after);
         let prefix =
             if is_of_users { vec![OF_USERS.kind()] } else { [&[SHARED.kind()], id.as_slice()].concat() };
         let mut keys = rows.scan(&prefix, Some(&self.after), ROWS_PER_PAGE, |key, _| Ok(key))?;

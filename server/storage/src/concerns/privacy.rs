@@ -288,7 +288,8 @@ fn policy_for(
     }
     let subscription = item.as_ref().map(|item| item.subscription).unwrap_or_default();
     let groups = item.as_ref().map(|item| item.groups.as_slice()).unwrap_or_default();
-    let (mut open, mut denied) = (Kinds::ALL, Kinds::NONE);
+    let mut open = Kinds::ALL;
+    let mut denied = Kinds::NONE;
     for rule in read_items(rows, owner, list.number)? {
         let decided = Kinds::EACH.into_iter().filter(|kind| rule.kinds.meets(*kind) && open.meets(*kind));
         let decided = decided.fold(Kinds::NONE, Kinds::or);
@@ -543,7 +544,8 @@ impl PrivacyHead {
         reload: bool,
     ) -> PrivacyChanged {
         self.version += 1;
-        let (version, default) = (self.version, self.default);
+        let version = self.version;
+        let default = self.default;
         if let Some(list) = self.list(number) {
             list.changed = version;
         }

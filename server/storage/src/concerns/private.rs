@@ -54,7 +54,8 @@ impl RowQuota {
         if old.is_none() && rows >= u64::from(self.rows) {
             return Err(StorageError::Full { what: "rows", limit: u64::from(self.rows) });
         }
-        let (before, after) = (number(old.unwrap_or(0)), number(size));
+        let before = number(old.unwrap_or(0));
+        let after = number(size);
         if after > before && bytes.saturating_sub(before).saturating_add(after) > self.bytes {
             return Err(StorageError::Full { what: "bytes", limit: self.bytes });
         }

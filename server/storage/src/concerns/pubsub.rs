@@ -174,7 +174,8 @@ pub(super) fn write_node(
 ) -> Result<Used, Fault> {
     let mut key = USED.of(owner);
     push_user(&mut key, creator.unwrap_or(owner));
-    let (all, now) = (rows.read::<Used>(&key)?.unwrap_or_default(), Used::by(after));
+    let all = rows.read::<Used>(&key)?.unwrap_or_default();
+    let now = Used::by(after);
     let used = Used {
         nodes: (all.nodes + now.nodes).saturating_sub(before.nodes),
         bytes: (all.bytes + now.bytes).saturating_sub(before.bytes),
@@ -265,7 +266,8 @@ impl PutPubsubNode {
         if before.as_ref().map(|node| node.revision) != self.seen {
             return Ok(false);
         }
-        let (is_new, used) = (before.is_none(), Used::by(before.as_ref()));
+        let is_new = before.is_none();
+        let used = Used::by(before.as_ref());
         let before = before.unwrap_or(PubsubNode { creator: self.creator, ..PubsubNode::default() });
         let address = (&self.owner, self.node.as_str());
         memberships::change_affiliations(rows, address, &before.affiliations, &self.affiliations)?;
@@ -410,7 +412,8 @@ impl Apply for RetractItems {
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<u32>, Refusal> {
         let found = rows.read::<PubsubNode>(&node_key(&self.owner, &self.node))?;
         let Some(mut node) = found else { return Ok(Vec::new()) };
-        let (used, mut found) = (Used::by(Some(&node)), Vec::new());
+        let used = Used::by(Some(&node));
+        let mut found = Vec::new();
         match &self.ids {
             None => {
                 delete_items(rows, (&self.owner, &self.node), &mut node)?;
@@ -599,7 +602,8 @@ fn take_items(
     items: impl Iterator<Item = Result<PubsubItem, Fault>>,
     limit: usize,
 ) -> Result<Vec<PubsubItem>, Fault> {
-    let (mut taken, mut bytes) = (Vec::new(), 0);
+    let mut taken = Vec::new();
+    let mut bytes = 0;
     for item in items.take(limit) {
         let item = item?;
         bytes += item.answer_bytes();
@@ -706,7 +710,8 @@ fn named_nodes<'a>(
     owner: &BareJid,
     names: &BTreeSet<&'a str>,
 ) -> Result<Vec<(&'a str, PubsubNode)>, Fault> {
-    let (prefix, mut nodes) = (NODES.of(owner), Vec::new());
+    let prefix = NODES.of(owner);
+    let mut nodes = Vec::new();
     if names.len() <= MAX_NODES_BY_NAME {
         for name in names {
             let node: Option<PubsubNode> = tree.read(&[&prefix[..], name.as_bytes()].concat())?;
@@ -746,7 +751,8 @@ impl Lookup for ReadLastItems {
     type Answer = Vec<LastItem>;
 
     fn read(&self, rows: &Rows) -> Result<Vec<LastItem>, Fault> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         let names: BTreeSet<&str> = self.nodes.iter().map(String::as_str).collect();
         for owner in &self.owners {
             // Most owners have few nodes, and other requests are not delayed until all are read.

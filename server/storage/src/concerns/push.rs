@@ -428,7 +428,8 @@ mod tests {
             storage.run(CreateAccount { user: jid(user), account: account(1) }).await.unwrap();
         }
         for key in keys {
-            let (namespace, key) = (PUSH_REGISTRATIONS.to_owned(), (*key).to_owned());
+            let namespace = PUSH_REGISTRATIONS.to_owned();
+            let key = (*key).to_owned();
             let registration =
                 PushRegistration { resource: Some(key.clone()), ..PushRegistration::default() };
             let value = registration.encode().unwrap();
@@ -474,7 +475,8 @@ mod tests {
 
         keep(&storage, [5]).await;
         for key in ["a", "b"] {
-            let (namespace, key) = (PUSH_REGISTRATIONS.to_owned(), key.to_owned());
+            let namespace = PUSH_REGISTRATIONS.to_owned();
+            let key = key.to_owned();
             storage.run(DeletePrivate { user: jid(JULIET), namespace, key }).await.unwrap();
         }
         assert_eq!(settle(&storage, "a", (0, 0), PushOutcome::Done).await, None);
@@ -547,7 +549,8 @@ mod tests {
 
     async fn each_mark_moves_to_exactly_one_share(storage: Storage) {
         for number in 0..16 {
-            let (user, namespace) = (jid(&format!("u{number}@d")), PUSH_REGISTRATIONS.to_owned());
+            let user = jid(&format!("u{number}@d"));
+            let namespace = PUSH_REGISTRATIONS.to_owned();
             storage.run(CreateAccount { user: user.clone(), account: account(1) }).await.unwrap();
             storage
                 .run(PutPrivate { user: user.clone(), namespace, key: "a".to_owned(), value: vec![1] })
@@ -558,7 +561,8 @@ mod tests {
             assert_eq!(storage.ask(ListPushMarks { after: None }).await.unwrap().rows.len(), 1);
             record(&storage, &user, Vec::new()).await;
         }
-        let (all, mut joined) = (marked(&storage, ListPushBuckets::share(0, 1)).await, Vec::new());
+        let all = marked(&storage, ListPushBuckets::share(0, 1)).await;
+        let mut joined = Vec::new();
         for rank in 0..3 {
             let share = marked(&storage, ListPushBuckets::share(rank, 3)).await;
             assert!((2..=9).contains(&share.len()), "{share:?}");
@@ -586,7 +590,8 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let (user, service) = (jid("j@d"), PushServiceId(7));
+        let user = jid("j@d");
+        let service = PushServiceId(7);
         let failure = PushFailure { since: at(1), attempts: 2, retry_at: at(3), is_urgent: true };
         let position = PushPosition { message: 4, room_text: 5 };
         let results =
@@ -599,7 +604,8 @@ mod tests {
             ),
         ];
         assert_golden!(Command, commands);
-        let (owed_since, failure) = (Some(at(6)), Some(failure));
+        let owed_since = Some(at(6));
+        let failure = Some(failure);
         let record =
             PushRecord { service, owed_since, first_message: Some(4), last_room_text: None, failure };
         let marks = Page { rows: vec![(user, record.mark())], more: false };

@@ -219,7 +219,8 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let (id, kind) = (StanzaId::from_bytes([7; 16]), ConversationKind::Room);
+        let id = StanzaId::from_bytes([7; 16]);
+        let kind = ConversationKind::Room;
         let commands: [(&str, Command); 2] = [
             (
                 "0334036a4064037240630107070707070707070707070707070707",

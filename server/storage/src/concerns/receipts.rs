@@ -60,7 +60,8 @@ impl Apply for StoreReceipt {
         for owner in &mut message.owners {
             Scope::of(rows, |scope| scope.apply_receipt_quota(owner, shares))?;
         }
-        let (id, users) = (message.id, Vec::from_iter(recipients(&message).cloned()));
+        let id = message.id;
+        let users = Vec::from_iter(recipients(&message).cloned());
         let outcomes = match (key, handled) {
             (Some(key), _) => StoreMessageOnce { key, change: MessageChange::Plain(message) }.apply(rows),
             (None, Some(handled)) => StoreStreamMessage { message, handled }.apply(rows),
@@ -122,7 +123,8 @@ impl Scope<'_, '_, '_> {
         user: &BareJid,
         inbox: &'i InboxDelivery,
     ) -> Result<Cow<'i, InboxDelivery>, Fault> {
-        let (limit, mut inbox) = (inbox.quota.messages, Cow::Borrowed(inbox));
+        let limit = inbox.quota.messages;
+        let mut inbox = Cow::Borrowed(inbox);
         if limit > 0 && self.head(user)?.is_some_and(|head| head.waiting >= limit) {
             let exempt = self.receipt_count(user)?.saturating_add(self.event_usage(user)?.messages);
             inbox.to_mut().quota.messages = limit.saturating_add(exempt);
@@ -147,7 +149,8 @@ impl Scope<'_, '_, '_> {
     /// Replaces the message quota of `owner` by the decision for a receipt.
     fn apply_receipt_quota(&mut self, owner: &mut MessageOwner, shares: InboxShares) -> Result<(), Fault> {
         let Some(mut inbox) = owner.inbox.take() else { return Ok(()) };
-        let (count, limit) = (u64::from(self.receipt_count(&owner.owner)?), u64::from(inbox.quota.messages));
+        let count = u64::from(self.receipt_count(&owner.owner)?);
+        let limit = u64::from(inbox.quota.messages);
         let is_full = count >= limit
             || count * 100 >= limit * u64::from(shares.strangers)
                 && is_stranger(self, &owner.owner, &owner.peer.to_bare())?;
@@ -221,7 +224,8 @@ mod tests {
 
     async fn receipts_for_an_absent_device_are_bounded(storage: Storage) {
         with_users(&storage).await;
-        let (user, seen) = (jid(JULIET), Timestamp::from_millis(0));
+        let user = jid(JULIET);
+        let seen = Timestamp::from_millis(0);
         storage
             .run(RecordDevice { user: user.clone(), device: DeviceId(1), seen, forget: seen })
             .await
@@ -241,7 +245,8 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let (stamp, xml) = (Timestamp::from_millis(5), "x".into());
+        let stamp = Timestamp::from_millis(5);
+        let xml = "x".into();
         let message = StoreMessage { id: id(1), stamp, xml, owners: Vec::new(), name: None };
         let command = Command::from(receipt(message));
         assert_eq!(command.since(), 6);

@@ -294,7 +294,8 @@ mod tests {
     }
 
     async fn reset(storage: &Storage, seed: u8, presented: u64) -> bool {
-        let (presented, credentials) = (Timestamp::from_millis(presented), account(seed + 50).credentials);
+        let presented = Timestamp::from_millis(presented);
+        let credentials = account(seed + 50).credentials;
         storage.run(UseResetLink { hash: [seed; 32], presented, credentials }).await.unwrap()
     }
 
@@ -375,7 +376,8 @@ mod tests {
             let text = text.replace("KEYS", "fb0010010101020103").replace("STAMP", &"03".repeat(16));
             text.replace("HASH", &"01".repeat(32)).replace(' ', "").leak()
         };
-        let (hash, time) = ([1; 32], Timestamp::from_millis(4));
+        let hash = [1; 32];
+        let time = Timestamp::from_millis(4);
         let keys = || ScramKeys { iterations: 4096, salt: vec![1], stored_key: vec![2], server_key: vec![3] };
         let credentials = Credentials { sha1: keys(), sha256: keys(), sha512: keys() };
         let link = PutResetLink { hash, user: jid("j@d"), expires: time };

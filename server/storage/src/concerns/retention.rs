@@ -66,7 +66,8 @@ impl Lookup for FindDue {
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
         let after = self.after.as_ref().filter(|after| after.domain().as_str() == self.domain);
-        let (after, look) = (after.map(|after| MAILBOXES.of(after)), self.look.min(MAX_LOOK) as usize);
+        let after = after.map(|after| MAILBOXES.of(after));
+        let look = self.look.min(MAX_LOOK) as usize;
         let heads = rows.scan(&MAILBOXES.of_domain(&self.domain), after.as_deref(), look, |key, value| {
             Ok((MAILBOXES.user(&key)?, decode::<MailboxTotals>(&key, &value)?))
         })?;

@@ -426,7 +426,8 @@ impl Lookup for ReadRoomRows {
             None => Included(prefix.clone()),
         };
         rows.between_batches(|tree| {
-            let (mut page, mut bytes) = (Page { rows: Vec::new(), more: false }, 0);
+            let mut page = Page { rows: Vec::new(), more: false };
+            let mut bytes = 0;
             for row in tree.range((start, Excluded(end_of(&prefix)))) {
                 if bytes >= MAX_PAGE_BYTES {
                     page.more = true;
@@ -541,7 +542,9 @@ impl Lookup for ListPublicRooms {
             let (key, name) = row?;
             Ok((DIRECTORY.user(&key)?, String::from_utf8_lossy(&name).into_owned()))
         };
-        let (tree, first, end) = (unlocked(rows), prefix.clone(), end_of(&prefix));
+        let tree = unlocked(rows);
+        let first = prefix.clone();
+        let end = end_of(&prefix);
         let rooms = if self.backwards {
             let page = tree.range(first..from.unwrap_or(end)).rev().take(limit);
             page.map(entry).collect::<Result<Vec<_>, Fault>>()?.into_iter().rev().collect()

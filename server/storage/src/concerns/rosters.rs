@@ -145,7 +145,8 @@ impl Apply for ChangeRoster {
             Ok(changed) => changed,
             Err(error) => return Ok(Err(error)),
         };
-        let (old, new) = ((head, before.as_ref()), (new_head, outcome.item.as_ref()));
+        let old = (head, before.as_ref());
+        let new = (new_head, outcome.item.as_ref());
         put_item(rows, &owner, &contact, old, new)?;
         groups::note_roster_change(rows, &owner, &contact, &outcome)?;
         Ok(Ok(Changed { version: new_head.version, outcome }))
@@ -221,7 +222,8 @@ impl SetContact {
             // The subscription that a shared group gave ends here, so the new one outlasts the group.
             let presence =
                 PresenceChange { owner_lost: true, contact_lost: true, ..PresenceChange::default() };
-            let (item, cancel) = (item.clone(), Vec::new());
+            let item = item.clone();
+            let cancel = Vec::new();
             let ended = RosterOutcome { item, push: true, route: false, reply: None, cancel, presence };
             groups::note_roster_change(rows, owner, contact, &ended)?;
         }
@@ -238,7 +240,8 @@ impl Apply for SetContact {
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Self::Outcome, Refusal> {
         rows.need_account(&self.owner)?;
-        let (forth, back) = ((&self.owner, &self.contact), (&self.contact, &self.owner));
+        let forth = (&self.owner, &self.contact);
+        let back = (&self.contact, &self.owner);
         groups::settle_item(rows, &self.owner, &self.contact)?;
         if self.is_mutual {
             groups::settle_item(rows, &self.contact, &self.owner)?;
@@ -377,7 +380,8 @@ pub(crate) fn end_with(rows: &mut Tx<'_, '_>, user: &BareJid, item: &RosterItem)
     let contact = &item.jid;
     let Some(old_head) = head(rows, contact)?.filter(|_| contact != user) else { return Ok(()) };
     let old: Option<RosterItem> = rows.read(&item_key(contact, user))?;
-    let (mut head, mut now) = (old_head, old.clone());
+    let mut head = old_head;
+    let mut now = old.clone();
     for change in ended_with(item) {
         // A change that adds no item is never refused.
         if let Ok((next, outcome)) = head.change(now.clone(), user, change, UNBOUNDED) {
@@ -672,8 +676,10 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let (user, limits) = (|| jid("j@d"), RosterLimits { items: 9, requests: 8 });
-        let (name, subscription) = (Some("n".to_owned()), Some(Subscription::Both));
+        let user = || jid("j@d");
+        let limits = RosterLimits { items: 9, requests: 8 };
+        let name = Some("n".to_owned());
+        let subscription = Some(Subscription::Both);
         let fields = Some(ContactFields { name, groups: None, subscription });
         let set = SetContact { owner: user(), contact: user(), fields, is_mutual: true, limits };
         assert_golden!(Command, [("01b8036a4064036a40640101016e000103010908", Command::from(set))]);

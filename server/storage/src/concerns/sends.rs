@@ -235,7 +235,8 @@ mod tests {
             assert_eq!(storage.run(send(number)).await, Ok(outcome));
         }
         let room = BareJid::new("r@c").unwrap();
-        let (head, changes) = (Some(RoomHead::default()), vec![RoomChange::Send(record(5))]);
+        let head = Some(RoomHead::default());
+        let changes = vec![RoomChange::Send(record(5))];
         let post = CommitRoom { room: room.clone(), based_on: None, head, changes };
         assert_eq!(storage.run(post.clone()).await, Ok(false));
         assert_eq!(storage.ask(GetRoomHead { room }).await, Ok(None));
@@ -253,7 +254,8 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let [name, content, id] = ["01", "02", "03"].map(|byte| byte.repeat(16));
-        let (stored, forgotten) = (format!("01ae{name}{content}00{id}03000000"), format!("01af0103{name}"));
+        let stored = format!("01ae{name}{content}00{id}03000000");
+        let forgotten = format!("01af0103{name}");
         let sends = vec![SendEntry { stamp: record(3).stamp, name: KEY.name }];
         let commands: [(&str, Command); 2] =
             [(&stored, send(3).into()), (&forgotten, ForgetSends { sends }.into())];

@@ -77,8 +77,9 @@ impl Apply for StoreOfflineMessage {
         let added = Fill { messages: 1, bytes: message.xml.len() as u64 };
         for owner in &mut message.owners {
             let Some(inbox) = &mut owner.inbox else { continue };
-            let (user, sender, limits) =
-                (&owner.owner, owner.peer.to_bare(), Limits::of(inbox.quota, shares));
+            let user = &owner.owner;
+            let sender = owner.peer.to_bare();
+            let limits = Limits::of(inbox.quota, shares);
             let Some(head) = rows.read::<MailboxTotals>(&MAILBOXES.of(user))? else { continue };
             let waiting = Fill { messages: head.waiting, bytes: head.waiting_bytes };
             if !waiting.plus(added).exceeds(limits.stranger) {
@@ -247,7 +248,8 @@ fn count(
             tally.counted += 1;
             continue;
         }
-        let (sender, added) = (row.from.to_bare(), Fill { messages: 1, bytes: row.size.into() });
+        let sender = row.from.to_bare();
+        let added = Fill { messages: 1, bytes: row.size.into() };
         tally.add(sender_id(&sender), is_stranger(rows, user, &sender)?, added);
     }
     if before.as_ref() != Some(&tally) {

@@ -152,7 +152,8 @@ impl CommitOrder {
             }
             return None;
         }
-        let (mut last, mut handled) = (position.number, handled);
+        let mut last = position.number;
+        let mut handled = handled;
         let next = |(number, reported): &(u64, Count)| {
             (*number == last + 1).then(|| (last, handled) = (*number, later(handled, *reported))).is_some()
         };
@@ -177,7 +178,9 @@ impl StreamRow {
     pub(crate) fn changed(before: Option<StreamRow>, change: &StreamChange) -> Option<StreamRow> {
         let hash = change.key().hash;
         if let StreamChange::Began(record) = change {
-            let (mut record, mut closed, mut chain) = (record.clone(), Vec::new(), CommitOrder::default());
+            let mut record = record.clone();
+            let mut closed = Vec::new();
+            let mut chain = CommitOrder::default();
             if let Some(before) = before {
                 if before.record.key.hash == hash {
                     record.handled = later(before.record.handled, record.handled);

@@ -84,7 +84,8 @@ impl Apply for ChangeSubscriptions {
     type Outcome = bool;
 
     fn check(&self) -> Result<(), StorageError> {
-        let (size, limit) = (self.changes.len(), MAX_CHANGED_SUBSCRIPTIONS);
+        let size = self.changes.len();
+        let limit = MAX_CHANGED_SUBSCRIPTIONS;
         if size > limit { Err(StorageError::TooLarge { what: "entry", size, limit }) } else { Ok(()) }
     }
 
@@ -99,7 +100,8 @@ impl Apply for ChangeSubscriptions {
         let of_node = node_key(&self.owner, &self.node);
         let found: Option<PubsubNode> = rows.read(&of_node)?;
         let Some(mut node) = found.filter(|node| node.revision == self.seen) else { return Ok(false) };
-        let (before, used) = (node.subscriptions, Used::by(Some(&node)));
+        let before = node.subscriptions;
+        let used = Used::by(Some(&node));
         for (jid, state) in self.changes {
             let address = (&self.owner, self.node.as_str());
             remove(rows, address, &mut node, &jid)?;
@@ -308,7 +310,9 @@ mod tests {
             Command,
             [("00b40173016e010203614062010103634064000908", Command::ChangeSubscriptions(change))]
         );
-        let (owner, node, user) = (BareJid::new("s").unwrap(), "n".to_owned(), BareJid::new("a@b").unwrap());
+        let owner = BareJid::new("s").unwrap();
+        let node = "n".to_owned();
+        let user = BareJid::new("a@b").unwrap();
         let questions = [
             (
                 "00b40173016e00fdffffffffffffffff",

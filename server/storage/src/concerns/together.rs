@@ -52,7 +52,8 @@ impl Lookup for ReadBatch {
     type Answer = Vec<Bytes>;
 
     fn read(&self, rows: &Rows) -> Result<Vec<Bytes>, Fault> {
-        let (mut answers, mut bytes) = (Vec::new(), 0);
+        let mut answers = Vec::new();
+        let mut bytes = 0;
         for query in &self.queries {
             let query = match Query::decode(query) {
                 Ok(Query::ReadBatch(_)) | Err(_) => break,

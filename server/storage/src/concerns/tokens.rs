@@ -236,7 +236,8 @@ mod tests {
     }
 
     async fn uses(storage: &Storage, device: &str, seed: u8, count: Option<u32>, now: u64) -> bool {
-        let (device, secret) = (device.to_owned(), [seed; 32]);
+        let device = device.to_owned();
+        let secret = [seed; 32];
         let used = UseToken { user: juliet(), device, secret, count, now: at(now), invalidate: false };
         storage.run(used).await.unwrap()
     }
@@ -316,11 +317,13 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let (user, device) = (|| BareJid::new("j@d").unwrap(), || "p".to_owned());
+        let user = || BareJid::new("j@d").unwrap();
+        let device = || "p".to_owned();
         let token = || Token { secret: [2; 32], mechanism: "M".to_owned(), expires: at(300), count: 1 };
         let hex = |text: &str| -> &'static str { text.replace("SECRET", &"02".repeat(32)).leak() };
         let issue = IssueToken { user: user(), device: device(), token: token(), now: at(5) };
-        let (now, secret) = (at(5), [2; 32]);
+        let now = at(5);
+        let secret = [2; 32];
         let used = UseToken { user: user(), device: device(), secret, count: Some(7), now, invalidate: true };
         let commands = [
             (hex("008c036a40640170SECRET014dfb2c010105"), Command::IssueToken(issue)),

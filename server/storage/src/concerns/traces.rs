@@ -139,14 +139,16 @@ impl Lookup for FindArchivedFrom {
     }
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
-        let (after, senders) = (&self.after[..], self.sender_parts());
+        let after = &self.after[..];
+        let senders = self.sender_parts();
         // The first account is the last one of the previous step.
         let count = (MAX_LOOKUPS / senders.len().max(1)).max(2);
         let first = split_user(after).map_or(vec![MAILBOXES.kind()], |(owner, _)| MAILBOXES.of(&owner));
         let owners = rows.tree().rest_of_prefix(&[MAILBOXES.kind()], Included(first));
         let owners = owners.expecting(count).keys().take(count).map(|key| MAILBOXES.user(&key?));
         let owners = owners.collect::<Result<Vec<_>, Fault>>()?;
-        let (mut collected, mut left) = (Collected::default(), MAX_EXAMINED_ROWS);
+        let mut collected = Collected::default();
+        let mut left = MAX_EXAMINED_ROWS;
         for owner in &owners {
             for sender in &senders {
                 let prefix = [ARCHIVES_WITH.of(owner).as_slice(), sender].concat();
@@ -349,7 +351,8 @@ mod tests {
         }
         sent.sort_by_key(|id| *id.as_bytes());
         for is_archive in [true, false] {
-            let (mut found, mut next) = (Vec::new(), Some(Bytes::new()));
+            let mut found = Vec::new();
+            let mut next = Some(Bytes::new());
             while let Some(after) = next {
                 let senders = vec![jid(&users[1]), jid("other")];
                 let step = match is_archive {
@@ -368,7 +371,8 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let (user, after) = (|| jid("j@d"), || Bytes::from_static(b"k"));
+        let user = || jid("j@d");
+        let after = || Bytes::from_static(b"k");
         let change = EraseFromRoomTombstone { room: user(), user: user() };
         assert_golden!(Command, [("026c036a4064036a4064", Command::from(change))]);
         let queries = [

@@ -156,7 +156,8 @@ mod tests {
     on_every_backend!(only_an_unused_administrator_is_replaced);
 
     async fn only_an_unused_administrator_is_replaced(storage: Storage) {
-        let (user, created) = (jid("admin@d"), Timestamp::from_millis(1));
+        let user = jid("admin@d");
+        let created = Timestamp::from_millis(1);
         let create = CreateAccount {
             user: user.clone(),
             account: Account { credentials: Default::default(), created },

@@ -295,7 +295,8 @@ impl Lookup for ListUploadOwners {
     type Answer = Page<(UploadId, BareJid)>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
-        let (prefix, after) = ([OWNERS.kind()], self.after.map(|id| owner_key(&id)));
+        let prefix = [OWNERS.kind()];
+        let after = self.after.map(|id| owner_key(&id));
         Page::read(self.limit, MAX_UPLOADS, |limit| {
             rows.scan(&prefix, after.as_deref(), limit, |key, value| {
                 Ok((id_in(&key)?, decode(&key, &value)?))

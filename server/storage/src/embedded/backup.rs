@@ -132,7 +132,8 @@ impl Apply for BeginRestore {
     type Outcome = bool;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
-        let (id, before) = (self.id, rows.read(keys::RESTORING)?);
+        let id = self.id;
+        let before = rows.read(keys::RESTORING)?;
         if before.is_none() && !rows.keys(&[ACCOUNTS.kind()], 1)?.is_empty() {
             return Err(RestoreRefusal::Occupied.into());
         }

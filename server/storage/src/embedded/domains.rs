@@ -83,7 +83,8 @@ mod tests {
         const UNICODE: &str = "m\u{fc}nchen.example";
         let dir = tempfile::tempdir().unwrap();
         let storage = Storage::open_embedded(dir.path(), OPTIONS).unwrap();
-        let (juliet, other) = (format!("juliet@{UNICODE}"), format!("romeo@{UNICODE}"));
+        let juliet = format!("juliet@{UNICODE}");
+        let other = format!("romeo@{UNICODE}");
         storage.run(CreateAccount { user: jid(&juliet), account: account(1) }).await.unwrap();
         change(&storage, &juliet, &other, named("Romeo")).await.unwrap();
         let roster = storage.ask(LoadRoster { owner: jid(&juliet) }).await.unwrap();

@@ -114,7 +114,8 @@ impl Lsm {
         let rows = current.open(&database)?;
         growing.follow(&rows);
         let keyspace = |name| database.keyspace(name, KeyspaceCreateOptions::default);
-        let (spill, format) = (keyspace(keys::UNDO_TREE)?, keyspace(keys::FORMAT_TREE)?);
+        let spill = keyspace(keys::UNDO_TREE)?;
+        let format = keyspace(keys::FORMAT_TREE)?;
         let batches = rows.get(keys::BATCHES)?.map_or(Ok(0), |count| {
             let count = <[u8; 8]>::try_from(&*count).map(u64::from_be_bytes);
             count.map_err(|_| Fault::Row("its count of batches is not a number".to_owned()))
@@ -143,7 +144,8 @@ impl Lsm {
         // after the replica has stopped, and end the node.
         let mut writes = OwnedWriteBatch::with_capacity(self.database.clone(), batch.len() + 1)
             .durability(Some(PersistMode::Buffer));
-        let (mut deleted, mut bytes) = (0, 0);
+        let mut deleted = 0;
+        let mut bytes = 0;
         // A snapshot from a replica of an older release may contain the count of another store.
         for (key, value) in batch.iter().filter(|(key, _)| ***key != *keys::BATCHES) {
             bytes += ROW_OVERHEAD_BYTES + key.len() + value.as_ref().map_or(0, |value| value.len());

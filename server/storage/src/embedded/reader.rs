@@ -70,7 +70,8 @@ mod tests {
     #[test]
     fn reads_avoid_a_thread_that_is_busy() {
         let ((first, mut busy), (second, mut idle)) = (mpsc::channel(9), mpsc::channel(9));
-        let (readers, rows) = (Readers::new(vec![first, second]), Rows::in_memory());
+        let readers = Readers::new(vec![first, second]);
+        let rows = Rows::in_memory();
         readers.send(Box::new(|_| ())).unwrap();
         let _running = busy.try_recv().unwrap();
         for _ in 0..3 {

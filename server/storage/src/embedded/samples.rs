@@ -20,7 +20,8 @@ pub(super) fn delete(user: &str) -> Command {
 }
 
 pub(super) fn put(user: &str, key: usize, size: usize) -> Command {
-    let (namespace, key) = ("urn:a".to_owned(), format!("k{key}"));
+    let namespace = "urn:a".to_owned();
+    let key = format!("k{key}");
     Command::PutPrivate(PutPrivate { user: jid(user), namespace, key, value: vec![7; size] })
 }
 
@@ -30,13 +31,17 @@ pub(super) fn put_within(user: &str, key: usize, size: usize) -> Command {
 }
 
 pub(super) fn part(user: &str, upload: u64, part: u32) -> Command {
-    let (document, bytes) = ("d".to_owned(), vec![9; 1_000].into());
+    let document = "d".to_owned();
+    let bytes = vec![9; 1_000].into();
     Command::PutPart(PutPart { user: jid(user), document, upload, part, bytes })
 }
 
 pub(super) fn seal_document(user: &str, upload: u64, parts: u32, word: &str) -> Command {
     let words = vec![Word { field: 1, text: word.to_owned() }, Word { field: 2, text: "same".to_owned() }];
-    let (document, last, note, shown) = ("d".to_owned(), "last".into(), "note".into(), "shown".into());
+    let document = "d".to_owned();
+    let last = "last".into();
+    let note = "note".into();
+    let shown = "shown".into();
     let user = jid(user);
     Command::SealDocument(SealDocument { user, document, upload, parts, last, note, words, shown })
 }
@@ -47,7 +52,9 @@ pub(super) fn left(user: &str, at: u64) -> Command {
 }
 
 pub(super) fn roster(user: &str, contact: &str, change: RosterChange) -> Command {
-    let (owner, contact, limits) = (jid(user), jid(contact), RosterLimits { items: 9, requests: 2 });
+    let owner = jid(user);
+    let contact = jid(contact);
+    let limits = RosterLimits { items: 9, requests: 2 };
     Command::ChangeRoster(ChangeRoster { owner, contact, change, limits })
 }
 
@@ -129,7 +136,8 @@ pub(super) fn any_command() -> impl Strategy<Value = Command> {
             Command::ChangePrivacy(ChangePrivacy { owner: jid(user), change, limits })
         }),
         1 => (user(), 0..40_usize).prop_map(|(user, key)| {
-            let (user, namespace) = (jid(user), "urn:a".to_owned());
+            let user = jid(user);
+            let namespace = "urn:a".to_owned();
             Command::DeletePrivate(DeletePrivate { user, namespace, key: format!("k{key}") })
         }),
     ]

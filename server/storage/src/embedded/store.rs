@@ -147,7 +147,8 @@ impl Embedded {
         // Checked before the change is queued, because a store cannot be used after the system has refused a write.
         self.space.admit(command.needed_space())?;
         let (reply, mut answer) = oneshot::channel();
-        let (is_durable, is_unhurried) = (commit != Commit::Unflushed, commit == Commit::Unhurried);
+        let is_durable = commit != Commit::Unflushed;
+        let is_unhurried = commit == Commit::Unhurried;
         self.queue(Write::Command(Box::new(command), Caller { reply, is_durable, is_unhurried }))?;
         if is_unhurried {
             if let Ok(answered) = tokio::time::timeout(UNHURRIED_WAIT, &mut answer).await {

@@ -200,7 +200,8 @@ impl Tree {
 
     /// Writes a single row without a batch.
     pub(crate) fn insert(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<(), Fault> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         match self {
             Tree::Memory(rows) => drop(rows.write().insert(key, value)),
             Tree::Fjall(tree) => tree.write([&*key], || tree.keyspace().insert(&*key, &*value))?,

@@ -198,7 +198,8 @@ fn merge<'a>(
     over: impl Iterator<Item = Past> + 'a,
     under: impl Iterator<Item = Past> + 'a,
 ) -> impl Iterator<Item = Past> + 'a {
-    let (mut over, mut under) = (over.peekable(), under.peekable());
+    let mut over = over.peekable();
+    let mut under = under.peekable();
     std::iter::from_fn(move || match (over.peek(), under.peek()) {
         (Some(Ok((one, _))), Some(Ok((other, _)))) => match one.cmp(other) {
             Ordering::Less => over.next(),
@@ -270,7 +271,8 @@ mod tests {
             meanwhile in prop::collection::vec(writes(), 0..12),
             max_held in prop_oneof![Just(0), Just(200_000), Just(MAX_HELD)],
         ) {
-            let (tree, spill) = (Tree::in_memory(), Tree::in_memory());
+            let tree = Tree::in_memory();
+            let spill = Tree::in_memory();
             let apply = |open: &mut Vec<(Undo, Map, Map)>, writes| {
                 let batch = batch_of(writes);
                 open.iter_mut().try_for_each(|(undo, ..)| undo.save_replaced(&tree, &batch)).unwrap();
@@ -309,7 +311,8 @@ mod tests {
 
     #[test]
     fn what_was_passed_costs_no_memory() {
-        let (tree, spill) = (Tree::in_memory(), Tree::in_memory());
+        let tree = Tree::in_memory();
+        let spill = Tree::in_memory();
         tree.insert("a", "1").unwrap();
         let undo = Undo::begin(7, spill.clone());
         let mut undo = Undo { max_held: ENTRY + 2, ..undo };
@@ -322,7 +325,8 @@ mod tests {
 
     #[test]
     fn what_an_earlier_snapshot_left_is_not_read() {
-        let (tree, spill) = (Tree::in_memory(), Tree::in_memory());
+        let tree = Tree::in_memory();
+        let spill = Tree::in_memory();
         tree.insert("a", "1").unwrap();
         let left = Undo::begin(7, spill.clone());
         let batch = Batch::from([("a".into(), Some("2".into()))]);

@@ -168,7 +168,8 @@ pub(crate) fn apply_ordered(rows: &Rows, commands: &[Bytes], seal: Seal) -> Resu
 fn try_apply_ordered(rows: &Rows, commands: &[Bytes], seal: Seal) -> Result<Vec<Bytes>, Fault> {
     let applied_before = rows.commands_after_mark()?;
     let mut replies = Vec::with_capacity(commands.len());
-    let (mut view, mut has_count) = (View::new(rows), applied_before > 0);
+    let mut view = View::new(rows);
+    let mut has_count = applied_before > 0;
     for (number, command) in (1_u64..).zip(commands) {
         let reply = match Command::decode(command) {
             _ if number <= applied_before => Reply::Lost(()),

@@ -141,7 +141,8 @@ fn send_rows(
     for kind in 0..u8::MAX {
         let mut scan = Scan { range: KeyRange::of_kind(kind), is_backwards: false, limit: MIN_PAGE_ROWS };
         while scan.range.start < scan.range.end {
-            let (page, mut bytes) = (read(&scan)?, 0);
+            let page = read(&scan)?;
+            let mut bytes = 0;
             for (key, value) in &page.rows {
                 bytes += key.len() + value.len();
                 while !chunk.push(key, value).map_err(|_| Failure::away("a row is too large"))? {

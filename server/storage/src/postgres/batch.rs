@@ -112,7 +112,8 @@ struct Run {
 
 impl<'a> Batch<'a> {
     pub(super) fn new(changes: &'a mut [Waiting], limit: usize, slot_count: Option<u32>) -> Self {
-        let (remote, end) = (Remote::new(true), changes.len());
+        let remote = Remote::new(true);
+        let end = changes.len();
         Batch {
             changes,
             rows: Rows::remote(remote.clone()),
@@ -168,7 +169,9 @@ impl<'a> Batch<'a> {
     }
 
     fn run(&mut self) -> Run {
-        let (mut run, mut view, mut bytes) = (Run::default(), View::new(&self.rows), 0);
+        let mut run = Run::default();
+        let mut view = View::new(&self.rows);
+        let mut bytes = 0;
         // Each change depends on these rows. Since they are missed in the first run, no batch ends without a transaction.
         let _missed = [keys::RESTORING, undo::MARKER, EVENT_SWITCH_KEY, EVENT_QUEUE_KEY]
             .map(|key| self.remote.get(key));

@@ -94,8 +94,10 @@ impl Connector {
 
     /// Connects to the first host that accepts writes, as libpq does with `target_session_attrs=read-write`.
     pub(super) fn connect(&self) -> Result<Connection, Failure> {
-        let (hosts, first) = (&self.target.hosts, self.preferred.load(Ordering::Relaxed));
-        let (mut reasons, mut refusal) = (Vec::new(), None);
+        let hosts = &self.target.hosts;
+        let first = self.preferred.load(Ordering::Relaxed);
+        let mut reasons = Vec::new();
+        let mut refusal = None;
         for (index, host) in hosts.iter().enumerate().cycle().skip(first).take(hosts.len()) {
             match self.connect_to(host).and_then(|connection| Ok((connection.is_writable()?, connection))) {
                 Ok((true, connection)) => {
@@ -125,7 +127,8 @@ impl Connector {
 
     /// Connects to one host, which may be a standby.
     pub(super) fn connect_to(&self, host: &Host) -> Result<Connection, Failure> {
-        let (mut config, tls) = (self.config()?, self.target.tls.handshake()?);
+        let mut config = self.config()?;
+        let tls = self.target.tls.handshake()?;
         config.host(host.name.as_str()).port(host.port);
         if let Some(address) = host.address {
             config.hostaddr(address);
@@ -190,9 +193,10 @@ impl Connector {
             Ok((client, socket)) => {
                 runtime.spawn(drive(socket));
                 // A pooler accepts the login, and then lets the first statement wait. So that has the limit of the login.
-                let (host, timeout) = (host.to_string(), limit);
-                let (is_encrypted, session) =
-                    (tls.verifier.was_asked(), Session::Shared { settings: String::new() });
+                let host = host.to_string();
+                let timeout = limit;
+                let is_encrypted = tls.verifier.was_asked();
+                let session = Session::Shared { settings: String::new() };
                 Ok(Connection { host, is_encrypted, client, session, timeout, runtime })
             }
             Err(failure) => {

@@ -173,7 +173,8 @@ impl From<tokio_postgres::Error> for Failure {
             .into();
         };
         // Without the details, which can quote the data of users.
-        let (code, why) = (refusal.code().code(), refusal.message().to_owned());
+        let code = refusal.code().code();
+        let why = refusal.message().to_owned();
         let error = match code {
             "28000" | "28P01" => DatabaseError::Login(why),
             "3D000" => DatabaseError::NoDatabase(why),

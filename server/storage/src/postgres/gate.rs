@@ -87,7 +87,8 @@ mod tests {
 
     #[test]
     fn each_outage_closes_the_gate_for_a_limited_time() {
-        let (gate, start) = (FailoverGate::default(), Instant::now());
+        let gate = FailoverGate::default();
+        let start = Instant::now();
         gate.record_failure(&DatabaseError::DiskFull(String::new()), start);
         assert!(!gate.is_suspending(Duration::ZERO));
         for (seconds, is_closed) in [(0, true), (179, true), (180, false), (181, false)] {

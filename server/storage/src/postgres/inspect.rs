@@ -93,7 +93,8 @@ pub async fn inspect(options: &PostgresOptions) -> Result<Vec<HostReport>, Datab
 fn report(connection: &Connection, hosts: usize) -> Result<Report, Failure> {
     let began = Instant::now();
     connection.execute("SELECT 1")?;
-    let (round_trip, meta) = (began.elapsed(), Meta::read(connection)?);
+    let round_trip = began.elapsed();
+    let meta = Meta::read(connection)?;
     let count = |sql| -> Result<Option<u32>, Failure> {
         Ok(optional(connection.value::<i64>(sql))?.and_then(|count| u32::try_from(count.max(0)).ok()))
     };

@@ -124,8 +124,11 @@ mod tests {
 
     #[test]
     fn a_request_waits_until_it_or_a_later_one_is_due() {
-        let (queue, mut taken, began) = (Queue::new(100), Vec::new(), Instant::now());
-        let (short, long) = (Duration::from_millis(20), Duration::from_secs(60));
+        let queue = Queue::new(100);
+        let mut taken = Vec::new();
+        let began = Instant::now();
+        let short = Duration::from_millis(20);
+        let long = Duration::from_secs(60);
         queue.push_within(short, [1]).unwrap();
         queue.take(&mut taken, 10, began + long);
         assert!(began.elapsed() >= short);

@@ -113,7 +113,8 @@ impl<'a> Reader<'a> {
 
     /// Runs until the queue is closed, and is empty or cannot be answered.
     pub(super) fn run(mut self) {
-        let (queue, mut failures) = (&self.shared.reads, 0_u32);
+        let queue = &self.shared.reads;
+        let mut failures = 0_u32;
         loop {
             let is_closed = queue.is_closed();
             let idle_time = if self.shared.has_query_problem() { RETRY_DELAY } else { IDLE_TIME };
@@ -172,7 +173,9 @@ impl<'a> Reader<'a> {
     fn answer_all(&mut self, connection: &Arc<Connection>, writing: Writing) -> Result<(), Failure> {
         let remote = Remote::new(false);
         let rows = Rows::remote(remote.clone());
-        let (mut width, mut trips, mut is_open) = (GROUP, 0, false);
+        let mut width = GROUP;
+        let mut trips = 0;
+        let mut is_open = false;
         // The rows that the last snapshot has fetched, if it has ended.
         let mut earlier = Wanted::default();
         loop {
@@ -212,7 +215,8 @@ impl<'a> Reader<'a> {
 
     /// Runs the first `width` queries, and answers those that miss no row. Returns what the others miss.
     fn run_queries(&mut self, rows: &Rows, remote: &Remote, width: usize) -> Result<Wanted, Failure> {
-        let (mut wanted, mut index) = (Wanted::default(), 0);
+        let mut wanted = Wanted::default();
+        let mut index = 0;
         for _ in 0..width.min(self.reads.len()) {
             let answer = match remote.get(keys::RESTORING) {
                 Ok(None) => self.reads[index].query.read(rows).map_err(|fault| rows.explain(fault, "read")),

@@ -143,7 +143,8 @@ impl RemoteTree for Remote {
     }
 
     fn record_write(&self, key: &[u8], bytes: usize) {
-        let (lock, trace) = (Lock::of_key(key), &mut self.state.lock().trace);
+        let lock = Lock::of_key(key);
+        let trace = &mut self.state.lock().trace;
         trace.locks.push(lock);
         trace.writes_store_row |= lock == Lock::OwnRow;
         trace.written_bytes += key.len() + bytes;
@@ -181,7 +182,8 @@ impl State {
         let Some((start, known)) = self.range_at(if is_backwards { &range.end } else { &range.start }) else {
             return Err(Scan { range: range.clone(), is_backwards, limit });
         };
-        let (start, end) = (start.max(&range.start), (&known.end).min(&range.end));
+        let start = start.max(&range.start);
+        let end = (&known.end).min(&range.end);
         let rows = self.rows.range::<[u8], _>((Included(&start[..]), Excluded(&end[..])));
         let mut rows = rows.filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
         if let Some(row) = if is_backwards { rows.next_back() } else { rows.next() } {
@@ -237,7 +239,8 @@ impl State {
             self.ranges.range::<[u8], _>((Unbounded, Included(&end[..]))).next_back()
             && known.end >= start
         {
-            let (first, last) = (first.clone(), known.end.clone());
+            let first = first.clone();
+            let last = known.end.clone();
             self.ranges.remove(&first);
             (start, end) = (start.min(first), end.max(last));
         }
@@ -297,7 +300,8 @@ mod tests {
     #[test]
     fn counters_of_different_subjects_share_no_lock_in_any_run() {
         let [one, other] = [b"a", b"b"].map(|subject| {
-            let (remote, mut locks) = (Remote::new(true), Vec::new());
+            let remote = Remote::new(true);
+            let mut locks = Vec::new();
             let rows = Rows::remote(remote.clone());
             loop {
                 let mut view = View::new(&rows);

@@ -315,7 +315,8 @@ fn read_page(
     tables: &[Table],
     found: Vec<Vec<(Bytes, Bytes)>>,
 ) -> Result<Page, Failure> {
-    let (mut known, mut all) = (scan.clone(), BTreeMap::new());
+    let mut known = scan.clone();
+    let mut all = BTreeMap::new();
     for (table, mut rows) in tables.iter().zip(found) {
         if let Some(last) = scan.long_end(&rows) {
             // The limit has cut a group that is sorted by hashes. The first rows by key are in this group or before it.
@@ -351,8 +352,10 @@ pub(super) fn saves<'a>(keys: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<Cal
 pub(super) fn writes<'a>(rows: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone) -> Vec<Call<'a>> {
     let mut calls = Vec::new();
     for table in Table::ALL {
-        let (mut keys, mut long_keys, mut values, mut deleted) =
-            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut long_keys = Vec::new();
+        let mut values = Vec::new();
+        let mut deleted = Vec::new();
         for (key, value) in rows.clone().filter(|(key, _)| Table::of(key) == table) {
             let Some(value) = value else {
                 deleted.push(indexed(key));

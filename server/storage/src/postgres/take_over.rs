@@ -65,7 +65,8 @@ struct Converted {
 }
 
 fn convert(connection: &Connection, kind: &Keyspace, scan: &Scan) -> Result<Converted, Failure> {
-    let (page, mut changed) = (tables::scan(connection, scan)?, Vec::new());
+    let page = tables::scan(connection, scan)?;
+    let mut changed = Vec::new();
     for (key, value) in &page.rows {
         // None of these conversions uses the number of the restore.
         let converted = (kind.restored)(key, value, 0)

@@ -81,7 +81,8 @@ impl Undo {
         if !connection.query(Call::new(FIND).with(vec![MARKER, keys::RESTORING]))?.is_empty() {
             return connection.execute(ROLLBACK).map(|()| false);
         }
-        let (save, mark) = (Call::new(SAVE_MARKER).with(MARKER), self.call(MARK).with(LIFETIME_S));
+        let save = Call::new(SAVE_MARKER).with(MARKER);
+        let mark = self.call(MARK).with(LIFETIME_S);
         connection.round_trip(&[Call::new(EMPTY), Call::new(COPY_COUNTS), save, mark, Call::new(COMMIT)])?;
         Ok(true)
     }

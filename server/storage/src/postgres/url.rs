@@ -134,7 +134,8 @@ impl Target {
             return Err(UrlError::NotPrimary);
         }
         translate(&mut pairs)?;
-        let (hosts, tls) = (take_hosts(&mut pairs)?, take_tls(&mut pairs, options.ca.clone())?);
+        let hosts = take_hosts(&mut pairs)?;
+        let tls = take_tls(&mut pairs, options.ca.clone())?;
         let quoted = |value: &str| value.replace('\\', "\\\\").replace('\'', "\\'");
         let rest: Vec<_> = pairs.iter().map(|(key, value)| format!("{key}='{}'", quoted(value))).collect();
         let config = rest.join(" ").parse::<Config>().map_err(|error| UrlError::Refused { error })?;
@@ -162,7 +163,8 @@ fn pairs_of_url(url: &str) -> Result<Pairs, UrlError> {
     }
     let (login, servers) = authority.rsplit_once('@').unwrap_or(("", authority));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
-    let (mut hosts, mut ports) = (Vec::new(), Vec::new());
+    let mut hosts = Vec::new();
+    let mut ports = Vec::new();
     for server in servers.split(',') {
         let (host, port) = match server.strip_prefix('[') {
             Some(rest) => rest.split_once(']').ok_or(UrlError::InvalidUrl)?,
@@ -175,7 +177,8 @@ fn pairs_of_url(url: &str) -> Result<Pairs, UrlError> {
             port.strip_prefix(':').ok_or(UrlError::InvalidUrl)?
         });
     }
-    let (hosts, ports) = (hosts.join(","), ports.join(","));
+    let hosts = hosts.join(",");
+    let ports = ports.join(",");
     let mut pairs = Pairs::new();
     for (key, value) in [
         ("user", user),
@@ -200,7 +203,8 @@ fn pairs_of_text(mut text: &str) -> Option<Pairs> {
         let (key, rest) = text.split_once('=')?;
         let rest = rest.trim_start();
         let is_quoted = rest.starts_with('\'');
-        let (mut characters, mut value) = (rest.strip_prefix('\'').unwrap_or(rest).chars(), String::new());
+        let mut characters = rest.strip_prefix('\'').unwrap_or(rest).chars();
+        let mut value = String::new();
         loop {
             match characters.next() {
                 None if is_quoted => return None,
@@ -265,7 +269,9 @@ fn take_hosts(pairs: &mut Pairs) -> Result<Vec<Host>, UrlError> {
     let mut list = |key: &str| -> Vec<String> {
         pairs.remove(key).map_or_default(|list| list.split(',').map(str::to_owned).collect())
     };
-    let (names, addresses, ports) = (list("host"), list("hostaddr"), list("port"));
+    let names = list("host");
+    let addresses = list("hostaddr");
+    let ports = list("port");
     let count = names.len().max(addresses.len()).max(1);
     if [&names, &addresses].iter().any(|list| !list.is_empty() && list.len() != count)
         || (ports.len() > 1 && ports.len() != count)

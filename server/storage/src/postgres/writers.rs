@@ -155,10 +155,13 @@ impl Attaching {
         }
         calls.extend([Call::new(SHARE_META), Call::new(LOCK).with(signed(identity.node.get()))]);
         let mut answers = connection.round_trip(&calls)?;
-        let (own, meta) = (answers.pop().unwrap_or_default(), Meta::of(&answers.pop().unwrap_or_default())?);
+        let own = answers.pop().unwrap_or_default();
+        let meta = Meta::of(&answers.pop().unwrap_or_default())?;
         meta.check_owner(identity.owner, false)?;
         let column = |index: usize| own.first().map_or(Ok(0), |row| row.try_get::<_, i64>(index));
-        let (found, fenced, is_repaired) = (column(0)?, column(1)?, column(2)? == REPAIRED);
+        let found = column(0)?;
+        let fenced = column(1)?;
+        let is_repaired = column(2)? == REPAIRED;
         let (batch, history) = match known {
             Known::Noted(noted) if found < noted => (noted + NEW_PROCESS_STEP, History::Lost),
             Known::Noted(_) => (found + NEW_PROCESS_STEP, History::AsKnown),

@@ -54,7 +54,8 @@ pub(super) fn nest(query: &Query, answers: &mut std::vec::IntoIter<Answer>) -> O
 
 /// As many of the first `parts` as fit into a request.
 fn first_batch(parts: &[&Query]) -> Result<ReadBatch, StorageError> {
-    let (mut queries, mut bytes) = (Vec::new(), 0);
+    let mut queries = Vec::new();
+    let mut bytes = 0;
     for part in parts.iter().take(MAX_QUERIES) {
         let query = part.encode().map_err(|error| unsendable(&error))?;
         bytes += query.len();

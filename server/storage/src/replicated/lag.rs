@@ -30,7 +30,8 @@ impl Lag {
         }
         debug!("this node's replica may be behind: reading from other replicas");
         // The task ends when the store is dropped.
-        let (is_behind, log) = (Arc::clone(&self.0), Arc::downgrade(log));
+        let is_behind = Arc::clone(&self.0);
+        let log = Arc::downgrade(log);
         tokio::spawn(async move {
             while let Some(log) = log.upgrade().filter(|log| log.is_replica() && log.is_behind()) {
                 match timeout(limit, log.barrier()).await {

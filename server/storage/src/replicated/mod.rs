@@ -280,7 +280,8 @@ impl Replicated {
         deadline: Instant,
     ) -> Result<Reply, StorageError> {
         let bytes = command.encode().map_err(|error| unsendable(&error))?;
-        let (began, in_order) = (Instant::now(), is_in_order(&command));
+        let began = Instant::now();
+        let in_order = is_in_order(&command);
         let mut attempts = Attempts::until(deadline);
         loop {
             let written = match in_order {

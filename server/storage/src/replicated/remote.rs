@@ -111,7 +111,8 @@ impl Replicated {
         };
         let mut replicas = self.log.readable_replicas(remote.turn.fetch_add(1, Ordering::Relaxed));
         remote.slow.lock().sort(&mut replicas, Instant::now());
-        let (mut replicas, mut asked) = (replicas.into_iter(), FuturesUnordered::new());
+        let mut replicas = replicas.into_iter();
+        let mut asked = FuturesUnordered::new();
         let mut why = "no node with a replica can be reached".to_owned();
         loop {
             let newest = replicas.next();

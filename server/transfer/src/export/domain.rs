@@ -105,8 +105,10 @@ impl Export<'_, '_> {
         id: UploadId,
         upload: &Upload,
     ) -> anyhow::Result<Option<&'static str>> {
-        let (encoded_id, size) = (STANDARD.encode(id), upload.size.to_string());
-        let (uploaded, expires) = (upload.stored.to_xep0082(), upload.expires.map(|time| time.to_xep0082()));
+        let encoded_id = STANDARD.encode(id);
+        let size = upload.size.to_string();
+        let uploaded = upload.stored.to_xep0082();
+        let expires = upload.expires.map(|time| time.to_xep0082());
         let mut attributes = vec![
             ("owner", user.as_str()),
             ("id", encoded_id.as_str()),

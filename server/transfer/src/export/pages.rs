@@ -50,7 +50,8 @@ struct Cursor {
 
 impl Cursor {
     fn seal(&self, key: &LessSafeKey) -> anyhow::Result<String> {
-        let (nonce, mut bytes) = (random_bytes()?, wire::encode(self)?);
+        let nonce = random_bytes()?;
+        let mut bytes = wire::encode(self)?;
         key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes)
             .map_err(anyhow::Error::msg)?;
         Ok(URL_SAFE_NO_PAD.encode([&nonce[..], &bytes].concat()))
@@ -74,7 +75,8 @@ pub fn personal_page(
 ) -> BoxFuture<'_, anyhow::Result<PersonalPage>> {
     Box::pin(async move {
         let secret = *node.stream_secret.get().ok_or(StorageError::Busy)?;
-        let (storage, runtime) = (node.storage.clone(), node.runtime.clone());
+        let storage = node.storage.clone();
+        let runtime = node.runtime.clone();
         let server = Box::new(LocalStore { storage, settings: ImportSettings::of_node(node), runtime });
         let task = node.runtime.spawn_blocking(move || {
             let mut store = Store::new(server, Observer::default())?;
@@ -96,7 +98,9 @@ pub(crate) fn write_page(
     // A release that changes `Cursor` or `Stage` must change this label.
     let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), b"export cursors 2");
     let key = UnboundKey::new(&CHACHA20_POLY1305, key.as_ref()).map_err(anyhow::Error::msg)?;
-    let (key, began, mut xml) = (LessSafeKey::new(key), Instant::now(), Vec::new());
+    let key = LessSafeKey::new(key);
+    let began = Instant::now();
+    let mut xml = Vec::new();
     let unknown = || StorageError::UnknownUser { user: user.clone() };
     let holder = store.holder(user)?.ok_or_else(unknown)?;
     let mut export = Export { is_personal: true, ..Export::new(store, &mut xml) };

@@ -161,7 +161,9 @@ fn fill(mut store: Store, args: &Selection, folder: &Path) -> anyhow::Result<usi
     let user = args.user.as_ref().context("a personal export needs a user")?;
     let mut data = PartialFile::make(&folder.join(DATA_FILE), false)?;
     let (_, files) = write_all(&mut store, &mut data.file, args, true)?;
-    let (mut progress, mut missing, all) = (store.begin_step(), 0, files.len());
+    let mut progress = store.begin_step();
+    let mut missing = 0;
+    let all = files.len();
     for (index, file) in files.iter().enumerate() {
         progress(&|| format!("uploaded file {} of {all}", index + 1));
         if let Some(why) = copy(&mut store, file, &folder.join(file.path()))? {
@@ -178,7 +180,8 @@ fn fill(mut store: Store, args: &Selection, folder: &Path) -> anyhow::Result<usi
 
 /// Copies a file to `path`. Returns the reason if no node sends it.
 fn copy(store: &mut Store, file: &UploadedFile, path: &Path) -> anyhow::Result<Option<&'static str>> {
-    let (failed, mut out) = (|| format!("{path:?} cannot be written"), None);
+    let failed = || format!("{path:?} cannot be written");
+    let mut out = None;
     let absence = store.read_file(file.id, &file.upload, &mut |bytes| {
         if out.is_none() {
             path.parent().map_or(Ok(()), fs::create_dir_all).with_context(failed)?;

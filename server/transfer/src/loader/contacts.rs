@@ -47,7 +47,8 @@ impl Loader<'_> {
         if other_side.is_some_and(|subscription| subscription != Subscription::None) {
             return Ok(());
         }
-        let (is_restore, is_requested) = (self.restoration.is_some(), self.args.only.contains(user));
+        let is_restore = self.restoration.is_some();
+        let is_requested = self.args.only.contains(user);
         // A customer's file must not obtain the presence of users in other domains.
         let is_in_scope =
             is_restore || self.is_selected(contact) || (is_requested && contact.domain() == user.domain());

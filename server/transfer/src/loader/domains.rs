@@ -150,7 +150,8 @@ impl Loader<'_> {
             self.report.omit(origin, "the member of a pubsub node was deleted here");
             return Ok(());
         }
-        let (settings, now) = (&self.store.settings, clock::now());
+        let settings = &self.store.settings;
+        let now = clock::now();
         if let Some(node) = &mut self.service_node
             && let Err(unusable) =
                 node.draft.add(record, &mut Context { settings, now, origin, report: &mut self.report })
@@ -164,7 +165,8 @@ impl Loader<'_> {
         let Some(ServiceNode { service, creator, origin, draft }) = self.service_node.take() else {
             return Ok(());
         };
-        let (settings, now) = (&self.store.settings, clock::now());
+        let settings = &self.store.settings;
+        let now = clock::now();
         let options = draft.added_node_options();
         let all = draft.into_nodes(&mut Context { settings, now, origin: &origin, report: &mut self.report });
         let options = super::pubsub_options::changes(&service, creator.as_ref(), &all, options);

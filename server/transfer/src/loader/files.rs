@@ -53,7 +53,8 @@ impl Loader<'_> {
                 return Ok(());
             }
         };
-        let (now, days) = (clock::now(), self.store.settings.upload_days);
+        let now = clock::now();
+        let days = self.store.settings.upload_days;
         let expires = (days > 0).then(|| now.after(DAY * days));
         let upload = imported_file(&file.name, file.media_type.as_deref(), size, now, expires);
         self.record_file(&owner, origin, id, upload)

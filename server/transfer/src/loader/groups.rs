@@ -234,7 +234,8 @@ impl Loader<'_> {
                 return Ok(Some(key));
             }
         }
-        let (moved, mut domain) = (self.moved_domain.clone(), wanted.domain);
+        let moved = self.moved_domain.clone();
+        let mut domain = wanted.domain;
         // Even an empty group may be that of another customer.
         if domain.is_none() && moved.is_some() && self.other_group_size(&wanted.key(), users)?.is_some() {
             domain = moved.as_deref();

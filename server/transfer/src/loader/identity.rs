@@ -70,7 +70,9 @@ impl Loader<'_> {
             );
         }
         identity.link.clone_from(&owner.link);
-        let (now, merges, recreates) = (clock::now(), merges || is_unused, self.is_named(&owner.jid));
+        let now = clock::now();
+        let merges = merges || is_unused;
+        let recreates = self.is_named(&owner.jid);
         let action = ImportAction::Extended(ExtendedAction::Account { now, merges, recreates, identity });
         let effect = if owner.exists { Effect::Known } else { Effect::New };
         self.queue(

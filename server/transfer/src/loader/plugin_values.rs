@@ -34,7 +34,8 @@ impl Loader<'_> {
                 .skip(origin, &format!("the plug-in {plugin} is not installed: add it, and import again"));
             return Ok(());
         };
-        let (owner, key) = (ValueOwner { plugin: id, user }, format!("{PLUGIN_KEY_PREFIX}{key}"));
+        let owner = ValueOwner { plugin: id, user };
+        let key = format!("{PLUGIN_KEY_PREFIX}{key}");
         let read = GetPluginValue { owner: owner.clone(), key: key.clone() };
         let change =
             SwapPluginValue { owner, key, expected: Some(None), value: Some(json.into()), quota: u64::MAX };

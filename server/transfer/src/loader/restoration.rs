@@ -231,11 +231,12 @@ impl<'a> Loader<'a> {
         room: &BareJid,
         wanted: WantedRooms,
     ) -> anyhow::Result<bool> {
-        let (earlier, current) = (backup.room_members(room)?, self.store.room_members(room)?);
+        let earlier = backup.room_members(room)?;
+        let current = self.store.room_members(room)?;
         let member = earlier.iter().find(|it| it.user == *user && it.affiliation >= Affiliation::Member);
         let (Some(member), Some(settings)) = (member, backup.room_settings(room)?) else { return Ok(false) };
-        let (affiliation, domain) =
-            (affiliation_of(&current, user), BareJid::from_parts(None, user.domain()));
+        let affiliation = affiliation_of(&current, user);
+        let domain = BareJid::from_parts(None, user.domain());
         let is_banned = affiliation == Affiliation::Outcast
             || (affiliation_of(&current, &domain) == Affiliation::Outcast
                 && affiliation_of(&earlier, &domain) != Affiliation::Outcast);

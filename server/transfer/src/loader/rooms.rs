@@ -86,7 +86,8 @@ impl Loader<'_> {
                 return Ok(false);
             }
         };
-        let (settings, members) = (room.rows.settings_digest()?, room.rows.members_digest());
+        let settings = room.rows.settings_digest()?;
+        let members = room.rows.members_digest();
         let earlier = |place| owner.earlier.own(&place).map(|mark| mark.digest);
         let origin = owner.origin.clone();
         if let Some(earlier) = earlier(ImportPlace::RoomSettings).zip(earlier(ImportPlace::RoomMembers)) {

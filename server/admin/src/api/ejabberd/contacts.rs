@@ -39,8 +39,8 @@ fn item(Contact { contact, name, groups, subscription, pending_out, pending_in }
 /// The form of ejabberd before 23.10.
 fn item_of_each_group(contact: &Contact) -> impl Iterator<Item = Value> {
     let Contact { contact: jid, name, groups, subscription, pending_out, .. } = contact;
-    let (nick, ask) =
-        (name.as_deref().unwrap_or_default(), if *pending_out { "subscribe" } else { "undefined" });
+    let nick = name.as_deref().unwrap_or_default();
+    let ask = if *pending_out { "subscribe" } else { "undefined" };
     let groups = groups.iter().map(String::as_str).chain(groups.is_empty().then_some(""));
     groups.map(move |group| json!({ "jid": jid, "nick": nick, "subscription": subscription, "ask": ask, "group": group }))
 }

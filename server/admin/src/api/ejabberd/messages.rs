@@ -66,7 +66,8 @@ fn envelope(kind: &str, from: &str, to: String) -> Result<SendStanza, Error> {
 fn parse_message(context: &Context, stanza: &str) -> Result<Element, Error> {
     // The outer element gives the stanza its namespace.
     let document = format!("<stanza xmlns='{}'>{stanza}</stanza>", ns::CLIENT);
-    let (mut rest, limits) = (document.as_bytes(), stream_limits(&context.operations.node.config()));
+    let mut rest = document.as_bytes();
+    let limits = stream_limits(&context.operations.node.config());
     let outer = match StreamReader::document(limits).next(&mut rest) {
         Ok(Some(XmlEvent::Element(outer))) if rest.is_empty() => outer,
         Ok(_) => return Err(Error::invalid("the stanza is not complete")),

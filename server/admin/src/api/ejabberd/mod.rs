@@ -146,7 +146,8 @@ impl Context {
         page: impl Fn(Option<String>) -> O,
         convert: impl Fn(T) -> U,
     ) -> Result<Vec<U>, Error> {
-        let (mut items, mut after) = (Vec::new(), None);
+        let mut items = Vec::new();
+        let mut after = None;
         loop {
             let read = self.run(page(after)).await?;
             items.extend(read.items.into_iter().map(&convert));

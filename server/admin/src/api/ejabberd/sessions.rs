@@ -97,7 +97,8 @@ pub(super) async fn kick_user(context: &Context, arguments: Arguments) -> Answer
 
 pub(super) async fn status(context: &Context, arguments: Arguments) -> Answer {
     let [] = arguments.texts([])?;
-    let (name, version) = (context.run(GetCluster {}).await?.node.name, env!("CARGO_PKG_VERSION"));
+    let name = context.run(GetCluster {}).await?.node.name;
+    let version = env!("CARGO_PKG_VERSION");
     Ok(format!("The node {name} is started. Status: started. Althing {version} is running in that node")
         .into())
 }

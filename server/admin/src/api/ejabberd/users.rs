@@ -19,7 +19,8 @@ const CODE_CANNOT_REGISTER: u16 = 10_001;
 pub(super) async fn register(context: &Context, arguments: Arguments) -> Answer {
     let [user, host, password] = arguments.texts(["user", "host", "password"])?;
     let create = async {
-        let (user, password) = (address(&user, &host)?, Some(Password(Secret::new(password))));
+        let user = address(&user, &host)?;
+        let password = Some(Password(Secret::new(password)));
         let only = Some(UserAction::Create);
         context.run(PutUser { user, password, only, ..PutUser::default() }).await
     };
@@ -68,7 +69,8 @@ pub(super) async fn check_account(context: &Context, arguments: Arguments) -> An
 pub(super) async fn check_password(context: &Context, arguments: Arguments) -> Answer {
     let [user, host, password] = arguments.texts(["user", "host", "password"])?;
     let is_valid = async {
-        let (user, password) = (address(&user, &host)?, Password(Secret::new(password)));
+        let user = address(&user, &host)?;
+        let password = Password(Secret::new(password));
         context.run(CheckPassword { user, password }).await.map(|checked| checked.valid)
     };
     yes_or_no(is_valid.await)
@@ -85,7 +87,8 @@ fn yes_or_no(result: Result<bool, Error>) -> Answer {
 
 pub(super) async fn change_password(context: &Context, arguments: Arguments) -> Answer {
     let [user, host, password] = arguments.texts(["user", "host", "newpass"])?;
-    let (user, password) = (address(&user, &host)?, Some(Password(Secret::new(password))));
+    let user = address(&user, &host)?;
+    let password = Some(Password(Secret::new(password)));
     let keep_sessions = context.operations.node.config().compatibility.api_password_keeps_sessions;
     change(context, PutUser { user, password, keep_sessions, ..PutUser::default() }).await
 }

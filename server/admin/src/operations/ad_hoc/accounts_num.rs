@@ -34,7 +34,8 @@ fn disabled(call: Call, _: Answers) -> NextStep {
 }
 
 async fn count(call: Call, disabled: bool, field: Field) -> Result<Step, StanzaError> {
-    let (mut count, mut after) = (0, None);
+    let mut count = 0;
+    let mut after = None;
     loop {
         let page = users(&call, disabled, after, ACCOUNTS_PER_PAGE).await?;
         count += page.items.len();

@@ -31,7 +31,8 @@ fn act(call: Call, answers: Answers) -> NextStep {
         if answers.get("password-verify") != Some(password) {
             return Err(not_acceptable("the two passwords differ"));
         }
-        let (password, only) = (Some(Password(Secret::new(password))), Some(UserAction::Create));
+        let password = Some(Password(Secret::new(password)));
+        let only = Some(UserAction::Create);
         let put = PutUser { user: user.to_string(), password, only, ..PutUser::default() };
         match run(&call, put).await?.created {
             true => Ok(Step::done()),

@@ -24,7 +24,8 @@ fn ask() -> Form {
 
 fn act(call: Call, answers: Answers) -> NextStep {
     Box::pin(async move {
-        let (text, domain) = (answers.text("announcement"), Some(call.domain.as_str().to_owned()));
+        let text = answers.text("announcement");
+        let domain = Some(call.domain.as_str().to_owned());
         let ReachedSessions { sessions, unanswered: silent } =
             run(&call, Announce { text, domain, user: None }).await?;
         if sessions == 0 && silent > 0 {

@@ -121,7 +121,9 @@ impl DeviceCommand {
         // All begin at once: the session that asks may end with one of them.
         let chosen = ids.iter().filter_map(|id| DeviceId::parse(id));
         let all = chosen.map(|device| althing_modules::devices::revoke(&call.node, user, Some(device)));
-        let (mut devices, mut sessions, mut unanswered) = (0, 0, 0);
+        let mut devices = 0;
+        let mut sessions = 0;
+        let mut unanswered = 0;
         for revoked in futures_util::future::join_all(all).await {
             let revoked = revoked.map_err(|error| failed(&error))?;
             devices += revoked.devices;
@@ -161,8 +163,9 @@ fn table(list: &DeviceList) -> Form {
         form = form.column(Field::text(var).labelled(label));
     }
     for device in &list.devices {
-        let (software, name, last_login) =
-            (or_dash(&device.software), or_dash(&device.device), or_dash(&device.last_login));
+        let software = or_dash(&device.software);
+        let name = or_dash(&device.device);
+        let last_login = or_dash(&device.last_login);
         let name = format!("{name}{}", password_mark(device));
         form = form.row([software, name.as_str(), device.state.name(), last_login, device.id.as_str()]);
     }

@@ -58,7 +58,8 @@ use crate::operations::users::{PutUser, UserAction};
 /// that for privileged components, and last that for plug-ins.
 pub const REGISTRY: &[&dyn Module] = &{
     const OTHERS: &[&dyn Module] = althing_modules::REGISTRY;
-    let (mut all, mut at) = ([&Admin as &dyn Module; OTHERS.len() + 3], 0);
+    let mut all = [&Admin as &dyn Module; OTHERS.len() + 3];
+    let mut at = 0;
     all[OTHERS.len() + 1] = &crate::privileges::PrivilegesModule;
     all[OTHERS.len() + 2] = althing_plugins::MODULE;
     while at < OTHERS.len() {
@@ -203,7 +204,8 @@ fn caller(call: &Call) -> Caller {
 async fn set_disabled(call: Call, answers: Answers, is_disabled: bool) -> Result<Step, StanzaError> {
     let mut step = Step::done();
     for user in accounts(&call, &answers, "accountjids")? {
-        let (disabled, only) = (Some(is_disabled), Some(UserAction::Change));
+        let disabled = Some(is_disabled);
+        let only = Some(UserAction::Change);
         let put = PutUser { user: user.to_string(), disabled, only, ..PutUser::default() };
         match run(&call, put).await {
             Ok(change) => {
@@ -265,7 +267,8 @@ fn max_items() -> Field {
 
 /// Creates a result with a list of users. The list is shortened if it is longer than requested, or too large for an answer.
 fn listed(node: &NodeContext, answers: &Answers, var: &str, label: &str, users: BTreeSet<String>) -> Step {
-    let (mut left, mut most) = (max_answer_bytes(node), 0);
+    let mut left = max_answer_bytes(node);
+    let mut most = 0;
     for user in users.iter().take(requested_list_length(answers)) {
         match left.checked_sub(user.len() + VALUE_BYTES) {
             Some(rest) => (left, most) = (rest, most + 1),
@@ -286,7 +289,8 @@ fn requested_list_length(answers: &Answers) -> usize {
 /// Returns the bare JIDs of all users of the domain that have a session on any node. A separate thread searches a copy
 /// of the route table, so neither binds nor other sessions wait.
 async fn online(call: &Call) -> Result<BTreeSet<String>, StanzaError> {
-    let (table, domain) = (call.node.routes.table(), call.domain.clone());
+    let table = call.node.routes.table();
+    let domain = call.domain.clone();
     let walk = move || {
         let here = table.routes().filter(|(jid, _)| jid.domain() == &*domain);
         here.map(|(jid, _)| jid.to_bare().to_string()).collect()

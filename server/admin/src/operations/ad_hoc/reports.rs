@@ -33,7 +33,8 @@ impl Command for ListReports {
             )
             .ready();
         };
-        let (closes, name) = (answers.flag("forget"), CloseReport::SPEC.name);
+        let closes = answers.flag("forget");
+        let name = CloseReport::SPEC.name;
         Box::pin(async move { super::audited(&call, closes, name, "oldest", list(&call, closes)).await })
     }
 }

@@ -23,7 +23,8 @@ fn ask() -> Form {
 
 fn act(call: Call, answers: Answers) -> NextStep {
     Box::pin(async move {
-        let (mut payload, mut away) = (Vec::new(), Vec::new());
+        let mut payload = Vec::new();
+        let mut away = Vec::new();
         for user in accounts(&call, &answers, "accountjids")? {
             known(&call.node, &user).await?;
             let begun =

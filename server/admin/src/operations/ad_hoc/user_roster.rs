@@ -34,7 +34,8 @@ fn act(call: Call, answers: Answers) -> NextStep {
         if users.len() > MAX_ROSTERS {
             return Err(not_acceptable(format!("at most {MAX_ROSTERS} rosters at a time")));
         }
-        let (mut payload, mut notes) = (Vec::new(), Vec::new());
+        let mut payload = Vec::new();
+        let mut notes = Vec::new();
         let mut room = max_answer_bytes(&call.node);
         for user in users {
             known(&call.node, &user).await?;

@@ -77,7 +77,8 @@ impl Operation for ListConversations {
         call.need_existing(&user).await?;
         let found =
             conversations::list(call.node, &user, &selection, |host| call.caller.has_domain(host)).await?;
-        let (next, truncated) = (found.next().map(|position| position.to_string()), !found.is_complete);
+        let next = found.next().map(|position| position.to_string());
+        let truncated = !found.is_complete;
         let items = found.page.into_iter().map(|conversation| Conversation {
             with: conversation.with.to_string(),
             is_room: conversation.kind == ConversationKind::Room,

@@ -32,8 +32,8 @@ impl Operation for MarkConversationRead {
     .example(r#"{"user": "ann@example.org", "with": "ben@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        let (user, with) =
-            (call.account_to_change(&self.user).await?, parse_address(&self.with)?.into_bare());
+        let user = call.account_to_change(&self.user).await?;
+        let with = parse_address(&self.with)?.into_bare();
         if is_room(call.node, &with) {
             call.room(&self.with)?;
         }

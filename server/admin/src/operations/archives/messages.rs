@@ -113,7 +113,8 @@ impl Operation for ListUserMessages {
         .example(r#"{"user": "ann@example.org", "with": "ben@example.org", "order": "newest_first"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<ArchivedMessage>, Error> {
-        let (user, selection) = (call.archive_owner(&self.user)?, self.selection()?);
+        let user = call.archive_owner(&self.user)?;
+        let selection = self.selection()?;
         call.need_existing(&user).await?;
         selection.read(call, ArchiveOf::User(&user)).await
     }
@@ -128,7 +129,8 @@ impl Operation for ListRoomMessages {
         );
 
     async fn run(self, call: &Call<'_>) -> Result<Page<ArchivedMessage>, Error> {
-        let (room, selection) = (call.room(&self.room)?, self.selection()?);
+        let room = call.room(&self.room)?;
+        let selection = self.selection()?;
         if call.node.storage.ask(GetRoomHead { room: room.clone() }).await?.is_none() {
             return Err(Error::not_found(format!("there is no room {room}")));
         }

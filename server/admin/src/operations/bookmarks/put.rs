@@ -34,7 +34,8 @@ impl Operation for PutBookmark {
         .example(r#"{"user": "ann@example.org", "room": "team@conference.example.org", "name": "Team"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        let (user, room) = (call.account_to_change(&self.user).await?, parse_room(&self.room)?);
+        let user = call.account_to_change(&self.user).await?;
+        let room = parse_room(&self.room)?;
         call.name_target(&room);
         for text in [&self.name, &self.nick].into_iter().flatten() {
             check_text(text)?;

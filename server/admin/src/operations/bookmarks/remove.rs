@@ -26,7 +26,8 @@ impl Operation for RemoveBookmark {
             .example(r#"{"user": "ann@example.org", "room": "team@conference.example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        let (user, room) = (call.account_to_change(&self.user).await?, parse_room(&self.room)?);
+        let user = call.account_to_change(&self.user).await?;
+        let room = parse_room(&self.room)?;
         call.name_target(&room);
         call.need_existing(&user).await?;
         if !AccountBookmarks::of(call.node, &user).remove(&room).await? {

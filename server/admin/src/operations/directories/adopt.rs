@@ -25,7 +25,8 @@ impl Operation for AdoptAccount {
         .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        let (user, node) = (call.account_to_change(&self.user).await?, call.node);
+        let user = call.account_to_change(&self.user).await?;
+        let node = call.node;
         let source = source_of(node, &user).filter(|source| source.is_directory());
         let source =
             source.ok_or_else(|| Error::conflict(format!("{user} does not come from sources.ldap")))?;

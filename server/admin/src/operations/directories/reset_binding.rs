@@ -45,7 +45,9 @@ impl Operation for ResetBinding {
         .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<BindingReset, Error> {
-        let (user, node, config) = (call.account(&self.user)?, call.node, call.node.config());
+        let user = call.account(&self.user)?;
+        let node = call.node;
+        let config = call.node.config();
         let has_directory = allows(node, &user, Ability::DirectorySync);
         let oidc = config.oidc_of(&user).filter(|_| allows(node, &user, Ability::SingleSignOn));
         let jwt = config.sources.jwt.iter().find(|source| source.domain == user.domain().as_str());

@@ -35,7 +35,8 @@ impl Operation for SyncDirectory {
         .example(r#"{"domain": "example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<RequestedSync, Error> {
-        let (domain, node) = (call.domain(&self.domain)?.as_str().to_owned(), call.node);
+        let domain = call.domain(&self.domain)?.as_str().to_owned();
+        let node = call.node;
         if self.force {
             call.caller.need(Scope::All)?;
         }

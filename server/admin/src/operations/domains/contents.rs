@@ -102,7 +102,8 @@ impl Part {
                 rooms.into_iter().map(Item::Room).collect()
             }
             Part::Nodes => {
-                let (owner, after) = (parse_address(&domain.pubsub)?.into_bare(), after.map(str::to_owned));
+                let owner = parse_address(&domain.pubsub)?.into_bare();
+                let after = after.map(str::to_owned);
                 let query = ListPubsubNodes { owner: owner.clone(), after, limit: count as u64 };
                 let nodes = node.storage.ask(query).await?.rows.into_iter();
                 nodes.map(|(name, state)| Item::Node(owner.clone(), name, Box::new(state))).collect()
@@ -270,7 +271,8 @@ async fn open_invitations(
     domain: &StoredDomain,
     count: usize,
 ) -> Result<Vec<Item>, Error> {
-    let (mut found, mut after) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut after = None;
     loop {
         let mut page =
             node.storage.ask(ListInvitations { prefix: Vec::new(), after, limit: u64::MAX }).await?;
@@ -284,7 +286,8 @@ async fn open_invitations(
 }
 
 async fn reports(node: &NodeContext, domain: &StoredDomain, count: usize) -> Result<Vec<Item>, Error> {
-    let (mut found, mut after) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut after = 0;
     loop {
         let mut page = node.storage.ask(ReadReports { after }).await?;
         after = page.rows.last().map_or(after, |(number, _)| *number);

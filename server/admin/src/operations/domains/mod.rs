@@ -96,7 +96,8 @@ impl Known {
     }
 
     fn describe(&self, node: &NodeContext, name: &str) -> Domain {
-        let (config, names) = (&self.config, [name.to_owned()]);
+        let config = &self.config;
+        let names = [name.to_owned()];
         let has_upload = config.upload_url(name).is_some() && config.upload_obstacle(name).is_none();
         let refused = self.refused.iter().find(|refused| refused.domain == name);
         let served = Domain {

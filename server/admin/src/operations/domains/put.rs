@@ -67,7 +67,8 @@ impl Operation for PutDomain {
         .example(r#"{"domain": "example.com", "admins": ["kim@example.com"], "retention_days": 90}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<DomainChange, Error> {
-        let (node, name) = (call.node, parse_name(&self.domain)?);
+        let node = call.node;
+        let name = parse_name(&self.domain)?;
         call.name_target(&name);
         let known = Known::read(node).await?;
         let old = known.row(&name).cloned();

@@ -103,7 +103,8 @@ impl Operation for PutDomainSettings {
     );
 
     async fn run(self, call: &Call<'_>) -> Result<DomainSettingsChange, Error> {
-        let (node, domain) = (call.node, call.domain(&self.domain)?.as_str().to_owned());
+        let node = call.node;
+        let domain = call.domain(&self.domain)?.as_str().to_owned();
         let values = self.into_values()?;
         let changed = node.storage.run(ChangeDomainSettings { domain: domain.clone(), values }).await?;
         if changed {

@@ -78,7 +78,8 @@ impl Operation for CreateFile {
         let user = call.account_to_change(&self.user).await?;
         check_text(&self.name)?;
         call.need_existing(&user).await?;
-        let (name, content_type) = (self.name.clone(), self.content_type.clone());
+        let name = self.name.clone();
+        let content_type = self.content_type.clone();
         let upload = Action::Upload { user: user.clone(), name, size: self.size, content_type };
         if let Decision::Refuse(error) = Box::pin(decide(call.node, upload)).await {
             let is_temporary = error.condition == StanzaCondition::ResourceConstraint;

@@ -39,7 +39,8 @@ impl Operation for AddGroupMember {
 
     async fn run(self, call: &Call<'_>) -> Result<AddedGroupMember, Error> {
         call.name_target(&self.group);
-        let (user, roster_group) = (call.account_to_change(&self.user).await?, self.group.as_str());
+        let user = call.account_to_change(&self.user).await?;
+        let roster_group = self.group.as_str();
         let key = find(call, &self.group, self.domain.as_deref()).await?;
         if call.caller.need(Scope::All).is_err() {
             need_members(call, &key).await?;

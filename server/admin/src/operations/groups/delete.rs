@@ -32,7 +32,9 @@ impl Operation for DeleteGroup {
 
     async fn run(self, call: &Call<'_>) -> Result<Progress, Error> {
         call.name_target(&self.group);
-        let (began, roster_group, role) = (Instant::now(), self.group.as_str(), &call.caller.role);
+        let began = Instant::now();
+        let roster_group = self.group.as_str();
+        let role = &call.caller.role;
         let key = find(call, &self.group, self.domain.as_deref()).await?;
         need_members(call, &key).await?;
         if !delete_group_until(call.node, &key, Some(began + WORK_PER_REQUEST)).await? {

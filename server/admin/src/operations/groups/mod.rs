@@ -75,7 +75,8 @@ fn exact_key(call: &Call<'_>, name: &str, domain: Option<&str>) -> Result<String
 
 /// As [`exact_key`], but a directory's group is also found by its name alone, which scripts for release 0.4 rely on.
 async fn find(call: &Call<'_>, name: &str, domain: Option<&str>) -> Result<String, Error> {
-    let (node, exact) = (call.node, exact_key(call, name, domain)?);
+    let node = call.node;
+    let exact = exact_key(call, name, domain)?;
     let directories: Vec<String> =
         node.config().sources.synchronized().map(|(source, _)| source.domain.clone()).collect();
     if domain.is_some() || directories.is_empty() || has_group(node, &exact).await? {

@@ -32,7 +32,8 @@ impl Operation for RemoveGroupMember {
         call.name_target(&self.user);
         // A member whose domain is not served any more can still be removed.
         let domain = parse_address(&self.user)?.domain().as_str().to_owned();
-        let (user, roster_group) = (parse_account(&self.user, &[domain])?, self.group.as_str());
+        let user = parse_account(&self.user, &[domain])?;
+        let roster_group = self.group.as_str();
         call.need_account(&user)?;
         let key = find(call, &self.group, self.domain.as_deref()).await?;
         let changed = change_member(call.node, &key, &user, false).await?.is_changed;

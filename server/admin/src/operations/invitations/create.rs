@@ -123,7 +123,8 @@ impl Operation for CreateInvitation {
                 (error @ InvitationError::Unavailable, _) => Error::unavailable(error),
                 (error, _) => Error::conflict(error),
             })?;
-        let (jid, role) = (invitation.user.as_ref().map(|user| user.as_str()), &call.caller.role);
+        let jid = invitation.user.as_ref().map(|user| user.as_str());
+        let role = &call.caller.role;
         tracing::info!(jid, invitation = id_of(&invitation.hash), "invitation created by {role}");
         let invitation = Invitation::new(invitation, team, node.now());
         Ok(NewInvitation { url: links.page, uri: links.uri, invitation })

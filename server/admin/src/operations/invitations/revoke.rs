@@ -27,7 +27,8 @@ impl Operation for RevokeInvitation {
         .example(r#"{"id": "3f9a0c51e7", "domain": "example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Invitation, Error> {
-        let (node, only) = (call.node, self.domain.map(|domain| call.domain(&domain)).transpose()?);
+        let node = call.node;
+        let only = self.domain.map(|domain| call.domain(&domain)).transpose()?;
         let unknown = || Error::not_found("there is no such invitation; `althing invite list` shows the ids");
         let number = u64::from_str_radix(&self.id, 16).ok().filter(|_| self.id.len() == 2 * ID_BYTES);
         let prefix = number.ok_or_else(unknown)?.to_be_bytes().into_iter().skip(size_of::<u64>() - ID_BYTES);

@@ -63,7 +63,8 @@ impl Operation for CreateKey {
         let mut domains = domains.collect::<Result<Vec<_>, Error>>()?;
         domains.sort();
         domains.dedup();
-        let (created, expires) = (call.node.now(), expires.map(|Time(time)| time));
+        let created = call.node.now();
+        let expires = expires.map(|Time(time)| time);
         if expires.is_some_and(|expires| expires <= created) {
             return Err(Error::invalid("the key's expiry time is in the past"));
         }

@@ -29,7 +29,8 @@ impl Operation for RevokeKey {
         Spec::delete("revoke_key", "/v1/keys/{name}", Scope::All).example(r#"{"name": "shop"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        let (storage, name) = (&call.node.storage, self.name.clone());
+        let storage = &call.node.storage;
+        let name = self.name.clone();
         if let Some(plugin) = name.strip_prefix(KEY_PREFIX) {
             return Err(Error::invalid(format!("to revoke this key, run `althing plugin disable {plugin}`")));
         }

@@ -20,7 +20,8 @@ pub(crate) struct Fingerprint {
 
 impl Fingerprint {
     pub(crate) fn of(bytes: &[u8; KEY_BYTES]) -> Self {
-        let (mut id, mut hash) = ([0; 8], [0; 32]);
+        let mut id = [0; 8];
+        let mut hash = [0; 32];
         id.copy_from_slice(&bytes[..8]);
         hash.copy_from_slice(digest(&SHA256, bytes).as_ref());
         Fingerprint { id: u64::from_be_bytes(id), hash }

@@ -63,7 +63,8 @@ impl Operation for RetractMessage {
         let retracted: StanzaId = self.id.parse().map_err(|_| no_message())?;
         // Each attempt has the same `id`, because the tombstone of the first one refers to it.
         let name = StanzaId::derived(b"retraction", &[retracted.as_bytes()]).to_string();
-        let (sender, peer) = (from.to_bare(), to.to_bare());
+        let sender = from.to_bare();
+        let peer = to.to_bare();
         let chat = if is_for_room {
             None
         } else if call.node.config().settings_of(sender.domain().as_str()).archive {

@@ -145,7 +145,8 @@ impl SendMessage {
             xml,
             self.id
         ]);
-        let (key, id) = (send_key(call, self.idempotency_key.as_deref(), &content)?, new_id(call)?);
+        let key = send_key(call, self.idempotency_key.as_deref(), &content)?;
+        let id = new_id(call)?;
 
         let mut message = self.content(call, kind, is_room_event)?;
         if is_room_event && !message.children().any(is_event_element) {
@@ -205,7 +206,8 @@ impl SendMessage {
                 let is_exempt = matches!(call.caller.role, Role::Component { .. })
                     || is_room_event && is_event_element(child);
                 if is_reserved_for_server(child) && !is_exempt {
-                    let (name, namespace) = (child.name(), child.ns());
+                    let name = child.name();
+                    let namespace = child.ns();
                     return Err(Error::invalid(format!(
                         "only the server can send <{name} xmlns='{namespace}'/>"
                     )));

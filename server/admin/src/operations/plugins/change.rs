@@ -93,8 +93,8 @@ impl Operation for RollBackPlugin {
         let version = head.previous.ok_or_else(|| {
             Error::conflict(format!("{} has no previous version: disable it instead", head.name))
         })?;
-        let (current, content) =
-            (Content::read(call, &head, head.version).await?, Content::read(call, &head, version).await?);
+        let current = Content::read(call, &head, head.version).await?;
+        let content = Content::read(call, &head, version).await?;
         check_secrets(&head, &content)?;
         subscribe(call, head.id, Some(&current), &content).await?;
         let status = commit(

@@ -114,8 +114,8 @@ async fn describe(call: &Call<'_>, head: PluginHead, reports: &Reports) -> Resul
     } = content;
     let kinds = description.event_kinds();
     let cursor = read_cursor(call.node, head.id).await?.filter(|_| !kinds.is_empty());
-    let (bounds, switch) =
-        (events::bounds(call.node, kinds).await?, call.node.storage.ask(GetEventSwitch).await?);
+    let bounds = events::bounds(call.node, kinds).await?;
+    let switch = call.node.storage.ask(GetEventSwitch).await?;
     Ok(PluginStatus {
         description: description.summary().map(str::to_owned),
         enabled,

@@ -48,7 +48,8 @@ impl Operation for GetPluginLog {
 
     async fn run(self, call: &Call<'_>) -> Result<PluginLog, Error> {
         let name = find(call, &self.name).await?.name;
-        let (mut lines, mut silent_nodes) = (Vec::new(), Vec::new());
+        let mut lines = Vec::new();
+        let mut silent_nodes = Vec::new();
         for (node, reports) in reports_of_all_nodes(call.node, Some(name)).await {
             let line = |LogLine { time, is_warning, text }| PluginLogLine {
                 time,

@@ -127,8 +127,8 @@ async fn subscribe(
     }
     if before.is_none_or(|before| before.description.event_kinds().is_empty()) {
         events::flush(call.node).await?;
-        let (stored, last) =
-            (read_cursor(call.node, id).await?, events::bounds(call.node, kinds).await?.last);
+        let stored = read_cursor(call.node, id).await?;
+        let last = events::bounds(call.node, kinds).await?.last;
         move_cursor(call.node, id, stored, last).await?;
     }
     Ok(call.node.storage.run(SwitchEvents { enable: kinds, disable: EventKinds::default() }).await?)

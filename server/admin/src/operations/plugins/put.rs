@@ -60,7 +60,8 @@ impl Operation for PutPlugin {
                     format!("a server can have at most {MAX_PLUGINS} plug-ins"),
                 ));
             }
-            let (content, id) = (self.content(call, None).await?, u64::from_be_bytes(random(call)?));
+            let content = self.content(call, None).await?;
+            let id = u64::from_be_bytes(random(call)?);
             subscribe(call, id, None, &content).await?;
             let head = PluginHead {
                 id,

@@ -28,7 +28,8 @@ impl Operation for ListRoomMembers {
         .example(r#"{"room": "team@conference.example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<RoomMember>, Error> {
-        let (room, after) = (call.room(&self.room)?, parse_cursor(self.after.as_deref())?);
+        let room = call.room(&self.room)?;
+        let after = parse_cursor(self.after.as_deref())?;
         operator::overview(call.node, &room).await?;
         Ok(page_of(operator::members(call.node, &room, after, self.limit.0).await?, item))
     }

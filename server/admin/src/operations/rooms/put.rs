@@ -74,7 +74,8 @@ impl PutRoom {
         call: &Call<'_>,
         mut options: Vec<RoomOption>,
     ) -> Result<StoredRoom, Error> {
-        let (room, mut affiliations) = (call.room(&self.room)?, BTreeMap::new());
+        let room = call.room(&self.room)?;
+        let mut affiliations = BTreeMap::new();
         for NewRoomMember { user, affiliation } in self.members {
             let member = parse_member(call, &user, affiliation.into())?;
             if affiliations.insert(member, affiliation.into()).is_some() {

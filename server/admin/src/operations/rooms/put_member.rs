@@ -51,7 +51,8 @@ impl Operation for PutRoomMember {
 
     async fn run(self, call: &Call<'_>) -> Result<StoredRoomMember, Error> {
         let PutRoomMember { room, user, affiliation, nick, reason, invite } = self;
-        let (room, user) = (call.room(&room)?, parse_member(call, &user, affiliation.into())?);
+        let room = call.room(&room)?;
+        let user = parse_member(call, &user, affiliation.into())?;
         call.name_target(&user);
         let affiliations = [(user.clone(), affiliation.into())].into();
         let update = Update { affiliations, reason, invites: invite, ..Update::default() };

@@ -62,8 +62,11 @@ impl Operation for AddBan {
             );
             return Err(Error::new(ErrorKind::Full, detail));
         }
-        let (ban, reached) = (ListedBan::from(ban), reload_everywhere(call.node).await);
-        let (network, until, reason) = (ban.network.as_str(), ban.until.as_deref(), ban.reason.as_deref());
+        let ban = ListedBan::from(ban);
+        let reached = reload_everywhere(call.node).await;
+        let network = ban.network.as_str();
+        let until = ban.until.as_deref();
+        let reason = ban.reason.as_deref();
         let sessions = reached.sessions;
         tracing::info!(network, until, reason, sessions, "address banned by {}", call.caller.role);
         Ok(AddedBan { ban, sessions, unanswered: reached.unanswered })

@@ -121,7 +121,8 @@ fn join_or_start(call: &Call<'_>, part: Option<Part>) -> Result<Run, Error> {
             return Err(Error::conflict("a check is already running: wait until it has ended"));
         }
     }
-    let (operations, name) = (call.operations.clone(), format!("check by {}", call.caller.name));
+    let operations = call.operations.clone();
+    let name = format!("check by {}", call.caller.name);
     let mut node = OwnNode { operations, name, runtime: Handle::current() };
     let (sender, result) = watch::channel(None);
     let work = move || {
@@ -161,7 +162,8 @@ impl OwnNode {
         let http = HttpClient::new(None).context("the CA certificates cannot be read")?;
         let mut list = Checklist::new(setup::describe(&self.operations.node), part, None, http);
         let mut stopping = self.operations.node.stopping.subscribe();
-        let (mut findings, mut notes) = (Vec::new(), Vec::new());
+        let mut findings = Vec::new();
+        let mut notes = Vec::new();
         let outcome = runtime.block_on(async {
             plan(&mut list, self).await?;
             notes.extend(prepare(&mut list, self).await?);
@@ -193,7 +195,9 @@ async fn collect(list: &Checklist, findings: &mut Vec<CheckFinding>) -> anyhow::
     let mut sections = list.run();
     while let Some(section) = sections.next().await {
         for Finding { step, verdict, text, cure: fix } in section.findings {
-            let (domain, part, step) = (section.domain.clone(), section.part, step.to_owned());
+            let domain = section.domain.clone();
+            let part = section.part;
+            let step = step.to_owned();
             findings.push(CheckFinding { domain, part, step, verdict, text, fix });
         }
     }

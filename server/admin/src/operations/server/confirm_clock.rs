@@ -41,7 +41,8 @@ impl Operation for ConfirmClock {
         let noon = Timestamp::from_xep0082(&format!("{}T12:00:00Z", self.date))
             .ok_or_else(|| Error::invalid("the date must have the form YYYY-MM-DD"))?;
         call.name_target(&self.date);
-        let (node, time) = (call.node.config().node.name.clone(), time_at(system_offset()));
+        let node = call.node.config().node.name.clone();
+        let time = time_at(system_offset());
         let conflict = |other: &str| {
             let shown = time.to_xep0082();
             Error::conflict(format!(

@@ -34,8 +34,10 @@ impl Operation for DrainNode {
         .long_running();
 
     async fn run(self, call: &Call<'_>) -> Result<Progress, Error> {
-        let (node, members) = (call.node, &call.operations.members);
-        let (cluster, drain) = (members.cluster.as_deref(), &members.drain);
+        let node = call.node;
+        let members = &call.operations.members;
+        let cluster = members.cluster.as_deref();
+        let drain = &members.drain;
         let defer = |reply| progress(reply).inspect(|_| node.metrics.upkeep.drain_deferrals.inc());
         if drain.stage() == DrainStage::Serving {
             let reply = match cluster {

@@ -22,7 +22,8 @@ impl Operation for ListBans {
     const SPEC: Spec = Spec::get("list_bans", "/v1/bans", Scope::ServerRead);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<ListedBan>, Error> {
-        let (mut bans, now) = (call.node.storage.ask(althing_storage::ListBans).await?, call.node.now());
+        let mut bans = call.node.storage.ask(althing_storage::ListBans).await?;
+        let now = call.node.now();
         bans.retain(|ban| ban.is_active(now) && self.after.as_ref().is_none_or(|after| ban.network > *after));
         bans.sort_by(|one, other| one.network.cmp(&other.network));
         let next = self.limit.truncate(&mut bans).map(|ban| ban.network.clone());

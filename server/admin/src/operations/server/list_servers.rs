@@ -122,11 +122,13 @@ impl Operation for ListServers {
         .example(r#"{"domain": "example.com"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<ServersReport, Error> {
-        let (node, domain) = (call.node, self.domain.as_deref());
+        let node = call.node;
+        let domain = self.domain.as_deref();
         if !node.config().federation.enabled {
             return Err(Error::conflict("federation is off: set federation.enabled = true"));
         }
-        let (mut links, mut silent_nodes) = (BTreeMap::new(), Vec::new());
+        let mut links = BTreeMap::new();
+        let mut silent_nodes = Vec::new();
         for head in senders::list_outboxes(node).await? {
             link(&mut links, &head.pair).stored = head.usage.rows;
         }
@@ -170,6 +172,7 @@ impl Operation for ListServers {
 }
 
 fn link<'a>(links: &'a mut BTreeMap<(String, String), Link>, pair: &Pair) -> &'a mut Link {
-    let (remote, local) = (pair.remote().as_str().to_owned(), pair.local().as_str().to_owned());
+    let remote = pair.remote().as_str().to_owned();
+    let local = pair.local().as_str().to_owned();
     links.entry((remote.clone(), local.clone())).or_insert_with(|| Link { remote, local, ..Link::default() })
 }

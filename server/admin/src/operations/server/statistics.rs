@@ -40,7 +40,8 @@ impl Operation for GetStatistics {
     const SPEC: Spec = Spec::get("get_statistics", "/v1/statistics", Scope::ServerRead);
 
     async fn run(self, call: &Call<'_>) -> Result<StatisticsReport, Error> {
-        let (table, status) = (call.node.routes.table(), (call.operations.status)());
+        let table = call.node.routes.table();
+        let status = (call.operations.status)();
         let counted = tokio::task::spawn_blocking(move || count_users(&table)).await;
         let (users, by_node) = counted.map_err(Error::unavailable)?;
         let nodes = figures_by_node(call.node).await.into_iter().map(|(member, figures)| NodeStatistics {
@@ -58,7 +59,8 @@ impl Operation for GetStatistics {
 
 /// PURE: the number of users with sessions, in total and for each node.
 fn count_users(table: &RouteTable) -> (usize, HashMap<NodeId, usize>) {
-    let (mut all, mut by_node) = (0, HashMap::new());
+    let mut all = 0;
+    let mut by_node = HashMap::new();
     for sessions in table.accounts().filter(|sessions| sessions.iter().any(|(jid, _)| is_session(jid))) {
         all += 1;
         let mut nodes: Vec<NodeId> = sessions.iter().map(|(_, route)| route.node).collect();

@@ -47,7 +47,8 @@ impl Operation for ListTopAccounts {
     const SPEC: Spec = Spec::get("list_top_accounts", "/v1/node/top-accounts", Scope::ServerRead);
 
     async fn run(self, call: &Call<'_>) -> Result<TopAccountsReport, Error> {
-        let (node, now) = (Arc::clone(call.node), tokio::time::Instant::now());
+        let node = Arc::clone(call.node);
+        let now = tokio::time::Instant::now();
         let top = tokio::task::spawn_blocking(move || node.state::<AccountRates>().top(MAX_ACCOUNTS, now));
         let accounts = top.await.map_err(Error::unavailable)?.into_iter().map(|active| TopAccount {
             account: active.account.to_string(),

@@ -29,7 +29,8 @@ impl Operation for Announce {
         .example(r#"{"domain": "example.org", "text": "The chat pauses at 18:00."}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<ReachedSessions, Error> {
-        let (domains, text) = (call.domains(self.domain.as_deref())?, self.text);
+        let domains = call.domains(self.domain.as_deref())?;
+        let text = self.text;
         let user = match self.user {
             Some(user) => Some(call.account_to_change(&user).await?),
             None => None,
@@ -39,7 +40,8 @@ impl Operation for Announce {
         }
         // A longer message would end the streams of slow clients. In XML, an escape has up to four more bytes.
         let escapes = text.bytes().filter(|byte| b"&<>\r".contains(byte)).count();
-        let (bytes, most) = (text.len() + 4 * escapes, call.node.config().limits.outbox_bytes / 4);
+        let bytes = text.len() + 4 * escapes;
+        let most = call.node.config().limits.outbox_bytes / 4;
         if bytes > most {
             return Err(Error::invalid(format!("the announcement has {bytes} bytes; the limit is {most}")));
         }

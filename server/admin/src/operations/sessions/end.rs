@@ -38,7 +38,8 @@ impl Operation for EndSessions {
         .example(r#"{"user": "ann@example.org", "resource": "phone", "reason": "The phone was stolen"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<ReachedSessions, Error> {
-        let (user, reason) = (call.account_to_change(&self.user).await?, self.reason.as_deref());
+        let user = call.account_to_change(&self.user).await?;
+        let reason = self.reason.as_deref();
         let jid = match &self.resource {
             Some(resource) => parse_address(&format!("{user}/{resource}"))?,
             None => user.into(),

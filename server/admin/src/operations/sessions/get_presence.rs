@@ -36,7 +36,8 @@ impl Operation for GetPresence {
         .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<UserPresence, Error> {
-        let (user, mut sessions) = (call.account(&self.user)?, Vec::new());
+        let user = call.account(&self.user)?;
+        let mut sessions = Vec::new();
         call.node.routes.visit_account(&user, &mut |jid, route| sessions.push((jid.clone(), *route)));
         let routes: Vec<_> = sessions.iter().map(|(_, route)| *route).collect();
         let mut presences = overview::presences(call.node, routes).await;

@@ -99,7 +99,8 @@ impl Operation for ListSessions {
             true => vec![None],
             false => call.domains(self.domain.as_deref())?.into_iter().map(Some).collect(),
         };
-        let (mut entries, mut has_more) = (Vec::new(), false);
+        let mut entries = Vec::new();
+        let mut has_more = false;
         for domain in domains {
             let selection = Selection { account: account.clone(), domain, after: self.after.clone() };
             let page =

@@ -75,7 +75,8 @@ impl Operation for PreviewSpamPurge {
         .example(r#"{"sender": "spam.example.com"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<SpamPurge, Error> {
-        let (sender, position) = (check_sender(call, &self.sender)?, decode_cursor(self.after.as_deref())?);
+        let sender = check_sender(call, &self.sender)?;
+        let position = decode_cursor(self.after.as_deref())?;
         let (found, next) = Box::pin(spam::preview(call.node, &sender, position)).await?;
         describe(found, next.as_ref())
     }
@@ -98,6 +99,7 @@ fn check_sender(call: &Call<'_>, text: &str) -> Result<BareJid, Error> {
 
 fn describe(removed: Removed, next: Option<&Position>) -> Result<SpamPurge, Error> {
     let Removed { messages, room_messages, requests } = removed;
-    let (stage, next) = (next.map(|next| next.stage().to_owned()), next.map(encode_cursor).transpose()?);
+    let stage = next.map(|next| next.stage().to_owned());
+    let next = next.map(encode_cursor).transpose()?;
     Ok(SpamPurge { messages, room_messages, requests, stage, next })
 }

@@ -52,7 +52,8 @@ impl Operation for CreateResetLink {
         .example(r#"{"user": "ann@example.org", "valid_s": 3600}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<ResetLink, Error> {
-        let (node, user) = (call.node, call.account_to_change(&self.user).await?);
+        let node = call.node;
+        let user = call.account_to_change(&self.user).await?;
         let valid_s = self.valid_s.unwrap_or(DEFAULT_VALID_S);
         if !(1..=MAX_VALID_S).contains(&valid_s) {
             return Err(Error::invalid("a link can be valid for 1s to 7d"));

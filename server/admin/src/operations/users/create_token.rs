@@ -56,8 +56,8 @@ impl Operation for CreateLoginToken {
         .example(r#"{"user": "ann@example.org", "lifetime_s": 60}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<LoginToken, Error> {
-        let (user, lifetime_s) =
-            (call.account_to_change(&self.user).await?, self.lifetime_s.unwrap_or(DEFAULT_LIFETIME_S));
+        let user = call.account_to_change(&self.user).await?;
+        let lifetime_s = self.lifetime_s.unwrap_or(DEFAULT_LIFETIME_S);
         if !(1..=MAX_LIFETIME_S).contains(&lifetime_s) {
             return Err(Error::invalid(format!("lifetime_s must be from 1 to {MAX_LIFETIME_S}")));
         }

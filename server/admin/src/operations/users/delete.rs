@@ -45,8 +45,9 @@ impl Operation for DeleteUser {
         .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<UserDeletion, Error> {
-        let (user, node, role) =
-            (call.account_to_change(&self.user).await?, Arc::clone(call.node), call.caller.role.clone());
+        let user = call.account_to_change(&self.user).await?;
+        let node = Arc::clone(call.node);
+        let role = call.caller.role.clone();
         let wait = if matches!(role, Role::Key { .. }) { API_WAIT } else { Duration::MAX };
         let deletion = async move {
             let removed = remove_account(&node, &user).await;

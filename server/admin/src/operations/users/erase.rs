@@ -73,7 +73,8 @@ impl Operation for PreviewErasure {
         .example(r#"{"user": "ben@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<UserErasure, Error> {
-        let (user, position) = (call.account(&self.user)?, decode_cursor(self.after.as_deref())?);
+        let user = call.account(&self.user)?;
+        let position = decode_cursor(self.after.as_deref())?;
         let (found, next) = erasure::preview(call.node, &user, position).await?;
         describe(found, next.as_ref())
     }
@@ -81,6 +82,7 @@ impl Operation for PreviewErasure {
 
 fn describe(removed: Removed, next: Option<&Position>) -> Result<UserErasure, Error> {
     let Removed { messages, room_messages, items, reports } = removed;
-    let (stage, next) = (next.map(|next| next.stage().to_owned()), next.map(encode_cursor).transpose()?);
+    let stage = next.map(|next| next.stage().to_owned());
+    let next = next.map(encode_cursor).transpose()?;
     Ok(UserErasure { messages, room_messages, items, reports, stage, next })
 }

@@ -97,7 +97,8 @@ impl Operation for GetDelivery {
         .example(r#"{"user": "ann@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<UserDelivery, Error> {
-        let (user, node) = (call.account(&self.user)?, call.node);
+        let user = call.account(&self.user)?;
+        let node = call.node;
         call.need_existing(&user).await?;
         let summary = node.storage.ask(GetInboxSummary { user: user.clone() }).await?;
         let list = ListInbox { user: user.clone(), device: None, after: None, limit: MAX_MESSAGES };

@@ -95,7 +95,8 @@ impl Operation for TransferOwnership {
         .example(r#"{"user": "ann@example.org", "to": "ben@example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Ownership, Error> {
-        let (user, successor) = (call.account_to_change(&self.user).await?, call.account(&self.to)?);
+        let user = call.account_to_change(&self.user).await?;
+        let successor = call.account(&self.to)?;
         // No scope covers pubsub nodes, but a key with this one could log in as their owner.
         call.caller.need(Scope::UsersWrite)?;
         if user == successor {

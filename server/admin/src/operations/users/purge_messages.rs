@@ -40,7 +40,8 @@ impl Operation for PurgePendingMessages {
         .example(r#"{"domain": "example.org", "sender": "spam.example.com"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<PurgedMessages, Error> {
-        let (domain, sender) = (call.domain(&self.domain)?, parse_sender(&self.sender)?);
+        let domain = call.domain(&self.domain)?;
+        let sender = parse_sender(&self.sender)?;
         let after = self.after.map(|after| call.account(&after)).transpose()?;
         if after.as_ref().is_some_and(|after| after.domain().as_str() != domain.as_str()) {
             return Err(Error::invalid("`after` belongs to another domain"));

@@ -29,7 +29,8 @@ impl Operation for RemoveUserMessage {
             .example(r#"{"user": "ann@example.org", "id": "5f0c6e1d9a7b4c3e8d2f1a0b9c8d7e6f"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
-        let (user, node) = (call.account_to_change(&self.user).await?, call.node);
+        let user = call.account_to_change(&self.user).await?;
+        let node = call.node;
         let query =
             ArchiveQuery { ids: vec![StanzaId::named(&self.id)], limit: 1, ..ArchiveQuery::default() };
         let page = node.storage.ask(ReadArchive { user: user.clone(), query }).await?;

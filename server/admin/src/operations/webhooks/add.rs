@@ -62,7 +62,8 @@ impl Operation for AddWebhook {
                 format!("a server can have at most {MAX_WEBHOOKS} webhooks"),
             ));
         }
-        let (id, secret) = (u64::from_be_bytes(random(call)?), WebhookSecret(random(call)?));
+        let id = u64::from_be_bytes(random(call)?);
+        let secret = WebhookSecret(random(call)?);
         call.node.storage.run(SwitchEvents { enable: kinds, disable: EventKinds::default() }).await?;
         let cursor = events::bounds(call.node, kinds).await?.last;
         let webhook = Box::new(Webhook {

@@ -59,7 +59,8 @@ impl Operation for ListWebhooks {
         webhooks.retain(|webhook| self.after.as_ref().is_none_or(|after| webhook.name > *after));
         webhooks.sort_by(|a, b| a.name.cmp(&b.name));
         let next = self.limit.truncate(&mut webhooks).map(|webhook| webhook.name.clone());
-        let (enabled, mut items) = (call.node.storage.ask(GetEventSwitch).await?, Vec::new());
+        let enabled = call.node.storage.ask(GetEventSwitch).await?;
+        let mut items = Vec::new();
         for webhook in webhooks {
             items.push(status_of(call, webhook, enabled).await?);
         }

@@ -28,7 +28,8 @@ impl Operation for ReplayWebhook {
     async fn run(self, call: &Call<'_>) -> Result<WebhookPosition, Error> {
         let webhook = find(call, &self.name).await?;
         let log = call.node.storage.ask(GetEventLog).await?;
-        let (first, previous) = (log.start(webhook.kinds), webhook.progress.cursor);
+        let first = log.start(webhook.kinds);
+        let previous = webhook.progress.cursor;
         let after: EventCursor =
             self.after.as_deref().map_or(Ok(first), str::parse).map_err(Error::invalid)?;
         if !log.continues(after, webhook.kinds) {

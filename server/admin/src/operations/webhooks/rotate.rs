@@ -22,7 +22,8 @@ impl Operation for RotateWebhookSecret {
         .example(r#"{"name": "push"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<NewWebhookSecret, Error> {
-        let (webhook, secret) = (find(call, &self.name).await?, WebhookSecret(random(call)?));
+        let webhook = find(call, &self.name).await?;
+        let secret = WebhookSecret(random(call)?);
         change(call, &webhook, WebhookChange::Rotate { secret, at: call.node.now() }).await?;
         tracing::info!(webhook = self.name, "webhook secret rotated by {}", call.caller.role);
         Ok(NewWebhookSecret::new(self.name, secret))

@@ -246,7 +246,8 @@ impl<M: Clone> DeviceQueue<M> {
     /// Decides whether to send the candidate from the last [`poll`](Self::poll).
     pub fn decide(&mut self, facts: Facts, now: Instant) -> Verdict {
         let Some(mut entry) = self.current.take() else { return Verdict::Held };
-        let (position, age) = (entry.notice.position, now - entry.added);
+        let position = entry.notice.position;
+        let age = now - entry.added;
         let is_back =
             |it: Reception| it.state == DeviceState::Connected && receipt(&it, age) == Receipt::Received;
         // A success on another node also settles the ledger, but may name another conversation, so it replaces only a generic alert.

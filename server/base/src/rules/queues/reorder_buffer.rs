@@ -286,7 +286,8 @@ mod reorder_tests {
             // Some messages no longer exist.
             let stored: Vec<u64> = (1..=300).filter(|_| random(8) > 0).collect();
             let last = *stored.last().unwrap();
-            let (mut buffer, mut received) = (starting_after(0), Vec::new());
+            let mut buffer = starting_after(0);
+            let mut received = Vec::new();
             let mut in_flight = stored.clone();
             while received.len() < stored.len() {
                 if !in_flight.is_empty() && random(4) > 0 {

@@ -292,11 +292,15 @@ impl Source {
         password: Option<&Secret>,
         permits: &Semaphore,
     ) -> Result<Found, Step> {
-        let (began, kind, mut steps) = (Instant::now(), self.kind(password), Vec::new());
+        let began = Instant::now();
+        let kind = self.kind(password);
+        let mut steps = Vec::new();
         let result = self.ask(user, password, permits, &mut steps).await;
         for step in steps.iter().filter(|step| step.result == StepResult::Unavailable) {
             node.metrics.sources.failure(kind);
-            let (domain, reason, error) = (self.domain.as_str(), step.name.as_str(), step.text.as_str());
+            let domain = self.domain.as_str();
+            let reason = step.name.as_str();
+            let error = step.text.as_str();
             warn!(domain, reason, error, "a source of accounts fails: run `althing check login USER`");
         }
         let outage = result.as_ref().err().filter(|step| step.result == StepResult::Unavailable);

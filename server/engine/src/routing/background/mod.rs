@@ -45,7 +45,8 @@ fn submit_within(
     share: Share,
 ) -> Result<(), Effects> {
     let queue = Arc::clone(&job.queue);
-    let (key, urgency) = (key(node, &job.packet), job.urgency());
+    let key = key(node, &job.packet);
+    let urgency = job.urgency();
     let started = Started {
         node: Arc::clone(node),
         job,

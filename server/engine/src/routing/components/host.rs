@@ -56,7 +56,8 @@ pub async fn start(
 /// domain is no longer served.
 pub async fn for_each_domain<F: Future<Output = ()>>(node: &NodeContext, serve: impl Fn(String) -> F) {
     let mut changes = node.config_changes.subscribe();
-    let (mut started, mut running) = (HashSet::new(), FuturesUnordered::new());
+    let mut started = HashSet::new();
+    let mut running = FuturesUnordered::new();
     loop {
         let domains = node.config().xmpp.domains.clone();
         for domain in domains {
@@ -95,7 +96,8 @@ pub async fn run(node: Arc<NodeContext>, handle: Arc<ComponentHandle>, mut compo
         .unwrap_or_else(|_| Ending::Error(StreamCondition::InternalServerError.into()));
     let items = std::mem::take(&mut host.items);
     let mut detaching = boxed::spawn({
-        let (node, handle) = (Arc::clone(&node), Arc::clone(&handle));
+        let node = Arc::clone(&node);
+        let handle = Arc::clone(&handle);
         async move { attach::detach(&node, &handle, items).await }
     });
     if matches!(reason, Ending::Gone(_)) {
@@ -198,7 +200,8 @@ impl Host<'_> {
 
     /// Answers service discovery requests to the component itself (XEP-0030 §3, §4), and removes them from the queue.
     fn discover(&mut self, component: &impl Component, about: &Info) -> Effects {
-        let (handle, mut answers) = (self.handle, Effects::new());
+        let handle = self.handle;
+        let mut answers = Effects::new();
         self.items.retain(|item| {
             let Some(answer) = answer(component, about, handle.domain(), &item.stanza) else { return true };
             handle.inbox.done(1, item.bytes());

@@ -142,7 +142,8 @@ impl Inbox {
     /// As [`Inbox::take`], but without waiting. `None` if the inbox is empty.
     pub fn take_now(&self) -> Option<InboxItem> {
         let mut state = self.state.lock();
-        let (mut items, mut bytes) = (VecDeque::new(), 0);
+        let mut items = VecDeque::new();
+        let mut bytes = 0;
         loop {
             match state.entries.pop_front() {
                 Some(Entry::QueuedStanza(item)) => {

@@ -39,7 +39,8 @@ pub fn advertisements(component: &BareJid, now: &Privileges, before: &Privileges
             .append(roster)
             .append(perm("message").set(name!("type"), if granted.message { "outgoing" } else { "none" }))
             .append(perm("iq").append_all(namespaces));
-        let (from, to) = (Jid::new(domain).ok()?, component.clone().into());
+        let from = Jid::new(domain).ok()?;
+        let to = component.clone().into();
         Some(Stanza::message(MessageType::Normal, from, Some(to), [privilege.build()]))
     };
     BTreeSet::from_iter(now.domains.iter().chain(&before.domains)).into_iter().filter_map(advertise).collect()

@@ -85,7 +85,8 @@ pub(in crate::routing) fn put(
 /// Handles a task from another node with a stanza for a component of this node.
 pub async fn deliver_task(node: &Arc<NodeContext>, task: &DeliverStanza, stanza: &Stanza) -> SessionFound {
     let no_session = || SessionFound::NoSession { applied: node.routes.applied() };
-    let (lane, handle) = (lane_named(&task.to), wait_for_connection(node, &task.to, task.owner).await);
+    let lane = lane_named(&task.to);
+    let handle = wait_for_connection(node, &task.to, task.owner).await;
     let handle = handle.filter(|handle| handle.domain() == task.to.domain().as_str());
     let (Some(lane), Some(handle)) = (lane, handle) else {
         node.routing().transit.wait_until_unblocked(&task.to, REROUTE_TIMEOUT).await;

@@ -254,13 +254,15 @@ impl Hook {
         kinds: &[FilterKind],
         [from, to]: [&str; 2],
     ) -> Result<Bytes, HookError> {
-        let (body, text) = (Some("test".to_owned()), "test".to_owned());
+        let body = Some("test".to_owned());
+        let text = "test".to_owned();
         let stanza = "<message xmlns='jabber:client'><body>test</body></message>";
         self.post(&Question { rule, from, to, kinds, id: Some("probe"), body, text, stanza }).await
     }
 
     fn warn(&self, rule: &str, error: &HookError) {
-        let (mut last, now) = (self.last_warning.lock(), Instant::now());
+        let mut last = self.last_warning.lock();
+        let now = Instant::now();
         if last.is_none_or(|last| now >= last + WARNING_INTERVAL) {
             *last = Some(now);
             warn!(

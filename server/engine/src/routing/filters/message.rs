@@ -209,7 +209,8 @@ impl Message {
 
     /// The stanza with `text` as its [main text](Self::main_text), and without its other texts: they may say the same.
     pub(super) fn rewrite(&self, text: &str) -> Stanza {
-        let (place, mut element) = (self.main_place(), self.stanza.element().clone());
+        let place = self.main_place();
+        let mut element = self.stanza.element().clone();
         drop(element.take_nodes());
         if let MainText::Child(name) = place {
             element.append_child(Element::builder(name, ns::CLIENT).append(text).build());

@@ -165,7 +165,8 @@ impl Environment for Arc<NodeContext> {
 
     fn record(&self, found: &Match<'_>) {
         let Match { rule, message, receiver, result, waited, .. } = found;
-        let (from, to) = (&message.from, &receiver.address);
+        let from = &message.from;
+        let to = &receiver.address;
         debug!(rule = rule.name, %from, %to, reason = result.name(), "filter rule matches");
         self.metrics.filters.count(&rule.name, result.name(), 1);
         if found.is_stopped {
@@ -181,7 +182,8 @@ impl Environment for Arc<NodeContext> {
             );
         }
         if *result == RuleResult::Report {
-            let (rule, text) = (rule.name.clone(), message.texts.join("\n"));
+            let rule = rule.name.clone();
+            let text = message.texts.join("\n");
             let report = RuleReport { rule, from: from.clone(), to: to.clone(), text };
             self.modules.modules().for_each(|module| module.on_rule_report(self, &report));
         }
@@ -334,7 +336,8 @@ struct Rewritten {
 
 impl<E: Environment> Case<'_, E> {
     async fn judge_for(&self, receiver: &Receiver) -> FilterVerdict {
-        let (mut rewritten, mut relation) = (None::<Rewritten>, None);
+        let mut rewritten = None::<Rewritten>;
+        let mut relation = None;
         for (number, rule) in self.rules.iter().enumerate() {
             let (message, text_matches) = match &rewritten {
                 Some(Rewritten { message, text_matches }) => (message, text_matches),
@@ -399,7 +402,8 @@ impl<E: Environment> Case<'_, E> {
         if !receiver.is_account || is_copy_of_room(receiver) {
             return None;
         }
-        let (account, sender) = (receiver.address.to_bare(), self.message.from.to_bare());
+        let account = receiver.address.to_bare();
+        let sender = self.message.from.to_bare();
         let is_stranger = self.environment.is_stranger(&account, &sender).await;
         Some(if is_stranger { FilterRelation::Stranger } else { FilterRelation::Contact })
     }
@@ -420,7 +424,8 @@ impl<E: Environment> Case<'_, E> {
             Err(_) if hook.outage == FilterOutage::Pass => (RuleResult::Outage, FilterVerdict::Pass),
             Err(_) => (RuleResult::Outage, unchecked()),
         };
-        let (waited, error) = (Some(began.elapsed()), answer.as_ref().err());
+        let waited = Some(began.elapsed());
+        let error = answer.as_ref().err();
         let is_stopped = matches!(verdict, FilterVerdict::Refuse(_) | FilterVerdict::Drop);
         self.environment.record(&Match { rule, message, receiver, result, waited, error, is_stopped });
         verdict
@@ -483,7 +488,8 @@ pub async fn try_rules(
     stanza: Stanza,
     relation: FilterRelation,
 ) -> Result<(Vec<TrialStep>, FilterVerdict), RuleError> {
-    let (rules, receivers) = (Rules::load(config)?, message::receivers(config, &stanza));
+    let rules = Rules::load(config)?;
+    let receivers = message::receivers(config, &stanza);
     let trial = Trial { is_stranger: relation == FilterRelation::Stranger, steps: Default::default() };
     let verdict = judge(&rules, stanza, &receivers, Entrance::Client, &trial).await;
     Ok((trial.steps.into_inner(), verdict))

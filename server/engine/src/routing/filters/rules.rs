@@ -64,7 +64,9 @@ impl Rules {
     /// # Errors
     /// The first rule that cannot be used.
     pub fn load(config: &Config) -> Result<Self, RuleError> {
-        let (mut rules, mut wider, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
+        let mut rules = Vec::new();
+        let mut wider = Vec::new();
+        let mut numbers = Vec::new();
         for (number, rule) in config.filters.rules.iter().enumerate() {
             rules.push(Rule::load(rule)?);
             if let Some(text) = &rule.text {
@@ -189,7 +191,8 @@ impl Addresses {
     }
 
     fn contains(&self, jid: &Jid) -> bool {
-        let (text, domain) = (jid.as_str(), jid.domain().as_str());
+        let text = jid.as_str();
+        let domain = jid.domain().as_str();
         let bare = text.split_once('/').map_or(text, |(bare, _)| bare);
         let mut parents = domain.match_indices('.').filter_map(|(dot, _)| domain.get(dot + 1..));
         self.exact.contains(bare)
@@ -232,7 +235,8 @@ mod tests {
         ) {
             let pattern = pieces.concat();
             let wider = without_assertions(&regex_syntax::parse(&pattern).unwrap()).to_string();
-            let (exact, wider) = (Regex::new(&pattern).unwrap(), RegexSet::new([wider]).unwrap());
+            let exact = Regex::new(&pattern).unwrap();
+            let wider = RegexSet::new([wider]).unwrap();
             for text in texts {
                 prop_assert!(!exact.is_match(&text) || wider.is_match(&text), "{} in {}", pattern, text);
             }

@@ -31,7 +31,8 @@ pub(super) fn submit(
     options: StoreOptions,
     guard: &InFlightGuard,
 ) -> StoreMessageFuture {
-    let (storage, awaited) = (storage.clone(), guard.awaited());
+    let storage = storage.clone();
+    let awaited = guard.awaited();
     let mut storing = storage.store_receipt_unhurried(receipt, options);
     Box::pin(async move {
         let hurried = async {

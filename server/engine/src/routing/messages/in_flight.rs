@@ -289,7 +289,8 @@ mod permit_tests {
         let node = crate::testing::context();
         let many = u32::try_from(MAX_PERMITS).unwrap();
         let mut taken = Arc::clone(&node.routing().permits.all).acquire_many_owned(many).await.unwrap();
-        let (first, second) = (node.routing().permits.next(None), node.routing().permits.next(None));
+        let first = node.routing().permits.next(None);
+        let second = node.routing().permits.next(None);
         tokio::pin!(first, second);
         assert!(first.as_mut().now_or_never().is_none() && second.as_mut().now_or_never().is_none());
         drop(taken.split(1));

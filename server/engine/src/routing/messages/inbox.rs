@@ -184,7 +184,8 @@ impl Reader {
         if self.is_empty().await? {
             return Ok(false);
         }
-        let (live, mut after) = (self.live().await?, None);
+        let live = self.live().await?;
+        let mut after = None;
         for _ in 0..MAX_EXAMINED / MAX_PAGE {
             let page = self.page(&live, after, MAX_PAGE).await?;
             if !page.entries.is_empty() {
@@ -229,7 +230,8 @@ impl Reader {
             return Ok(0);
         }
         let live = self.live().await?;
-        let (mut count, mut after) = (0, None);
+        let mut count = 0;
+        let mut after = None;
         loop {
             let page = self.page(&live, after, MAX_PAGE).await?;
             count += page.entries.len();
@@ -261,7 +263,8 @@ impl Reader {
     /// # Errors
     /// [`StorageError`].
     pub async fn again(&self, ids: &[StanzaId]) -> Result<(Vec<Stanza>, Vec<StanzaId>), StorageError> {
-        let (mut messages, mut gone) = (Vec::new(), Vec::new());
+        let mut messages = Vec::new();
+        let mut gone = Vec::new();
         for some in ids.chunks(MAX_CONCURRENT_READS) {
             let read = some
                 .iter()

@@ -115,7 +115,8 @@ fn notify_session(
 ) -> Recipient {
     let is_recipient = entry.is_recipient(route.index);
     let Some(session) = node.sessions.get(route.index) else {
-        let (own, entry) = (Arc::clone(node), Arc::clone(entry));
+        let own = Arc::clone(node);
+        let entry = Arc::clone(entry);
         let notify = move |session: Option<&Arc<SessionHandle>>| {
             if !session.is_some_and(|session| session.notify_message(&entry)) && is_recipient {
                 waiting_messages::spawn_find_next_recipient(&own, entry);

@@ -297,7 +297,9 @@ impl PreparedMessage {
                 },
             };
         };
-        let (pair, from, limits) = (ticket.pair.clone(), from.clone(), sending::outbox_limits(node));
+        let pair = ticket.pair.clone();
+        let from = from.clone();
+        let limits = sending::outbox_limits(node);
         let change = StoreOutbound { pair, from, message, handled: options.handled, limits };
         match self.key() {
             Some(key) => node.storage.store_outbound_once(key, change),
@@ -392,7 +394,8 @@ impl PreparedMessage {
             let node = Arc::clone(node);
             tokio::spawn(async move { node.storage.ask(storage::GetAccountStatus { user }).await });
         }
-        let (own, losses) = (Arc::clone(node), node.lease.losses());
+        let own = Arc::clone(node);
+        let losses = node.lease.losses();
         let task = async move {
             let outcome = self.commit(&own, &recipients, first, (ack_guard.as_mut(), &guard)).await;
             if is_deferred {
@@ -424,7 +427,9 @@ impl PreparedMessage {
         mut storing: storage::StoreMessageFuture,
         (mut ack_guard, guard): (Option<&mut AckGuard>, &InFlightGuard),
     ) -> Result<Vec<OwnerOutcome>, StorageError> {
-        let (since, losses, mut backoff) = (Instant::now(), node.lease.losses(), BACKOFF);
+        let since = Instant::now();
+        let losses = node.lease.losses();
+        let mut backoff = BACKOFF;
         let mut may_be_stored = false;
         let is_resumable = ack_guard.as_deref().and_then(AckGuard::resumable_session).is_some();
         loop {
@@ -728,7 +733,8 @@ impl PreparedMessage {
         if self.outbox.is_some() {
             return None;
         }
-        let (is_returned, outcome) = (self.is_returned(node, outcome), outcome.last());
+        let is_returned = self.is_returned(node, outcome);
+        let outcome = outcome.last();
         if outcome == Some(&OwnerOutcome::UnknownUser) || number(outcome).is_none() && owed.is_empty() {
             if !is_returned {
                 self.record_discarded(node, outcome);

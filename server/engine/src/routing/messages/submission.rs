@@ -203,7 +203,8 @@ async fn submit_after(
         // The modules may change the store, so a message that cannot be sent must not reach them.
         find_destination(node, stanza, to)?;
     }
-    let (from, to) = (from.clone(), to.clone());
+    let from = from.clone();
+    let to = to.clone();
     submission.stanza = pass_filters(node, &submission).await?;
     match removal {
         // The archive module would look the message up again, by an id that its client may have reused.
@@ -254,7 +255,8 @@ async fn check_parties(
     to: &Jid,
 ) -> Result<Option<Sent>, SendError> {
     let account = |jid: &Jid| stored_messages::is_ours(node, jid).then(|| jid.to_bare());
-    let (sender, receiver) = (account(from), account(to));
+    let sender = account(from);
+    let receiver = account(to);
     // An anonymous user has a session, but no account.
     let absent = receiver.clone().filter(|user| node.routes.locate_account(user).is_empty());
     let users: Vec<_> = sender.iter().cloned().chain(absent).collect();
@@ -288,7 +290,8 @@ async fn check_parties(
 async fn pass_modules(node: &Arc<NodeContext>, stanza: &Stanza) -> Result<(), SendError> {
     let view = || View { node, session: None, now: node.now() };
     let refused = SendError::Unavailable("the message cannot be processed now");
-    let (packet, mut asked) = (Packet::new(stanza.clone(), Pass::Outbound), 0);
+    let packet = Packet::new(stanza.clone(), Pass::Outbound);
+    let mut asked = 0;
     loop {
         let mut verdict;
         (asked, verdict) = pipeline::preprocess_from(&node.modules, &packet, &view(), asked);
@@ -310,7 +313,8 @@ async fn pass_modules(node: &Arc<NodeContext>, stanza: &Stanza) -> Result<(), Se
 }
 
 fn find_destination(node: &NodeContext, stanza: &Stanza, to: &Jid) -> Result<Destination, SendError> {
-    let (config, domain) = (node.config(), to.domain().as_str());
+    let config = node.config();
+    let domain = to.domain().as_str();
     if stored_messages::is_ours(node, to) {
         return Ok(Destination::Account(to.to_bare(), find_sessions(node, stanza, to)?));
     }
@@ -359,7 +363,8 @@ async fn send(
 ) -> Result<Sent, SendError> {
     let Submission { stanza, id, application, key, is_delivered } = submission;
     let policy = stored_messages::policy_if_stored(node, stanza);
-    let (is_stored, policy) = (policy.is_some(), policy.unwrap_or_default());
+    let is_stored = policy.is_some();
+    let policy = policy.unwrap_or_default();
     let turn = admission::request_turn(node, Some(Sender::Application(*application)), stanza);
     let permit = Permit::acquire(node, turn, Some(from), policy).await.ok_or(StorageError::Closed)?;
     let destination = find_destination(node, stanza, to)?;

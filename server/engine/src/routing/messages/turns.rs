@@ -312,7 +312,8 @@ mod tests {
 
     #[test]
     fn a_single_large_message_waits_until_busy_senders_have_stored_as_much() {
-        let (turns, busy) = (Arc::<Turns>::default(), jid("busy@localhost/x"));
+        let turns = Arc::<Turns>::default();
+        let busy = jid("busy@localhost/x");
         let mut stored = fill(&turns, Sender::Account(&busy));
         let mut large =
             turns.take(Sender::Account(&jid("large@localhost/x")), 100 * BYTES_PER_UNIT).unwrap_err();
@@ -327,11 +328,13 @@ mod tests {
 
     #[test]
     fn senders_that_give_up_leave_nothing_behind() {
-        let (turns, address) = (Arc::<Turns>::default(), jid("a@localhost/x"));
+        let turns = Arc::<Turns>::default();
+        let address = jid("a@localhost/x");
         let held = fill(&turns, Sender::Account(&address));
         let ask = || turns.take(Sender::Account(&address), 100).unwrap_err();
         (0..100_000).for_each(|_| drop(ask()));
-        let (unread, mut last) = (ask(), ask());
+        let unread = ask();
+        let mut last = ask();
         drop(held);
         assert!(last.try_recv().is_ok());
         drop(unread);

@@ -32,7 +32,8 @@ use crate::routing::{Next, bounce, drive};
 /// Handles a message whose recipients have ended. The session that has taken over the address gets it. Without such a session, it
 /// stays in the store for the next one, or returns to its sender.
 pub(crate) async fn find_next_recipient(node: &Arc<NodeContext>, entry: &Entry) {
-    let (account, stanza) = (&entry.account, entry.message.as_ref());
+    let account = &entry.account;
+    let stanza = entry.message.as_ref();
     if let Some(to) = stanza.and_then(|stanza| stanza.to()?.try_as_full().ok())
         && node.routes.barrier().await.is_ok()
         && let Some(route) = node.routes.locate(to).filter(|route| !entry.is_recipient(route.index))
@@ -77,7 +78,8 @@ const ATTEMPTS: u32 = 8;
 pub fn no_recipient(node: &Arc<NodeContext>, stanza: &Stanza, account: &BareJid) -> Next {
     if let Some(id) = message_entry::id_of(stanza, account) {
         // The message is in the store, where the next session finds it.
-        let (node, account) = (Arc::clone(node), account.clone());
+        let node = Arc::clone(node);
+        let account = account.clone();
         return Next::Wait(Box::pin(async move {
             release(&node, &account, id).await;
             Vec::new()

@@ -101,7 +101,8 @@ impl Overflow {
             Err(LinkError::NotMember(_) | LinkError::PeerDown) => node.metrics.dropped(Dropped::SessionGone),
             Err(problem) => {
                 node.metrics.dropped(Dropped::Undeliverable);
-                let (member, task) = (node.links.name(target), task.row().label);
+                let member = node.links.name(target);
+                let task = task.row().label;
                 error!(member, task, error = %problem, "cannot send a task to another node: it is dropped");
             }
         }

@@ -86,7 +86,8 @@ impl InFlightStanza {
     }
 
     fn task(&self, to: &FullJid, owner: BindIndex, is_retry: bool) -> ClusterTask {
-        let (to, xml) = (to.clone(), Bytes::from(self.stanza.to_standalone()));
+        let to = to.clone();
+        let xml = Bytes::from(self.stanza.to_standalone());
         let OtherReceivers::Copy(copies) = &self.share else {
             return DeliverStanza { to, owner, xml }.into();
         };
@@ -173,7 +174,8 @@ fn update<T>(node: &Arc<NodeContext>, to: &FullJid, change: impl FnOnce(&mut Que
     let delays_senders = |queues: &Queues| [queues.is_blocked(to), queues.count(to) > MAX_UNANSWERED / 2];
     let mut queues = transit.queues.lock();
     let before = delays_senders(&queues);
-    let (result, due) = (change(&mut queues), queues.advance(to));
+    let result = change(&mut queues);
+    let due = queues.advance(to);
     let wakes_senders = before.contains(&true) && before != delays_senders(&queues);
     transit.has_stanzas.store(!queues.is_empty(), Ordering::Release);
     drop(queues);
@@ -181,7 +183,8 @@ fn update<T>(node: &Arc<NodeContext>, to: &FullJid, change: impl FnOnce(&mut Que
         transit.progress.notify_waiters();
     }
     if let Some((item, failure)) = due {
-        let (own, to) = (Arc::clone(node), to.clone());
+        let own = Arc::clone(node);
+        let to = to.clone();
         node.runtime.spawn(async move {
             let retried = async { drive(&own, retry(&own, &to, item, failure).await).await };
             // A panic must not block the address forever.
@@ -259,7 +262,8 @@ fn send_to_node(
         update(node, to, |queues| queues.record_answer(to, number, result));
     };
     // Weak, because the links own this closure, and the node owns the links.
-    let (weak, address) = (Arc::downgrade(node), to.clone());
+    let weak = Arc::downgrade(node);
+    let address = to.clone();
     let sent = node.links.request_then(route.node, &task, move |reply| {
         if let Some(node) = weak.upgrade() {
             record(&node, &address, read_reply(&node, &address, route, reply));
@@ -285,7 +289,8 @@ fn send_to_node(
 }
 
 fn delay_sender(node: &Arc<NodeContext>, to: &FullJid, until: fn(&Queues, &FullJid) -> bool) -> Slow {
-    let (node, to) = (Arc::clone(node), to.clone());
+    let node = Arc::clone(node);
+    let to = to.clone();
     Slow::Elsewhere(Box::pin(async move {
         node.routing().transit.wait_until(MAX_SENDER_DELAY, |queues| until(queues, &to)).await;
     }))
@@ -358,7 +363,8 @@ pub fn take_back(
 ) {
     let item = InFlightStanza::new(node, stanza.clone(), share);
     if queue(node, to, item, Some(Failure::NoOwner { applied: 0, owner })).is_err() {
-        let (own, to) = (Arc::clone(node), to.clone());
+        let own = Arc::clone(node);
+        let to = to.clone();
         node.runtime.spawn(async move {
             if !leave_in_store(&own, &to, &stanza).await {
                 own.metrics.dropped(Dropped::Undeliverable);

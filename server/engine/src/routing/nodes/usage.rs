@@ -35,7 +35,8 @@ pub struct Usage {
 /// # Errors
 /// The thread was cancelled because the server is about to end.
 pub async fn usage(node: &NodeContext, domain: &str) -> Result<Usage, tokio::task::JoinError> {
-    let (table, domain) = (node.routes.table(), domain.to_owned());
+    let table = node.routes.table();
+    let domain = domain.to_owned();
     let walk = move || {
         let mut held: HashMap<NodeId, Vec<(BindIndex, String)>> = HashMap::new();
         for (jid, route) in table.routes().filter(|(jid, _)| jid.domain().as_str() == domain) {

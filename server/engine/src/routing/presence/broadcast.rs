@@ -39,7 +39,8 @@ pub fn to_accounts(node: &Arc<NodeContext>, stanza: Stanza, to: &[BareJid], hidd
     debug!(stop = "delivery.fan_out", receivers = to.len());
     let broadcast = Broadcast::new(stanza);
     let mut elsewhere: BTreeMap<NodeId, Recipients> = BTreeMap::new();
-    let (mut here, mut notices) = (Vec::new(), EndNotices::of(broadcast.stanza()));
+    let mut here = Vec::new();
+    let mut notices = EndNotices::of(broadcast.stanza());
     // RFC 6121 §8.5.2.1.1: a headline for an account is for sessions with a priority that is not negative. Notifications of
     // contacts are for each client that wants them, which its own node knows. This node's route table may not show yet that it is
     // available, although it has already got the last items.
@@ -100,7 +101,8 @@ pub fn to_accounts(node: &Arc<NodeContext>, stanza: Stanza, to: &[BareJid], hidd
 pub fn to_sessions(node: &Arc<NodeContext>, stanza: Stanza, recipients: &[(FullJid, BindIndex)]) -> u64 {
     let broadcast = Broadcast::new(stanza);
     let mut copy: Option<(BareJid, Stanza)> = None;
-    let (mut met, mut notices) = (0, EndNotices::of(broadcast.stanza()));
+    let mut met = 0;
+    let mut notices = EndNotices::of(broadcast.stanza());
     for (jid, owner) in recipients {
         let Some(session) = node.sessions.get(*owner).filter(|session| session.jid == *jid) else { continue };
         let account = jid.to_bare();

@@ -72,7 +72,9 @@ pub fn ask(
     let from = Jid::from(from.clone());
     let step = here.len().min(STEP);
     let asked = while_shown(node, &here[..step], |shown| {
-        let (mut answers, mut bytes, mut asked) = (Vec::new(), 0, step);
+        let mut answers = Vec::new();
+        let mut bytes = 0;
+        let mut asked = step;
         for (at, visible) in shown {
             if bytes >= ANSWER_BYTES {
                 asked = *at;
@@ -112,7 +114,8 @@ pub fn answer(node: &Arc<NodeContext>, to: NodeId, task: &ProbeSessions) -> u64 
     let from = Jid::from(task.from.clone());
     while_shown(node, &task.sessions, |shown| {
         let mut batch = Vec::new();
-        let (mut bytes, mut count) = (0, 0);
+        let mut bytes = 0;
+        let mut count = 0;
         let send = |presences: Vec<Bytes>| {
             let answer = ShowPresence { to: task.from.clone(), owner: task.asker, presences };
             node.routing().overflow.send(node, to, answer.into());

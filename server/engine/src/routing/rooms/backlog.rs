@@ -91,7 +91,8 @@ pub(crate) fn submit(
 ) -> Result<(), StanzaError> {
     let send_now = |room| requests::send_stanza(node, room, stanza, None, Some(ack_guard));
     let Some(from) = stanza.from() else { return send_now(room) };
-    let (sender, is_remote) = (Sender { user: from.to_bare(), room }, node.is_remote(from));
+    let sender = Sender { user: from.to_bare(), room };
+    let is_remote = node.is_remote(from);
     let bytes = REQUEST_OVERHEAD_BYTES + stanza.to_bytes().len();
     let mut queues = node.state::<Backlog>().0.lock();
     if queues.first(&sender).is_none() && pace(node, &sender.user, &sender.room, stanza).is_none() {
@@ -107,7 +108,8 @@ pub(crate) fn submit(
         queues.flush(node, &sender);
         return send_now(sender.room);
     }
-    let (since, losses) = (Instant::now(), node.lease.losses());
+    let since = Instant::now();
+    let losses = node.lease.losses();
     let ack_guard = is_remote.then(|| ack_guard.clone());
     queues.push(node, sender, Delayed { stanza: stanza.clone(), bytes, since, losses, ack_guard });
     Ok(())
@@ -178,7 +180,8 @@ impl Queues {
     }
 
     fn pop(&mut self, sender: &Sender) -> Option<Delayed> {
-        let (queue, domain) = (self.by_sender.get_mut(sender)?, sender.user.domain().as_str());
+        let queue = self.by_sender.get_mut(sender)?;
+        let domain = sender.user.domain().as_str();
         let delayed = queue.delayed.pop_front()?;
         queue.bytes -= delayed.bytes;
         self.bytes -= delayed.bytes;
@@ -223,7 +226,8 @@ fn send(node: &Arc<NodeContext>, room: &BareJid, Delayed { stanza, losses, ack_g
         };
     }
     if let Err(error) = requests::send_stanza(node, room.clone(), &stanza, None, ack_guard.as_ref()) {
-        let (own, response) = (Arc::clone(node), Vec::from_iter(stanza.error(error).map(Effect::Route)));
+        let own = Arc::clone(node);
+        let response = Vec::from_iter(stanza.error(error).map(Effect::Route));
         node.runtime
             .spawn(async move { refusals::refuse(&own, &stanza, response, ack_guard.as_ref()).await });
     }

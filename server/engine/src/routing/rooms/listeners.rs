@@ -55,8 +55,10 @@ impl RoomListeners {
 
 /// Notifies the sessions of this node that `publication` concerns.
 pub fn notify_sessions(node: &Arc<NodeContext>, mut publication: Publication) {
-    let (room, listeners) = (&publication.room, node.state::<RoomListeners>());
-    let (mut receivers, mut forwarded) = (HashSet::new(), Vec::new());
+    let room = &publication.room;
+    let listeners = node.state::<RoomListeners>();
+    let mut receivers = HashSet::new();
+    let mut forwarded = Vec::new();
     publication.events.retain(|event| {
         let Event::Direct { to, notice, is_stored } = event else { return true };
         let route = to.try_as_full().ok().and_then(|jid| node.routes.locate(jid));

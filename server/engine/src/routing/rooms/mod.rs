@@ -125,8 +125,8 @@ fn with_rates<T>(
         return None;
     }
     let cost = Cost::of(stanza, stanza.to_bytes().len() + STANDALONE_OVERHEAD_BYTES);
-    let (state, sender) =
-        (node.state::<ClientRates>(), node.seen_keys.hash_one((user.as_str(), room.as_str())));
+    let state = node.state::<ClientRates>();
+    let sender = node.seen_keys.hash_one((user.as_str(), room.as_str()));
     Some(action(&mut state.rates.lock(), sender, cost, &config.rooms, state.now()))
 }
 

@@ -135,7 +135,8 @@ impl<K: Hash + Eq + Clone> Rates<K> {
         limits: &Rooms,
         now: Timestamp,
     ) {
-        let (rate, now) = (traffic.rate(limits), Duration::from_millis(now.as_millis()));
+        let rate = traffic.rate(limits);
+        let now = Duration::from_millis(now.as_millis());
         *self.0[traffic as usize].entry(sender, rate, now) = Bucket::empty_until(rate, now + lead);
     }
 
@@ -157,12 +158,14 @@ impl<K: Hash + Eq + Clone> Rates<K> {
 
     /// How much too early a stanza is.
     fn excess(&self, sender: &K, cost: Cost, limits: &Rooms, now: Timestamp) -> Duration {
-        let (rate, now) = (cost.traffic.rate(limits), Duration::from_millis(now.as_millis()));
+        let rate = cost.traffic.rate(limits);
+        let now = Duration::from_millis(now.as_millis());
         self.0[cost.traffic as usize].get(sender, rate).delay(rate, cost.tokens(limits), now)
     }
 
     fn take(&mut self, sender: K, cost: Cost, tolerance: Duration, limits: &Rooms, now: Timestamp) -> bool {
-        let (rate, now) = (cost.traffic.rate(limits), Duration::from_millis(now.as_millis()));
+        let rate = cost.traffic.rate(limits);
+        let now = Duration::from_millis(now.as_millis());
         let bucket = self.0[cost.traffic as usize].entry(sender, rate, now);
         bucket.try_take(rate, cost.tokens(limits), tolerance, now).is_some()
     }
@@ -189,10 +192,12 @@ mod tests {
 
     #[test]
     fn a_flood_through_any_number_of_nodes_has_one_rate_and_is_not_rejected() {
-        let (limits, text) = (Rooms::default(), cost("<body>b</body>"));
+        let limits = Rooms::default();
+        let text = cost("<body>b</body>");
         for count in [1, 3, 20] {
             let mut nodes = Vec::from_iter((0..count).map(|_| Rates::default()));
-            let (mut room, mut accepted) = (Rates::default(), 0);
+            let mut room = Rates::default();
+            let mut accepted = 0;
             for now in (0..600_000).step_by(50).map(Timestamp::from_millis) {
                 for node in &mut nodes {
                     if node.pace((), text, &limits, now).is_none() {

@@ -375,7 +375,8 @@ fn fingerprint(
 
 /// Tells `room` whether the session is in it.
 pub fn report_attendance(node: &Arc<NodeContext>, room: &BareJid, session: &SessionState) {
-    let (jid, attendance) = (session.jid().clone().into(), session.attendance(room));
+    let jid = session.jid().clone().into();
+    let attendance = session.attendance(room);
     let request = Request::Attendance { jid, session: session.index(), attendance };
     // If the queue is full, the room asks again.
     let _ = enqueue(node, room.clone(), request, Waiters::default());
@@ -439,7 +440,9 @@ fn enqueue(
     queues.last_number += 1;
     queues.bytes += bytes;
     queue.bytes += bytes;
-    let (number, since, losses) = (queues.last_number, Instant::now(), node.lease.losses());
+    let number = queues.last_number;
+    let since = Instant::now();
+    let losses = node.lease.losses();
     queue.waiting.push_back(Queued { number, request, bytes, since, losses, waiters });
     node.metrics.rooms.waiting.inc();
     Ok(())

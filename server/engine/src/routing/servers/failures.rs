@@ -170,7 +170,9 @@ impl FailedRow {
 
     /// The error as a pending message; `None` if its receiver has no inbox.
     fn pending(&self, node: &NodeContext) -> Option<StoreMessage> {
-        let (answer, config, stamp) = (&self.answer, node.config(), node.now());
+        let answer = &self.answer;
+        let config = node.config();
+        let stamp = node.now();
         let to = answer.to().filter(|to| to.node().is_some() && node.serves(to.domain().as_str()))?;
         let xml = Bytes::from(answer.to_standalone());
         if !matches!(answer.kind(), Kind::Message(_))
@@ -245,7 +247,8 @@ async fn deliver(node: &Arc<NodeContext>, row: FailedRow, message: StoreMessage,
         owed: owner.inbox.iter().flat_map(|inbox| &inbox.sessions).map(|session| session.bind).collect(),
         is_pending: true,
     });
-    let (own, notified) = (Arc::clone(node), notify_sessions(node, &entry));
+    let own = Arc::clone(node);
+    let notified = notify_sessions(node, &entry);
     threads::spawn(node, async move {
         if notified.recipient().await == Recipient::None {
             waiting_messages::notify_available(&own, &entry.account).await;

@@ -99,7 +99,8 @@ impl Registration {
     /// Adds a stream, whose stanzas `received` counts.
     pub fn new(node: &Arc<NodeContext>, received: &Arc<ReceivedStanzas>) -> Self {
         let all = node.state::<IncomingStreams>();
-        let (received, is_reading) = (Arc::clone(received), AtomicBool::new(false));
+        let received = Arc::clone(received);
+        let is_reading = AtomicBool::new(false);
         let stream = Arc::new(OpenStream { pairs: Mutex::default(), received, is_reading });
         let number = all.last_number.fetch_add(1, Ordering::Relaxed);
         all.streams.lock().insert(number, Arc::clone(&stream));
@@ -179,7 +180,8 @@ pub async fn flush_here(node: &NodeContext, pair: &Pair) {
 /// is above `federation.bytes_per_second`, or its site above a multiple of it.
 pub fn pace(node: &NodeContext, sender: &str, bytes: usize) -> Option<Instant> {
     let per_second = u64::from(node.config().federation.bytes_per_second);
-    let (all, rate) = (node.state::<IncomingStreams>(), |tokens| Rate::per_second(tokens, BURST_DURATION));
+    let all = node.state::<IncomingStreams>();
+    let rate = |tokens| Rate::per_second(tokens, BURST_DURATION);
     let mut delay = all.domains.take(sender, rate(per_second), bytes as u64);
     if sender.parse::<IpAddr>().is_err() {
         delay = delay.max(all.sites.take(site_of(sender), rate(per_second * RATES_PER_SITE), bytes as u64));

@@ -116,7 +116,8 @@ impl Intake {
 
     /// Routes a stanza whose addresses are checked, now or after the earlier ones of its lane.
     pub fn submit(&self, stanza: Stanza) {
-        let (shared, node) = (&self.0, &self.0.node);
+        let shared = &self.0;
+        let node = &self.0.node;
         if shared.stranger_filter.is_none() && shared.repeated_copies.borrow_mut().record(&stanza) {
             return node.metrics.dropped(Dropped::Rule);
         }
@@ -131,7 +132,8 @@ impl Intake {
             _ => stanza.without_forgeries(|named| node.config().is_own_domain(named)),
         };
         let lane = lane_of(node, &stanza);
-        let (ack_guard, since) = (shared.received.begin(), Instant::now());
+        let ack_guard = shared.received.begin();
+        let since = Instant::now();
         let is_held = admission::is_held(node, &stanza);
         let mut routing = Routing {
             screening: if is_held { Screening::PASS } else { filters::screen(node, &stanza, Entrance::Peer) },
@@ -223,7 +225,8 @@ impl Shared {
 
     /// Waits for the end of a failover. An abandoned stream frees its stanzas immediately.
     fn hold(&self, may_bounce: bool) -> BoxFuture<'static, Effects> {
-        let (ended, received) = (failover::ended(&self.node, may_bounce), Arc::clone(&self.received));
+        let ended = failover::ended(&self.node, may_bounce);
+        let received = Arc::clone(&self.received);
         Box::pin(async move {
             tokio::select! {
                 effects = ended => effects,
@@ -249,10 +252,12 @@ impl Shared {
         let is_request = matches!(stanza.kind(), Kind::Iq(IqType::Get | IqType::Set));
         let is_for_domain =
             |to: &Jid| to.node().is_none() && self.node.config().is_own_domain(to.domain().as_str());
-        let (received, number) = (&self.received, routing.ack_guard.number());
+        let received = &self.received;
+        let number = routing.ack_guard.number();
         if is_request && stanza.to().is_some_and(is_for_domain) && received.handled().next() != number {
             // Peers without XEP-0198 take the answer to a ping as the confirmation of all earlier stanzas.
-            let (received, node) = (Arc::clone(received), Arc::clone(&self.node));
+            let received = Arc::clone(received);
+            let node = Arc::clone(&self.node);
             // A component would reconnect without a response.
             let is_keepalive = self.stranger_filter.is_none() && failover::is_ping(stanza.element());
             return Next::Wait(Box::pin(async move {
@@ -266,7 +271,8 @@ impl Shared {
         }
         match &self.stranger_filter {
             Some(_) if refusals::may_refuse_own_message(&self.node, &stanza) => {
-                let (node, ack_guard) = (Arc::clone(&self.node), routing.ack_guard.clone());
+                let node = Arc::clone(&self.node);
+                let ack_guard = routing.ack_guard.clone();
                 Next::Wait(Box::pin(refusals::receive(node, stanza, ack_guard)))
             }
             Some(stranger_filter) => stranger_filter.check(&self.node, stanza),
@@ -317,7 +323,8 @@ impl Shared {
             Effect::Route(answer)
                 if routing.is_admitted && refusals::is_refusal(&self.node, &routing.stanza, &answer) =>
             {
-                let (node, message) = (Arc::clone(&self.node), routing.stanza.clone());
+                let node = Arc::clone(&self.node);
+                let message = routing.stanza.clone();
                 let ack_guard = routing.ack_guard.clone();
                 actix_rt::spawn(async move {
                     refusals::refuse(&node, &message, vec![Effect::Route(answer)], Some(&ack_guard)).await;
@@ -343,8 +350,9 @@ impl Shared {
         if work.is_empty() {
             return None;
         }
-        let (node, from, to) =
-            (Arc::clone(&self.node), stanza.from().cloned(), stanza.to().map(Jid::to_bare));
+        let node = Arc::clone(&self.node);
+        let from = stanza.from().cloned();
+        let to = stanza.to().map(Jid::to_bare);
         Some(Box::pin(async move {
             node.routing().in_flight.wait_until_clear(from.as_ref(), to.as_ref()).await;
             for future in work {

@@ -77,7 +77,8 @@ pub async fn refuse(
 async fn commit(node: &Arc<NodeContext>, answer: &Stanza) -> Result<bool, StorageError> {
     let (Ok(pair), Some(id)) = (sending::admit(node, answer), node.random()) else { return Ok(false) };
     let _permit = node.routing().permits.next(answer.to()).await;
-    let (id, xml) = (StanzaId::from_bytes(id), Bytes::from(answer.to_standalone()));
+    let id = StanzaId::from_bytes(id);
+    let xml = Bytes::from(answer.to_standalone());
     let change = StoreOutbound {
         pair: pair.clone(),
         // The errors use the share of the domain. Otherwise another server could fill that of a user.
@@ -106,7 +107,8 @@ pub(super) async fn receive(node: Arc<NodeContext>, answer: Stanza, ack_guard: A
     let (Some(from), Some(to), Some(id)) = (answer.from(), answer.to(), answer.id()) else {
         return vec![Effect::Route(answer)];
     };
-    let (pair, peer) = (Pair::of(to, from), from.to_bare());
+    let pair = Pair::of(to, from);
+    let peer = from.to_bare();
     let name = Some(MessageName::of(&peer, id));
     let query =
         ArchiveQuery { with: Some(peer.into()), name, limit: 1, backwards: true, ..ArchiveQuery::default() };

@@ -69,7 +69,8 @@ fn pause_for_address(
     deadline: Instant,
 ) -> Option<BoxFuture<'static, ()>> {
     if node.routing().transit.is_crowded(to) {
-        let (node, to) = (Arc::clone(node), to.clone());
+        let node = Arc::clone(node);
+        let to = to.clone();
         return Some(Box::pin(async move {
             node.routing()
                 .transit

@@ -116,7 +116,8 @@ impl SendQueue {
         let size = xml.len() + ITEM_OVERHEAD_BYTES;
         self.unstored_bytes += size;
         self.unstored += 1;
-        let (content, number) = (Content::Xml(xml), self.announced);
+        let content = Content::Xml(xml);
+        let number = self.announced;
         self.behind.push_back(Entry {
             content,
             number,

@@ -133,7 +133,8 @@ pub(super) async fn run(
 
 /// Claims the outbox when no running node holds it. Returns the number of its last row.
 async fn claim(node: Arc<NodeContext>, pair: Pair, holder: OutboxHolder) -> u64 {
-    let (deadline, mut from) = (Instant::now() + RELEASE_TIMEOUT, None);
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
+    let mut from = None;
     loop {
         match node.storage.run(ClaimOutbox { pair: pair.clone(), from, to: Some(holder) }).await {
             Ok(Some(last)) => return last,
@@ -235,7 +236,8 @@ impl Sender {
     /// Returns `false` if the pair has moved meanwhile.
     async fn claim(&mut self, holder: OutboxHolder, envelopes: &mut mpsc::Receiver<Envelope>) -> bool {
         let mut claiming = Box::pin(claim(Arc::clone(&self.node), self.pair.clone(), holder));
-        let (mut waiting, handle) = (Vec::<Envelope>::new(), Arc::clone(&self.handle));
+        let mut waiting = Vec::<Envelope>::new();
+        let handle = Arc::clone(&self.handle);
         let last = loop {
             tokio::select! {
                 last = &mut claiming => break last,
@@ -260,7 +262,8 @@ impl Sender {
     }
 
     async fn serve(&mut self, envelopes: &mut mpsc::Receiver<Envelope>) {
-        let (mut checks, handle) = (interval(CHECK_INTERVAL), Arc::clone(&self.handle));
+        let mut checks = interval(CHECK_INTERVAL);
+        let handle = Arc::clone(&self.handle);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             self.write();
@@ -444,7 +447,8 @@ impl Sender {
         if self.queue.finished.is_empty() && self.failed.is_empty() {
             return None;
         }
-        let (numbers, failed) = (std::mem::take(&mut self.queue.finished), std::mem::take(&mut self.failed));
+        let numbers = std::mem::take(&mut self.queue.finished);
+        let failed = std::mem::take(&mut self.failed);
         Some(Box::pin(failures::settle(Arc::clone(&self.node), self.pair.clone(), numbers, failed)))
     }
 
@@ -489,7 +493,8 @@ impl Sender {
             }
             Err(failure) => {
                 if self.failure.as_ref().is_none_or(|before| before.kind != failure.kind) {
-                    let (from, to) = (self.pair.local().as_str(), self.pair.remote().as_str());
+                    let from = self.pair.local().as_str();
+                    let to = self.pair.remote().as_str();
                     info!(from, to, reason = failure.text, "remote server is unreachable");
                 }
                 let local = Jid::from_parts(None, self.pair.local(), None);

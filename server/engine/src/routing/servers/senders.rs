@@ -254,7 +254,8 @@ fn start(node: &Arc<NodeContext>, running: &mut HashMap<Pair, Running>, pair: &P
     let handle = Arc::new(SenderHandle { site: Arc::clone(&site), ..SenderHandle::default() });
     running.insert(pair.clone(), Running { mailbox, handle: Arc::clone(&handle) });
     node.metrics.servers.pairs.inc();
-    let (own, pair) = (Arc::clone(node), pair.clone());
+    let own = Arc::clone(node);
+    let pair = pair.clone();
     threads::spawn(node, async move {
         let sending = Box::pin(sender::run(Arc::clone(&own), pair.clone(), envelopes, handle));
         // After a panic, the next stanza or sweep starts a new sender.
@@ -316,7 +317,8 @@ pub struct OutboxShare {
 
 /// An empty share is sent too, because it resets the metrics. If `host` fails, the next sweep tries again.
 async fn hand_out(node: &Arc<NodeContext>, host: NodeId, mut heads: Vec<OutboxHead>) -> anyhow::Result<()> {
-    let (limits, mut share) = (sending::outbox_limits(node), OutboxShare::default());
+    let limits = sending::outbox_limits(node);
+    let mut share = OutboxShare::default();
     for OutboxHead { usage, .. } in &heads {
         let by_rows = f64::from(usage.rows) / f64::from(limits.rows);
         share.fullest = share.fullest.max(by_rows).max(usage.bytes as f64 / limits.bytes as f64);

@@ -224,8 +224,8 @@ pub fn send_unstored(
         true => failed_answer(stanza, &failures::too_large(MAX_STANZA_BYTES)).to_standalone(),
         false => stanza.to_standalone(),
     });
-    let (sender, item) =
-        (sender_key(node, stanza.from()), Item::Stanza { xml, expires: expiry(node, stanza), after: 0 });
+    let sender = sender_key(node, stanza.from());
+    let item = Item::Stanza { xml, expires: expiry(node, stanza), after: 0 };
     let mut queues = node.state::<PairQueues>().queues.lock();
     if queues.bytes > MAX_NODE_BYTES
         || queues.pairs.get(pair).is_some_and(|queue| queue.bytes > MAX_PAIR_BYTES)
@@ -371,7 +371,9 @@ impl Queue {
     /// Takes what can proceed. A sender that has to wait does not delay the others.
     fn take_round(&mut self, pair: &Pair) -> Round {
         let mut round = Round::default();
-        let (mut committing, mut in_batch, mut blocked) = (HashSet::new(), HashSet::new(), HashSet::new());
+        let mut committing = HashSet::new();
+        let mut in_batch = HashSet::new();
+        let mut blocked = HashSet::new();
         let mut kept = Vec::new();
         while round.bytes < BATCH_BYTES
             && let Some(Queued { sender, state }) = self.waiting.pop_front()
@@ -397,7 +399,8 @@ impl Queue {
                     }
                 },
                 State::Deferred(deferred) if !blocked.contains(&sender) && !in_batch.contains(&sender) => {
-                    let (result, changed) = (Arc::default(), Arc::clone(&self.changed));
+                    let result = Arc::default();
+                    let changed = Arc::clone(&self.changed);
                     committing.insert(sender);
                     kept.push(Queued { sender, state: State::Committing(Arc::clone(&result)) });
                     round.passed.push(sender);
@@ -461,7 +464,8 @@ async fn empty_queue(node: Arc<NodeContext>, pair: Pair) {
 
 /// Repeats a batch until the node of its pair has taken it. After `request_timeout`, its stanzas fail. Its rows stay in the outbox.
 pub(super) async fn send_batch(node: &Arc<NodeContext>, batch: Batch, request_timeout: Duration) {
-    let (deadline, losses) = (Instant::now() + request_timeout, node.lease.losses());
+    let deadline = Instant::now() + request_timeout;
+    let losses = node.lease.losses();
     let attempts = async {
         while (node.lease.holds() || node.lease.serving().await) && node.lease.losses() == losses {
             if senders::offer(node, &batch).await {

@@ -115,7 +115,9 @@ impl StrangerFilter {
         {
             return Next::Effects(vec![Effect::Route(stanza)]);
         }
-        let (node, sender, receiver) = (Arc::clone(node), from.to_bare(), to.to_bare());
+        let node = Arc::clone(node);
+        let sender = from.to_bare();
+        let receiver = to.to_bare();
         let subscriptions = Arc::clone(&self.subscriptions);
         Next::Wait(Box::pin(async move {
             let is_contact = attempt != ContactAttempt::Join && is_in_roster(&node, &receiver, &sender).await;
@@ -156,7 +158,8 @@ pub(crate) fn seeks_attention_of_account(node: &NodeContext, stanza: &Stanza) ->
 }
 
 fn contact_attempt_of(node: &NodeContext, stanza: &Stanza) -> Option<ContactAttempt> {
-    let (to, element) = (stanza.to().filter(|to| to.node().is_some())?, stanza.element());
+    let to = stanza.to().filter(|to| to.node().is_some())?;
+    let element = stanza.element();
     let is_account = || node.serves(to.domain().as_str());
     match stanza.kind() {
         Kind::Presence(PresenceType::Subscribe) => is_account().then_some(ContactAttempt::Subscription),
@@ -201,8 +204,8 @@ async fn has_capacity_for_request(node: &NodeContext, account: &BareJid, sender:
     // Without the store, the request itself fails.
     let Ok(roster) = node.storage.ask(LoadRoster { owner: account.clone() }).await else { return true };
     let others = || roster.items.iter().filter(|item| !item.listed && item.jid != *sender);
-    let (domain, share) =
-        (sender.domain().as_str(), node.config().limits.pending_subscriptions.div_ceil(PENDING_PARTS));
+    let domain = sender.domain().as_str();
+    let share = node.config().limits.pending_subscriptions.div_ceil(PENDING_PARTS);
     let of_domain = others().filter(|item| item.jid.domain().as_str() == domain).count();
     let of_site = others().filter(|item| site_of(item.jid.domain().as_str()) == site_of(domain)).count();
     of_domain < share && of_site < share * DOMAINS_PER_SITE as usize

@@ -60,7 +60,8 @@ impl Session {
 
     /// Reads the roster changes after version `since`, as pushes for the client.
     pub(super) fn missing_pushes(&self, since: u64) -> BoxFuture<'static, Effects> {
-        let (storage, jid) = (self.node.storage.clone(), self.state.jid().clone());
+        let storage = self.node.storage.clone();
+        let jid = self.state.jid().clone();
         Box::pin(async move {
             match storage.ask(GetRosterUpdates { owner: jid.to_bare(), version: since, most: u32::MAX }).await
             {
@@ -77,7 +78,9 @@ impl Session {
     /// Commits the priority to the route table. Later effects wait for this.
     pub(super) fn commit_priority(&self, priority: Option<i8>) -> BoxFuture<'static, Effects> {
         self.charge_work(workload::COMMIT_WORK);
-        let (node, jid, index) = (Arc::clone(&self.node), self.state.jid().clone(), self.state.index());
+        let node = Arc::clone(&self.node);
+        let jid = self.state.jid().clone();
+        let index = self.state.index();
         Box::pin(async move {
             if let Err(error) = node.routes.set_priority(&jid, index, priority).await {
                 // Another bind owns the address, and this session will be ended.
@@ -90,8 +93,8 @@ impl Session {
     /// As [`commit_priority`](Self::commit_priority), for a client that becomes unavailable. The store also records this time as
     /// the account's last activity (XEP-0012 §3).
     pub(super) fn commit_leaving(&self, word: &Stanza) -> BoxFuture<'static, Effects> {
-        let (node, logout) =
-            (Arc::clone(&self.node), logouts::logout(self.state.jid(), self.node.now(), word));
+        let node = Arc::clone(&self.node);
+        let logout = logouts::logout(self.state.jid(), self.node.now(), word);
         let committed = self.commit_priority(None);
         Box::pin(async move {
             let effects = committed.await;
@@ -102,7 +105,8 @@ impl Session {
 
     /// Reads the archive preferences of the account. Nothing is written to the client before this is complete.
     fn read_archive(&mut self) {
-        let (storage, user) = (self.node.storage.clone(), self.state.account().clone());
+        let storage = self.node.storage.clone();
+        let user = self.state.account().clone();
         self.wait(
             async move { storage.ask(GetArchivePreferences { user }).await },
             |session, read| match read {
@@ -117,7 +121,8 @@ impl Session {
 
     /// Reads the shared roster groups of the account again. Other changes of the roster wait in the mailbox.
     fn read_groups(&mut self) {
-        let (node, account) = (Arc::clone(&self.node), self.state.account().clone());
+        let node = Arc::clone(&self.node);
+        let account = self.state.account().clone();
         let read = async move {
             let roster = node.storage.ask(LoadOwnRoster { owner: account.clone() }).await?;
             with_groups(&node, &account, roster).await
@@ -128,7 +133,8 @@ impl Session {
                     return session.forward_event(UserEvent::Groups);
                 }
                 let max_pushes = session.node.config().limits.outbox_bytes / OUTBOX_BYTES_PER_PUSH;
-                let (shown, state) = (&session.shown, &mut session.state);
+                let shown = &session.shown;
+                let state = &mut session.state;
                 let effects = shown
                     .change_contacts(|| (state.on_groups(&roster, &groups, max_pushes), state.contacts()));
                 session.alone = false;

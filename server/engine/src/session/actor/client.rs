@@ -366,7 +366,8 @@ impl Session {
 /// Sorts stanzas that the client `jid` has not acknowledged. Returns messages that have to be routed again, and errors that
 /// answer requests.
 pub(crate) fn split_unacknowledged(left: Vec<UnacknowledgedStanza>, jid: &FullJid) -> (Vec<Stanza>, Effects) {
-    let (mut messages, mut answers) = (Vec::new(), Effects::new());
+    let mut messages = Vec::new();
+    let mut answers = Effects::new();
     for UnacknowledgedStanza { bytes, elsewhere, known, .. } in left {
         let (Some(stanza), Some(at)) = (own_xml::read_stanza(&bytes), elsewhere) else { continue };
         let stanza = match known {
@@ -546,7 +547,8 @@ mod tests {
 
     #[test]
     fn a_resent_message_gets_one_delay_whatever_its_text() {
-        let (jid, at) = ("a@localhost/r".parse::<FullJid>().unwrap(), Timestamp::from_millis(1_000));
+        let jid = "a@localhost/r".parse::<FullJid>().unwrap();
+        let at = Timestamp::from_millis(1_000);
         for xml in [
             "<message/>",
             "<message><body>é &lt;/message&gt;</body></message>",

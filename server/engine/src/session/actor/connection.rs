@@ -61,7 +61,8 @@ impl Session {
     }
 
     fn publish_whereabouts(&self, before: Whereabouts) {
-        let (now, count) = (self.lifecycle.whereabouts(), |it| usize::from(it != Whereabouts::Present));
+        let now = self.lifecycle.whereabouts();
+        let count = |it| usize::from(it != Whereabouts::Present);
         self.node.metrics.streams.detached().changed(count(before), count(now));
         if now == Whereabouts::Present {
             self.node.sleepers().set_held(self.outbox.pressure(), 0, 0);
@@ -74,7 +75,8 @@ impl Session {
     }
 
     fn perform_transition(&mut self, action: Action) {
-        let (node, jid) = (Arc::clone(&self.node), self.state.jid().clone());
+        let node = Arc::clone(&self.node);
+        let jid = self.state.jid().clone();
         match action {
             Action::Disconnect => {
                 debug!(%jid, "session is waiting for resumption");
@@ -228,7 +230,8 @@ impl Session {
 
     /// Attaches a connection once the old one has finished. Responds with the number of the client's stanzas that are handled.
     pub(super) fn attach(&mut self, attach: Box<Attach>, reply: Reply<Option<Count>>) {
-        let (claim, event) = (Some(attach.request.claim), Event::Claimed { moves: false });
+        let claim = Some(attach.request.claim);
+        let event = Event::Claimed { moves: false };
         let interrupted =
             self.can_attach(&attach).then(|| self.interrupt_stream(claim, attach.opened, event));
         let Some(Ok(received)) = interrupted else { return respond(reply, None) };
@@ -314,7 +317,8 @@ impl Session {
         let responses = self.delivery.end_catch_up();
         let effects = self.release_responses(responses);
         self.perform_in_order(effects);
-        let (node, jid) = (Arc::clone(&self.node), self.state.jid().clone());
+        let node = Arc::clone(&self.node);
+        let jid = self.state.jid().clone();
         let safe = async move {
             if timeout(handled_timeout, received.all_recorded()).await.is_err() {
                 debug!("timed out storing the received stanzas of a stream that is being resumed");

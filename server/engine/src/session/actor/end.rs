@@ -71,7 +71,8 @@ impl Session {
         let recorded = self.end_record(reason);
         let mut left = std::mem::take(&mut self.unsent);
         left.extend(self.outbox.take_undelivered());
-        let (has_acks, leaves_messages) = (self.has_acknowledgements(), self.leaves_messages());
+        let has_acks = self.has_acknowledgements();
+        let leaves_messages = self.leaves_messages();
         self.outbox.release_waiting();
         self.outbox.close(self.outbox.closing_bytes(error));
         for _ in 0..self.outbox.discard_burst() {
@@ -80,7 +81,9 @@ impl Session {
         let (logout, mut effects) = self.leave();
         let pressure = Arc::clone(self.outbox.pressure());
         self.show();
-        let (node, jid, index) = (Arc::clone(&self.node), self.state.jid().clone(), self.state.index());
+        let node = Arc::clone(&self.node);
+        let jid = self.state.jid().clone();
+        let index = self.state.index();
         let turn = BurstThrottle::here(&self.node.metrics.turns).next();
         let rooms = self.state.wait_for_rooms(0);
         // The route is removed before the contacts are notified, so nothing is sent to a session that seems unavailable.
@@ -213,7 +216,8 @@ impl Session {
         let (handled, safe) = self.received.as_ref().map(|received| received.freeze()).unwrap_or_default();
         let HandedOver { acknowledged, stanzas: mut unsent, sent } = self.outbox.hand_over();
         unsent.iter_mut().for_each(|stanza| add_delivery_time(stanza, self.state.jid(), self.node.now()));
-        let (from, mut carried) = (self.node.node_id, self.state.carried());
+        let from = self.node.node_id;
+        let mut carried = self.state.carried();
         carried.arrived = self.outbox.received_copies();
         // Stanzas that wait for background jobs are forwarded to the new actor, which must not take them for duplicates.
         carried.recent.extend(self.delivery.recent().ids().filter(|_| self.sender_queues.is_empty()));
@@ -248,9 +252,12 @@ impl Session {
         let (logout, unavailable) = self.leave();
         let row_writer = self.row_writer.clone();
         *self.state.seen_mut() = seen;
-        let (node, jid, index) = (Arc::clone(&self.node), self.state.jid().clone(), self.state.index());
+        let node = Arc::clone(&self.node);
+        let jid = self.state.jid().clone();
+        let index = self.state.index();
         let own = node.sessions.get(index);
-        let (acknowledger, is_given) = (self.acknowledger(), given.is_some());
+        let acknowledger = self.acknowledger();
+        let is_given = given.is_some();
         let has_acks = self.has_acknowledgements();
         let shutdown: BoxFuture<'static, ()> = Box::pin(async move {
             if let Some(writer) = row_writer {
@@ -298,7 +305,8 @@ impl Session {
             node.sessions.remove(index);
         });
         if let Some(given) = given {
-            let (outbox, lease) = (Rc::clone(&self.outbox), self.node.lease.clone());
+            let outbox = Rc::clone(&self.outbox);
+            let lease = self.node.lease.clone();
             let is_rebalancing = self.is_rebalancing && !*self.node.stopping.borrow();
             actix_rt::spawn(async move {
                 // The connection is closed even if the transfer fails, and at once if this node loses its lease.
@@ -336,7 +344,9 @@ impl Session {
     /// Removes the queued stanzas when the session moves. Returns those that move with it, and those to forward. Stanzas from other
     /// servers move with it, because later ones go straight to the new actor and would overtake them.
     fn take_queued_for_transfer(&mut self) -> (Vec<Stanza>, Vec<IncomingStanza>) {
-        let (mut moving, mut others, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut moving = Vec::new();
+        let mut others = Vec::new();
+        let mut bytes = 0;
         for incoming in self.take_queued_stanzas(|_| true) {
             let is_remote = incoming.stanza.from().is_some_and(|from| self.node.is_remote(from));
             bytes += if is_remote { incoming.stanza.to_bytes().len() } else { 0 };
@@ -355,7 +365,8 @@ impl Session {
     /// Forwards a stanza if the session has moved. Otherwise returns `false`.
     pub(super) fn forward_if_moved(&self, stanza: &Stanza) -> bool {
         if self.has_moved() {
-            let (jid, index) = (self.state.jid(), self.state.index());
+            let jid = self.state.jid();
+            let index = self.state.index();
             transit::take_back(&self.node, jid, index, stanza.clone(), OtherReceivers::Broadcast);
         }
         self.has_moved()
@@ -364,7 +375,8 @@ impl Session {
     /// Forwards an event if the session has moved.
     pub(super) fn forward_event(&mut self, event: UserEvent) {
         if let Some(shutdown) = self.shutdown.clone().filter(|_| self.has_moved()) {
-            let (node, jid) = (Arc::clone(&self.node), self.state.jid().clone());
+            let node = Arc::clone(&self.node);
+            let jid = self.state.jid().clone();
             actix_rt::spawn(async move {
                 shutdown.await;
                 account_events::notify_session(&node, &jid, &event).await;

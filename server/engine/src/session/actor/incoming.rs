@@ -103,7 +103,8 @@ impl Session {
     }
 
     fn must_queue(&self, stanza: &Stanza) -> bool {
-        let (delivery, from) = (&self.delivery, stanza.from());
+        let delivery = &self.delivery;
+        let from = stanza.from();
         match stanza.kind() {
             // Archive results follow the rule of the response that ends their page.
             Kind::Message(_) if !stanza.element().has_child("result", ns::ANY_MAM) => {

@@ -164,7 +164,8 @@ impl Session {
 
     /// The mailbox is processed meanwhile, so that another node can take the session even if the store does not respond.
     fn start_read(&mut self, read: Read) {
-        let (node, account) = (Arc::clone(&self.node), self.state.account().clone());
+        let node = Arc::clone(&self.node);
+        let account = self.state.account().clone();
         let reading = match read {
             Read::Mailbox { .. } => {
                 let mailbox = inbox_checks::check(&node, &account, self.lifecycle.is_detached());
@@ -225,7 +226,8 @@ impl Session {
             .number
             .filter(|number| Some(*number) <= self.delivery.position() && self.may_be_resent(&entry));
         let Some(number) = passed else { return self.enqueue_message(entry) };
-        let (storage, user) = (self.node.storage.clone(), self.state.account().clone());
+        let storage = self.node.storage.clone();
+        let user = self.state.account().clone();
         let read = async move { storage.ask(ReadNumbers { user, first: number, last: number }).await };
         self.wait(read, |session, page| {
             // Without a response of the store, a second copy is better than none.
@@ -316,15 +318,17 @@ impl Session {
     /// Leaves a message in the store, because the client has no connection. If more messages are pending than an absent user may
     /// have, the sender gets an error, unless its retry would be discarded as a duplicate of the archived message.
     pub(super) fn leave_in_store(&mut self, stanza: Stanza) {
-        let (bytes, space) = (stanza.to_bytes().len() as u64, &mut self.inbox_space);
+        let bytes = stanza.to_bytes().len() as u64;
+        let space = &mut self.inbox_space;
         if space.messages > 0 && space.bytes >= bytes {
             (space.messages, space.bytes) = (space.messages - 1, space.bytes - bytes);
             return;
         }
-        let (storage, account) = (self.node.storage.clone(), self.state.account().clone());
+        let storage = self.node.storage.clone();
+        let account = self.state.account().clone();
         self.spawn(async move { storage.ask(GetInboxUsage { user: account }).await }, |session, usage| {
-            let (quota, is_receipt) =
-                (session.node.config().offline.quota(), delivery_rules::is_receipt(stanza.element()));
+            let quota = session.node.config().offline.quota();
+            let is_receipt = delivery_rules::is_receipt(stanza.element());
             let must_stay = !is_receipt && stanza.element().has_child("origin-id", ns::STANZA_ID);
             match usage {
                 Ok(usage) if must_stay && usage.pending.is_beyond(quota) => {
@@ -413,7 +417,9 @@ impl Session {
 
     /// Acknowledges messages in the store for this session.
     pub(super) fn acknowledger(&self) -> Acknowledger {
-        let (node, user, device) = (Arc::clone(&self.node), self.state.account().clone(), self.device());
+        let node = Arc::clone(&self.node);
+        let user = self.state.account().clone();
+        let device = self.device();
         Acknowledger { node, user, device, resource: self.state.jid().resource().as_str().to_owned() }
     }
 

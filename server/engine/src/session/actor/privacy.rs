@@ -22,7 +22,8 @@ use crate::session::state::LoadedPrivacy;
 impl Session {
     /// Applies a change that concerns privacy lists.
     pub(super) fn change_privacy(&mut self, change: SessionChange) -> Next {
-        let (routes, keys) = (Arc::clone(&self.node.routes), &self.node.seen_keys);
+        let routes = Arc::clone(&self.node.routes);
+        let keys = &self.node.seen_keys;
         let sessions_of = |account: &BareJid| {
             let mut available: Vec<FullJid> = Vec::new();
             routes.visit_account(account, &mut |jid, route| {
@@ -70,7 +71,8 @@ impl Session {
     /// Reads the list that applies. Later effects wait, so that no stanza passes by outdated rules.
     fn reload_privacy(&self) -> BoxFuture<'static, Effects> {
         let which = self.state.active_list().map_or(WhichList::Default, WhichList::Applied);
-        let (storage, account) = (self.node.storage.clone(), self.state.account().clone());
+        let storage = self.node.storage.clone();
+        let account = self.state.account().clone();
         let keys = self.node.seen_keys.clone();
         Box::pin(async move {
             let loaded = read(&storage, &account, which, &keys).await;
@@ -80,7 +82,8 @@ impl Session {
 
     /// Reads the default list for the client's block list (XEP-0191), while another list applies to the session.
     fn reload_blocks(&self) -> BoxFuture<'static, Effects> {
-        let (storage, account) = (self.node.storage.clone(), self.state.account().clone());
+        let storage = self.node.storage.clone();
+        let account = self.state.account().clone();
         Box::pin(async move {
             let lists = storage.ask(LoadPrivacy { owner: account.clone(), which: WhichList::Default }).await;
             apply_or_close(&account, lists.map(|lists| SessionChange::BlocksLoaded(Box::new(lists))))

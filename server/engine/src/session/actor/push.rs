@@ -27,7 +27,8 @@ impl Session {
     fn announce(&self, message: &Stanza) {
         let from = message.from().filter(|_| message.kind() == Kind::Message(MessageType::Groupchat));
         let Some(from) = from else { return self.announce_waiting(Some(message)) };
-        let (account, resource) = (self.state.account(), self.state.jid().resource().as_str());
+        let account = self.state.account();
+        let resource = self.state.jid().resource().as_str();
         let nick = self.state.nick_in(&from.to_bare());
         let text = RoomText { account, resource, nick, message };
         self.node.modules.modules().for_each(|module| module.on_room_text(&self.node, &text));

@@ -89,7 +89,8 @@ impl Session {
             return true;
         }
         let config = self.node.config();
-        let (repeat, validity) = (config.receipts.repeat(), config.receipts.validity());
+        let repeat = config.receipts.repeat();
+        let validity = config.receipts.validity();
         match self.receipts.due(self.node.now(), repeat, validity) {
             Due::TooOld => {
                 self.give_up("a receipt is overdue");

@@ -77,7 +77,8 @@ impl Session {
     }
 
     fn record_receivers(&mut self) -> BoxFuture<'static, ()> {
-        let (session, receivers) = (self.state.claim_announcement(), self.state.remote().receivers());
+        let session = self.state.claim_announcement();
+        let receivers = self.state.remote().receivers();
         Box::pin(self.row_writer.get_or_insert_default().record(&self.node, session, receivers))
     }
 
@@ -119,7 +120,8 @@ impl Session {
     /// servers repeat unacknowledged stanzas after a failure. The history is sent each time that the client enters.
     pub(super) fn remember_room_message(&mut self, stanza: &Stanza) -> bool {
         let Some(from) = stanza.from().filter(|_| self.is_from_remote_room(stanza)) else { return true };
-        let (room, element) = (from.to_bare(), stanza.element());
+        let room = from.to_bare();
+        let element = stanza.element();
         self.state.note_room_activity(&room);
         let of_room = element.children().find(|child| message_entry::is_id_of(child, &room));
         let Some(id) = of_room.and_then(|child| child.attr("id")) else { return true };
@@ -154,7 +156,8 @@ impl Session {
         if self.state.remote().has_no_receivers() {
             return;
         }
-        let (node, session) = (Arc::clone(&self.node), self.state.claim_announcement());
+        let node = Arc::clone(&self.node);
+        let session = self.state.claim_announcement();
         let writer = Arc::clone(self.row_writer.get_or_insert_default());
         // Presence in memory could be lost with a node that stops, so it goes into the outboxes.
         let is_stopping = *node.stopping.borrow();
@@ -220,7 +223,8 @@ impl Session {
             return;
         }
         let row = Announcement { jid: self.state.jid().clone(), first_bind, bind: first_bind };
-        let (node, writer) = (Arc::clone(&self.node), Arc::clone(self.row_writer.get_or_insert_default()));
+        let node = Arc::clone(&self.node);
+        let writer = Arc::clone(self.row_writer.get_or_insert_default());
         if first_bind < self.state.index() {
             actix_rt::spawn(async move { writer.withdraw(&node, row).await });
         }

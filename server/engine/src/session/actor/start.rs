@@ -115,7 +115,8 @@ impl Session {
         outbox: &Rc<Outbox>,
     ) -> Arc<SessionHandle> {
         let mut session = Session::new(node, jid, index, outbox);
-        let (ticket, none) = (Ticket { hash: [0; 32], seconds: 0 }, (Count(0), Count(0)));
+        let ticket = Ticket { hash: [0; 32], seconds: 0 };
+        let none = (Count(0), Count(0));
         let handed =
             TransferredSession::new((node.node_id, session.since), ticket, none, Vec::new(), carried);
         session.previous = Some(Box::new(handed));
@@ -124,7 +125,8 @@ impl Session {
 
     /// Begins to count stanzas (XEP-0198); see [`Outbox::resume`].
     fn continue_stream(&mut self, counts: (Count, Count), unsent: (Vec<UnacknowledgedStanza>, usize)) {
-        let (bounds, metric) = (&self.node.bounds, self.node.metrics.streams.unacknowledged());
+        let bounds = &self.node.bounds;
+        let metric = self.node.metrics.streams.unacknowledged();
         let window = (bounds.unacked_stanzas.clone(), bounds.unacked_bytes.clone());
         self.received = Some(self.outbox.resume(counts, unsent, window, metric));
         self.record();
@@ -142,8 +144,10 @@ impl Session {
     /// Loads the roster, the privacy list and other data of the account before the session processes its mailbox. Changes that
     /// arrive meanwhile wait there. Their versions show whether the loaded data already includes them.
     pub(super) fn load_account(&mut self) {
-        let (node, account) = (Arc::clone(&self.node), self.state.account().clone());
-        let (device, grant) = (self.device, self.grant);
+        let node = Arc::clone(&self.node);
+        let account = self.state.account().clone();
+        let device = self.device;
+        let grant = self.grant;
         let key = Vec::from_iter(self.state.rights().key.map(|id| GetApiKey { id }));
         let load = async move {
             let login = Login { user: account.clone(), documents: published_presence::login_documents() };
@@ -180,7 +184,8 @@ impl Session {
                 has_reused_name,
                 None,
             )) => {
-                let (jid, index) = (session.state.jid().clone(), session.state.index());
+                let jid = session.state.jid().clone();
+                let index = session.state.index();
                 let shown = published_presence::from_document(documents.into_iter().flatten().next());
                 if let Some((own, groups)) = &shared {
                     let is_needed = privacy.list.as_ref().is_some_and(needs_roster);

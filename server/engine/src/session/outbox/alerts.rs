@@ -33,7 +33,8 @@ impl Outbox {
         &self,
         read: impl FnOnce(&mut dyn Iterator<Item = &UnacknowledgedStanza>) -> T,
     ) -> T {
-        let (managed, queue) = (self.managed.borrow(), self.queue.borrow());
+        let managed = self.managed.borrow();
+        let queue = self.queue.borrow();
         let sent = managed.iter().flat_map(|managed| managed.sent.unread());
         let waiting = queue.ready().filter_map(|piece| match piece {
             Piece::Stanza(stanza) => Some(stanza),
@@ -118,10 +119,12 @@ impl Outbox {
         let messages = examined
             .take(2 * MAX_EXAMINED)
             .filter_map(|(_, (bytes, _))| notified_message(&own_xml::read_stanza(bytes)?));
-        let (mut alerts, mut silent, mut retracted) = (Vec::<Stanza>::new(), None, Vec::new());
+        let mut alerts = Vec::<Stanza>::new();
+        let mut silent = None;
+        let mut retracted = Vec::new();
         for message in messages.filter(|message| !is_history(message)) {
-            let (element, is_text) =
-                (message.element(), message.kind() == Kind::Message(MessageType::Groupchat));
+            let element = message.element();
+            let is_text = message.kind() == Kind::Message(MessageType::Groupchat);
             let sender = message.from().map(|from| from.to_bare());
             if let Some(id) = element.get_child("retract", ns::RETRACTION).and_then(|it| it.attr("id")) {
                 retracted.push((sender.clone(), id.to_owned()));

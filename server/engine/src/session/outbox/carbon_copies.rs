@@ -78,7 +78,8 @@ mod tests {
 
     #[test]
     fn copies_are_forgotten_by_number_and_by_age() {
-        let (mut copies, now) = (CarbonCopies::default(), Instant::now());
+        let mut copies = CarbonCopies::default();
+        let now = Instant::now();
         (0..=MAX_COPIES).for_each(|number| copies.add(id(number), now));
         copies.mark_received(id(2));
         let states = [0, 1, 2].map(|number| copies.state(id(number)));

@@ -171,7 +171,8 @@ impl Outbox {
 
     /// Notes the messages that the client has received from an earlier actor, themselves or as copies, the oldest first.
     pub(crate) fn add_received(&self, ids: &[StanzaId]) {
-        let (mut copies, now) = (self.stored.copies.borrow_mut(), Instant::now());
+        let mut copies = self.stored.copies.borrow_mut();
+        let now = Instant::now();
         for id in ids {
             copies.add(*id, now);
             copies.mark_received(*id);

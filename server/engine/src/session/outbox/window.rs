@@ -677,7 +677,8 @@ mod tests {
     /// Responds to each request with `handled(stanzas read)`, until `total` stanzas are read. Returns the number of requests.
     async fn read_all(outbox: &Outbox, total: u32, handled: impl Fn(u32) -> u32) -> u32 {
         (0..total).for_each(|_| push(outbox, "#", None));
-        let (mut read, mut requests) = (0, 0);
+        let mut read = 0;
+        let mut requests = 0;
         while read < total {
             let text = taken(outbox);
             read += u32::try_from(text.matches('#').count()).unwrap();

@@ -113,7 +113,9 @@ impl SessionState {
 
     /// RFC 6121 §3.1.5, §3.2.2: the presence for the subscriptions that have begun or ended since `before`.
     fn subscription_changes(&self, before: &Contacts) -> Vec<Effect> {
-        let (mut gained, mut lost, mut targets) = (Vec::new(), Vec::new(), Vec::new());
+        let mut gained = Vec::new();
+        let mut lost = Vec::new();
+        let mut targets = Vec::new();
         let mut viewers = Vec::new();
         let mut changed = self.contacts.changed(before);
         if self.contacts.groups().is_visible(&self.account) != before.groups().is_visible(&self.account) {
@@ -121,7 +123,8 @@ impl SessionState {
             changed.extend(self.contacts_with(&viewers).map(|(contact, _)| contact));
         }
         for contact in changed {
-            let (old, new) = (before.subscription(contact), self.subscription(contact));
+            let old = before.subscription(contact);
+            let new = self.subscription(contact);
             match (old.is_from(), new.is_from()) {
                 (false, true) => gained.push((contact, new)),
                 (true, false) => lost.push((contact, old)),

@@ -41,7 +41,8 @@ impl SessionState {
 
     /// §3.1: everybody who has seen the session as available gets unavailable presence.
     fn hide(&mut self, invisible: Option<bool>, others: Vec<FullJid>) -> Vec<Effect> {
-        let (presence, seen) = (self.presence.clone(), std::mem::take(&mut self.seen));
+        let presence = self.presence.clone();
+        let seen = std::mem::take(&mut self.seen);
         let told = presence.is_some() || self.took_over;
         let gone = self.unavailable();
         self.leave(&gone);

@@ -142,7 +142,8 @@ impl SessionState {
         let seers = contacts.filter(|(contact, subscription)| {
             subscription.is_from() && (single.is_some() || may_see(contact, *subscription))
         });
-        let (mut to, mut subscriptions) = (Vec::new(), Vec::new());
+        let mut to = Vec::new();
+        let mut subscriptions = Vec::new();
         for (contact, subscription) in seers {
             to.push(contact.clone());
             if single.is_some() {

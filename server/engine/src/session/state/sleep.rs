@@ -94,7 +94,8 @@ mod tests {
         let resume_s = client_max_s.unwrap_or(u64::MAX).min(config.limits.resume_s);
         let schedule = Schedule::new(config, resume_s, client_max_s);
         assert_eq!(Schedule::is_record_of_sleeper(config, schedule.record_seconds()), schedule.may_sleep());
-        let (mut waited, mut wakes) = (schedule.first_step(Duration::ZERO), Vec::new());
+        let mut waited = schedule.first_step(Duration::ZERO);
+        let mut wakes = Vec::new();
         loop {
             match schedule.step(waited, can_wake(waited.as_secs())) {
                 Step::End => return (wakes, waited.as_secs()),

@@ -90,7 +90,8 @@ impl ReceivedStanzas {
     /// A stream on which `handled` stanzas are already handled. `writer` is woken when an acknowledgement is due.
     pub fn new(handled: Count, writer: Arc<Notify>) -> Arc<Self> {
         let counter = Mutex::new(HandledCounter::after(handled));
-        let (progress, record) = (Notify::new(), OnceLock::new());
+        let progress = Notify::new();
+        let record = OnceLock::new();
         let [is_queued, is_repeatable, is_abandoned] = [false; 3].map(AtomicBool::new);
         Arc::new(ReceivedStanzas {
             counter,
@@ -423,7 +424,8 @@ pub(crate) fn as_first_sent(received: &Stanza) -> Option<Stanza> {
             element.append_node(node);
         }
     }
-    let (from, to) = (message.from().cloned(), message.to().cloned());
+    let from = message.from().cloned();
+    let to = message.to().cloned();
     Some(Stanza::from_parts(message.kind(), from, to, element))
 }
 
@@ -546,7 +548,8 @@ mod ack_guard_tests {
             let message = Stanza::parse(xml.parse().unwrap()).unwrap();
             received.begin().stanza_id(&[1; 32], &message, &message.to_standalone()).unwrap()
         };
-        let (first, body) = (id("<body>x</body>", ""), "<body>x</body>");
+        let first = id("<body>x</body>", "");
+        let body = "<body>x</body>";
         let delay = "<delay xmlns='urn:xmpp:delay' from='a@localhost/x' stamp='2026-11-26T22:00:00Z'/>";
         assert_eq!(id(&format!("{body}{delay}"), ""), first, "the delay of a repetition is ignored");
         assert_ne!(id("<body>y</body>", ""), first);

@@ -112,7 +112,8 @@ impl Records {
     /// complete when this is written, or after a short timeout. The caller does not have to wait for it.
     pub fn ended(node: &Arc<NodeContext>, change: StreamChange) -> BoxFuture<'static, ()> {
         if !*node.stopping.borrow() {
-            let (storage, jid) = (node.storage.clone(), change.key().jid.clone());
+            let storage = node.storage.clone();
+            let jid = change.key().jid.clone();
             let (done, written) = oneshot::channel::<()>();
             submit(node, async move {
                 if let Err(error) = storage.run(ChangeStreams { changes: vec![change] }).await {

@@ -72,8 +72,10 @@ impl Handoff {
         let target_of = |peer: NodeId| targets.iter().copied().find(|(target, _)| *target == peer);
         let rotation = node.placement().rotation().into_iter().filter_map(target_of).collect();
 
-        let (turns, now) = (Arc::new(Semaphore::new(MAX_CONCURRENT_TRANSFERS)), Instant::now());
-        let (until, stored) = (now + start_timeout, now + STORE_TIMEOUT);
+        let turns = Arc::new(Semaphore::new(MAX_CONCURRENT_TRANSFERS));
+        let now = Instant::now();
+        let until = now + start_timeout;
+        let stored = now + STORE_TIMEOUT;
         Handoff { node: Arc::clone(node), targets, rotation, turns, next: AtomicUsize::new(0), until, stored }
     }
 
@@ -319,7 +321,8 @@ pub async fn take(node: &Arc<NodeContext>, task: GiveStream) -> bool {
     };
     handed.index = task.owner;
     handed.sent = usize::try_from(task.sent).unwrap_or(usize::MAX);
-    let (own, jid) = (Arc::clone(node), task.jid);
+    let own = Arc::clone(node);
+    let jid = task.jid;
     let started = on_an_arbiter(node, move || async move { wait(&own, jid, handed).await });
     // A session that waits for the store is taken too.
     timeout(ACCEPT_TIMEOUT, started).await.unwrap_or(true)
@@ -349,7 +352,8 @@ pub(super) async fn register(node: &Arc<NodeContext>, session: &Arc<SessionHandl
     let is_late = *node.stopping.borrow();
     let _ = session.advance(Work::default()).await;
     if is_late {
-        let (handoff, session) = (Handoff::new(node, ACCEPT_TIMEOUT), Arc::clone(session));
+        let handoff = Handoff::new(node, ACCEPT_TIMEOUT);
+        let session = Arc::clone(session);
         actix_rt::spawn(async move { handoff.give_or_end(&session).await });
     }
 }

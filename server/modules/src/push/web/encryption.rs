@@ -43,7 +43,8 @@ impl BrowserKeys {
     pub(super) fn encrypt(&self, content: &[u8]) -> Result<Vec<u8>, Unspecified> {
         let random = SystemRandom::new();
         let private = EphemeralPrivateKey::generate(&ECDH_P256, &random)?;
-        let (public, salt) = (private.compute_public_key()?, generate::<[u8; 16]>(&random)?.expose());
+        let public = private.compute_public_key()?;
+        let salt = generate::<[u8; 16]>(&random)?.expose();
         let browser = UnparsedPublicKey::new(&ECDH_P256, &self.public);
         agree_ephemeral(private, &browser, |secret| self.seal(secret, public.as_ref(), salt, content))?
     }

@@ -189,7 +189,8 @@ fn payload(account: &BareJid, content: &Content) -> String {
 
 /// PURE: the meaning of a response (§5, §7.3, §8.4).
 fn interpret(origin: &str, response: &Response<Bytes>, now: Timestamp) -> Delivery {
-    let (status, body) = (response.status(), String::from_utf8_lossy(response.body()));
+    let status = response.status();
+    let body = String::from_utf8_lossy(response.body());
     let mut detail = format!("{origin}: {status}");
     if status.is_success() {
         return Delivery::Accepted(detail);
@@ -224,7 +225,8 @@ pub(super) async fn deliver(
         Holder { sender: node.seen_keys.hash_one(account), group: Some(node.seen_keys.hash_one(&origin)) };
     let _share = web.requests.take(holder).await;
     let key = load_key(node).await?;
-    let (contact, public_key) = (contact(&node.config(), account), URL_SAFE_NO_PAD.encode(key.public_key()));
+    let contact = contact(&node.config(), account);
+    let public_key = URL_SAFE_NO_PAD.encode(key.public_key());
     let scope = TokenScope { origin: origin.clone(), contact, public_key };
     let body = keys.encrypt(payload(account, content).as_bytes()).map_err(|_| SubscriptionError::Keys)?;
     let mut request = Request::post(endpoint);

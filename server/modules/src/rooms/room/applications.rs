@@ -99,7 +99,8 @@ impl Room {
             None => self.occupant_named(form.value("muc#roomnick").unwrap_or_default())?,
         };
         if visitor.role == Role::Visitor {
-            let (nick, actor) = (visitor.nick().to_owned(), self.nicks.get(&sender.jid).cloned());
+            let nick = visitor.nick().to_owned();
+            let actor = self.nicks.get(&sender.jid).cloned();
             self.impose_role(
                 &nick,
                 Role::Participant,
@@ -193,7 +194,8 @@ impl Room {
         reason: Option<String>,
         actor: Option<&str>,
     ) -> Handled {
-        let (user, nick) = (user.to_bare(), Some(self.address_for(nick)?.resource().as_str().to_owned()));
+        let user = user.to_bare();
+        let nick = Some(self.address_for(nick)?.resource().as_str().to_owned());
         let affiliation = self.affiliation(&user).max(Affiliation::Member);
         self.change_affiliations(
             &[AffiliationChange { user, affiliation, nick, reason, is_own: false }],

@@ -62,7 +62,8 @@ impl Room {
         address: &Jid,
         element: &Element,
     ) -> Vec<BotCopy> {
-        let (sender, bots) = (&incoming.sender, &self.facts.bots);
+        let sender = &incoming.sender;
+        let bots = &self.facts.bots;
         let mut present = bots.clients().filter_map(|client| self.occupant_of(client)).peekable();
         // A delay marks a message that an owner copies from an earlier chat (§7.9).
         let is_old = |child: &Element| {

@@ -58,7 +58,8 @@ impl Room {
 
     /// Adds the facts since the last call to the step. `cause` is the name of the API key that has caused them.
     pub(crate) fn log_facts(&mut self, cause: Option<&str>) {
-        let (facts, end) = (self.take_facts(), self.draft.changes.len());
+        let facts = self.take_facts();
+        let end = self.draft.changes.len();
         for fact in &facts {
             if let Fact::RoomAffiliation { user, affiliation, .. } = fact {
                 self.note_affiliation(user, *affiliation);
@@ -78,8 +79,8 @@ impl Room {
     fn take_facts(&mut self) -> Vec<Fact> {
         let is_in_use = self.settings.is_in_use();
         let was_in_use = replace(&mut self.was_in_use, is_in_use);
-        let (affiliations, occupants) =
-            (take(&mut self.draft.log.affiliations), take(&mut self.draft.log.occupants));
+        let affiliations = take(&mut self.draft.log.affiliations);
+        let occupants = take(&mut self.draft.log.occupants);
         let room = || self.jid.clone();
         let mut facts = Vec::from_iter((is_in_use && !was_in_use).then(|| Fact::RoomCreated(room())));
         // The end of a room ends all its affiliations.

@@ -161,14 +161,16 @@ impl Room {
             self.check_private_sender(asker.role)?;
             limit_size("a request to an occupant", incoming.bytes, MAX_MESSAGE_BYTES)?;
         }
-        let (target, id) = (self.occupant_named(nick)?, stanza.id().unwrap_or_default());
+        let target = self.occupant_named(nick)?;
+        let id = stanza.id().unwrap_or_default();
         limit_size("the id of a request", id.len(), MAX_ID_BYTES)?;
         let to = match is_for_account(stanza, self.settings.options.is_non_anonymous) {
             true => Some(target.user.clone().into()),
             false => target.clients().next_back().cloned(),
         };
         // The new id leads the answer back without any state, also after a move of the room.
-        let (tag, mut element) = (self.request_tag(&sender.jid, target, id), filtered(stanza, |_| true));
+        let tag = self.request_tag(&sender.jid, target, id);
+        let mut element = filtered(stanza, |_| true);
         element.set(name!("id"), format!("{tag}:{}:{}{id}", target.nick().len(), target.nick()));
         let request = Stanza::from_parts(stanza.kind(), Some(asker.address.clone().into()), to, element);
         let is_blocked = incoming.found.blockers.contains(&target.user);

@@ -93,14 +93,16 @@ fn password_digest(options: &Options) -> Option<u64> {
 }
 
 fn row(member: &Membership) -> anyhow::Result<RoomChange> {
-    let (user, value) = (member.user.clone(), Some(member.to_row()?.into()));
+    let user = member.user.clone();
+    let value = Some(member.to_row()?.into());
     Ok(RoomChange::Affiliation { user, value, outlasts_account: member.is_banned() })
 }
 
 impl ImportedRoom {
     /// A room with these options, and those of them that have no effect. `secret` is random.
     pub fn new(jid: BareJid, mut fields: Vec<Field>, secret: [u8; 32]) -> (Self, Vec<UnusedOption>) {
-        let (mut settings, mut unused) = (Settings::default(), Vec::new());
+        let mut settings = Settings::default();
+        let mut unused = Vec::new();
         let known = settings
             .options
             .nick_rules

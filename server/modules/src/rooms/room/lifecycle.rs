@@ -206,7 +206,8 @@ impl Room {
     /// Gives the room the settings of a new, locked one.
     fn begin(&mut self, creator: Option<BareJid>) -> Handled {
         let secret = self.facts.random.ok_or(StanzaCondition::InternalServerError)?;
-        let (phase, options) = (Phase::Locked(self.facts.now), Options::initial(&self.facts.config));
+        let phase = Phase::Locked(self.facts.now);
+        let options = Options::initial(&self.facts.config);
         let created = Some(self.facts.now);
         self.settings = Settings { phase, creator, secret, options, created, ..Settings::default() };
         self.tombstone = None;
@@ -308,7 +309,8 @@ impl Room {
     /// Destroys the room, and leaves a tombstone if it was open. Otherwise the first client that was offline and has a bookmark
     /// would create the room again, and its user would own it.
     fn destroy_on_request(&mut self, destruction: Destruction, destroyer: Option<&BareJid>) {
-        let (now, days) = (self.facts.now, self.facts.config.rooms.tombstone_days);
+        let now = self.facts.now;
+        let days = self.facts.config.rooms.tombstone_days;
         if self.settings.phase == Phase::Open && days > 0 {
             self.tombstone = Some(RoomTombstone {
                 since: now,
@@ -477,11 +479,13 @@ impl Room {
             false => self.settings.options.clone(),
         };
         let is_configured = creates || !options.is_empty();
-        let (options, reason) = (with_options(&current, options)?, check_reason(reason)?);
+        let options = with_options(&current, options)?;
+        let reason = check_reason(reason)?;
         if is_configured {
             self.check_persistence(&options)?;
         }
-        let (mut changes, mut added) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut added = Vec::new();
         let mut invited = Vec::new();
         for (user, affiliation) in affiliations {
             let is_effective = affiliation != Affiliation::None || self.has_affiliation(&user);

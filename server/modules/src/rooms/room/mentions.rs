@@ -56,7 +56,8 @@ impl Room {
 
     /// Adds the mentions in a message for all occupants to the step.
     pub(super) fn record_mentions(&mut self, message: &Stanza, author: &Sender) {
-        let (element, limit) = (message.element(), self.facts.config.rooms.mentions_per_message);
+        let element = message.element();
+        let limit = self.facts.config.rooms.mentions_per_message;
         if limit == 0 || !element.has_child("body", ns::CLIENT) || !crate::push::is_alert(element) {
             return;
         }

@@ -156,7 +156,8 @@ impl Room {
         self.check_disk()?;
         let mut has_lost_subject = false;
         if let Some(subject) = new_subject(&element) {
-            let (text, user) = (subject.text(), sender.user.clone());
+            let text = subject.text();
+            let user = sender.user.clone();
             limit_size("the subject", text.len(), MAX_SUBJECT_BYTES)?;
             let is_plain = !element.has_child("retract", ns::RETRACTION);
             require(is_plain, StanzaCondition::BadRequest, "a retraction cannot change the subject")?;
@@ -282,8 +283,8 @@ impl Room {
             self.settings.non_posts.add(self.head.messages.end, limit);
         }
         self.head.messages.end += 1;
-        let (archived, author) =
-            (ArchivedMessage { id, stamp, xml, retracted: false }, author.map(|author| author.user.clone()));
+        let archived = ArchivedMessage { id, stamp, xml, retracted: false };
+        let author = author.map(|author| author.user.clone());
         let message = RoomMessage { archived, author, nick, is_history };
         self.draft.changes.push(RoomChange::Message(message.clone()));
         self.add_to_history(message);
@@ -317,11 +318,12 @@ impl Room {
     pub(super) fn history_for(&self, client: &Jid, request: Option<&Element>) -> Vec<SharedStanza> {
         let attribute = |name| request.and_then(|request| request.attr(name));
         let number = |name| attribute(name).and_then(|text| text.parse::<usize>().ok()).unwrap_or(usize::MAX);
-        let (since, seconds) =
-            (attribute("since").and_then(Timestamp::from_xep0082), number("seconds") as u64);
+        let since = attribute("since").and_then(Timestamp::from_xep0082);
+        let seconds = number("seconds") as u64;
         let is_recent =
             |stamp| Some(stamp) > since && self.facts.now.since(stamp) < Duration::from_secs(seconds);
-        let (mut stanzas, mut characters) = (Vec::new(), 0);
+        let mut stanzas = Vec::new();
+        let mut characters = 0;
         let latest = self.history.iter().rev().take(number("maxstanzas").min(self.history_limit()));
         for RoomMessage { archived, .. } in latest.take_while(|message| is_recent(message.archived.stamp)) {
             let Some(stanza) = own_xml::read_stanza(&archived.xml) else { continue };

@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn the_count_is_never_too_low_and_its_size_is_bounded() {
-        let (mut counted, limit) = (NonPosts::default(), 640);
+        let mut counted = NonPosts::default();
+        let limit = 640;
         for number in (0..2 * limit).step_by(2) {
             counted.add(number, limit);
         }

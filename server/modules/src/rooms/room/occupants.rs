@@ -291,8 +291,10 @@ impl Room {
     pub(super) fn set_role(&mut self, nick: &str, role: Role, cause: &Cause<'_>) {
         // One request can concern so many clients that the store would refuse their presence in one commit.
         if self.draft.stored_bytes >= 2 * STEP_STORED_BYTES || self.draft.outbox_load.is_overfull() {
-            let (actor, reason) = (cause.actor.map(str::to_owned), cause.reason.map(str::to_owned));
-            let (nick, codes) = (nick.to_owned(), cause.codes.clone());
+            let actor = cause.actor.map(str::to_owned);
+            let reason = cause.reason.map(str::to_owned);
+            let nick = nick.to_owned();
+            let codes = cause.codes.clone();
             return self.reviews.push_back(Review::Role { nick, role, codes, actor, reason });
         }
         let Some(mut occupant) = self.take_occupant(nick) else { return };
@@ -397,7 +399,8 @@ impl Room {
                 );
             }
             Review::Role { nick, role, codes, actor, reason } => {
-                let (actor, reason) = (actor.as_deref(), reason.as_deref());
+                let actor = actor.as_deref();
+                let reason = reason.as_deref();
                 self.set_role(&nick, role, &Cause { codes, actor, reason, ..Cause::default() });
             }
             Review::Promoted(client) => {
@@ -410,7 +413,8 @@ impl Room {
     fn review_occupant(&mut self, nick: &str) {
         self.record_follower(nick);
         let Some(occupant) = self.occupants.get(nick) else { return };
-        let (affiliation, cause) = (self.affiliation(&occupant.user), Cause::default());
+        let affiliation = self.affiliation(&occupant.user);
+        let cause = Cause::default();
         let is_destroyed = matches!(self.settings.phase, Phase::Destroyed(_));
         if is_destroyed || !self.is_served() {
             // §10.9, §11.2: each occupant gets only its own presence.

@@ -44,7 +44,8 @@ impl Room {
         if *user == self.jid {
             return Ok((self.jid.clone().into(), Role::Moderator));
         }
-        let (affiliation, role) = (self.affiliation(user), self.default_role(user));
+        let affiliation = self.affiliation(user);
+        let role = self.default_role(user);
         require(
             affiliation != Affiliation::Outcast,
             StanzaCondition::Forbidden,
@@ -65,7 +66,8 @@ impl Room {
         let name = reserved.or(user.node().map(|name| name.as_str())).unwrap_or_default();
         // Another member must not silence the sender by taking the name. The loop ends, because each attempt that fails has met
         // a different occupant or reservation.
-        let (mut address, mut number) = (self.address_for(name)?, 1_u32);
+        let mut address = self.address_for(name)?;
+        let mut number = 1_u32;
         while self.check_nick_owner(address.resource().as_str(), user).is_err() {
             number += 1;
             address = self

@@ -96,7 +96,8 @@ impl Room {
             };
             return self.enter(incoming, &request, address, device, &cause);
         };
-        let (old_nick, is_same_nick) = (current.nick().to_owned(), current.address == address);
+        let old_nick = current.nick().to_owned();
+        let is_same_nick = current.address == address;
         let is_unchanged = self.device(&sender.jid).is_some_and(|known| known.presence == device.presence);
         let is_same_session = self.session_of(&sender.jid) == sender.session;
         self.limit_rate(incoming)?;
@@ -195,7 +196,8 @@ impl Room {
         device: Device,
         cause: &Cause<'_>,
     ) -> Handled {
-        let (sender, nick) = (&incoming.sender, address.resource().as_str());
+        let sender = &incoming.sender;
+        let nick = address.resource().as_str();
         let has_capacity = !self.facts.is_node_full || !self.occupants.is_empty();
         require(has_capacity, StanzaCondition::ResourceConstraint, "the server has too many rooms in use")?;
         // Before the password is checked, so that it limits guesses too.
@@ -239,7 +241,8 @@ impl Room {
         if !self.exists_for(sender) {
             return Err(self.absence());
         }
-        let (affiliation, options) = (self.affiliation(&sender.user), &self.settings.options);
+        let affiliation = self.affiliation(&sender.user);
+        let options = &self.settings.options;
         require(
             affiliation != Affiliation::Outcast,
             StanzaCondition::Forbidden,
@@ -311,7 +314,8 @@ impl Room {
 
     /// §7.2.9: the number of occupants at which the room is full for this user.
     fn occupant_limit(&self, user: &BareJid) -> usize {
-        let (affiliation, options) = (self.affiliation(user), &self.settings.options);
+        let affiliation = self.affiliation(user);
+        let options = &self.settings.options;
         let limit = self.facts.config.rooms.occupants.min(options.max_occupants.unwrap_or(usize::MAX));
         if affiliation >= Affiliation::Admin { limit + EXTRA_ADMINS } else { limit }
     }
@@ -343,7 +347,8 @@ impl Room {
             self.history_for(client, request.and_then(|request| request.get_child("history", ns::MUC))),
         );
         stanzas.push(self.subject_message().into());
-        let (session, identity) = (self.session_of(client), occupant.identity());
+        let session = self.session_of(client);
+        let identity = occupant.identity();
         self.notify(client, Notice::Entered { session, identity, stanzas, is_repeated });
     }
 

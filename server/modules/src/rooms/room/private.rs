@@ -119,7 +119,8 @@ impl Room {
 
     /// Where `account` stores a message; `None` if it does not, or belongs to another server.
     fn storage_policy(&self, message: &Stanza, account: &BareJid) -> Option<StoragePolicy> {
-        let (config, wanted) = (&self.facts.config, policy_of(message));
+        let config = &self.facts.config;
+        let wanted = policy_of(message);
         let policy = StoragePolicy {
             is_pending: wanted.is_pending && config.offline.enabled,
             archive: wanted.archive && config.settings_of(account.domain().as_str()).archive,

@@ -21,7 +21,8 @@ impl Room {
             return Err(not_found());
         }
         let stanza = Stanza::from_parts(Kind::Iq(IqType::Set), None, None, Element::bare("iq", ns::CLIENT));
-        let (sender, found) = (Sender { is_operator: true, ..sender }, Found::default());
+        let sender = Sender { is_operator: true, ..sender };
+        let found = Found::default();
         let mut incoming = Incoming {
             stanza: &stanza,
             sender,

@@ -98,7 +98,8 @@ impl Room {
 
     pub(super) fn add_remote_clients(&mut self, occupant: &Occupant) {
         for device in occupant.devices.iter().filter(|device| device.session.is_none()) {
-            let (client, domain) = (&device.jid, device.jid.domain().as_str());
+            let client = &device.jid;
+            let domain = device.jid.domain().as_str();
             if !self.is_remote(client) {
                 self.remote.of_components.insert(client.clone());
             } else if self.remote.by_domain.entry(domain.to_owned()).or_default().insert(client.clone()) {
@@ -164,7 +165,8 @@ impl Room {
         if !self.is_remote(client) {
             return Ok(());
         }
-        let (limits, condition) = (&self.facts.config.rooms, StanzaCondition::ResourceConstraint);
+        let limits = &self.facts.config.rooms;
+        let condition = StanzaCondition::ResourceConstraint;
         let has_capacity = !self.facts.is_node_half_full || !self.occupants.is_empty();
         require(has_capacity, condition, "the server has too many rooms in use")?;
         let others = self.remote.by_domain.get(client.domain().as_str());
@@ -207,7 +209,8 @@ impl Room {
 
     /// Records what a stanza of a remote occupant says about its presence. Returns whether nothing else is to be done with it.
     pub(super) fn observe_remote(&mut self, incoming: &Incoming<'_>) -> bool {
-        let (stanza, client) = (incoming.stanza, &incoming.sender.jid);
+        let stanza = incoming.stanza;
+        let client = &incoming.sender.jid;
         if incoming.sender.session.is_some() || !self.is_remote(client) {
             return false;
         }
@@ -247,7 +250,8 @@ impl Room {
 
     /// Pings the remote clients that are idle, and removes those that stay silent or whose server is not permitted any more.
     pub(crate) fn check_remote_clients(&mut self) {
-        let (config, now) = (&self.facts.config, self.facts.now);
+        let config = &self.facts.config;
+        let now = self.facts.now;
         let interval = Duration::from_secs(config.rooms.remote_ping_s);
         let answer_timeout = Duration::from_secs(config.rooms.remote_timeout_s.max(config.limits.resume_s));
         let lost_after = Duration::from_secs(config.federation.lost_after_s);

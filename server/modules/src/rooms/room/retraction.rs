@@ -112,7 +112,8 @@ impl Room {
     /// XEP-0425 §3. The announcement and the tombstone have the elements of both versions, whichever the moderator has used.
     /// Returns the id of the announcement.
     pub(super) fn moderate(&mut self, incoming: &Incoming<'_>, payload: &Element) -> Handled<StanzaId> {
-        let (sender, occupant) = (&incoming.sender, self.occupant_of(&incoming.sender.jid));
+        let sender = &incoming.sender;
+        let occupant = self.occupant_of(&incoming.sender.jid);
         require(
             self.is_moderator(sender),
             StanzaCondition::Forbidden,
@@ -125,14 +126,16 @@ impl Room {
             .attr("id")
             .filter(|_| retracts)
             .ok_or_else(|| bad_request("an id and <retract/> are needed"))?;
-        let (reason, message) = (reason_in(request)?, self.retracted(incoming));
+        let reason = reason_in(request)?;
+        let message = self.retracted(incoming);
         // Without an archive, clients still show messages that the room has forgotten.
         let is_known = message.is_some() || !self.is_archived() && id.parse::<StanzaId>().is_ok();
         require(is_known, StanzaCondition::ItemNotFound, "the room has no message with this id")?;
         self.check_disk()?;
 
         let by = occupant.map_or(self.jid.to_string(), |occupant| occupant.address.to_string());
-        let (moderator, stamp) = (self.occupant_id(&sender.user), self.facts.now.to_xep0082());
+        let moderator = self.occupant_id(&sender.user);
+        let stamp = self.facts.now.to_xep0082();
         let moderated = |namespace| {
             Element::builder("moderated", namespace).set(name!("by"), &by).append(moderator.clone())
         };

@@ -267,8 +267,10 @@ impl Room {
 
     /// Answers a request for the users with a role or an affiliation.
     pub(super) fn list_rights(&self, sender: &Sender, query: &Element) -> Handled<Element> {
-        let (mut roles, mut affiliations) = (BTreeSet::new(), BTreeSet::new());
-        let (authority, options) = (self.authority(sender), &self.settings.options);
+        let mut roles = BTreeSet::new();
+        let mut affiliations = BTreeSet::new();
+        let authority = self.authority(sender);
+        let options = &self.settings.options;
         for item in items_in(query)? {
             let is_allowed = match rank_in(item)? {
                 Rank::Role(role) => {
@@ -309,7 +311,8 @@ impl Room {
             StanzaCondition::Forbidden,
             "only moderators can change roles and affiliations",
         )?;
-        let (mut roles, mut affiliations) = (Vec::new(), Vec::new());
+        let mut roles = Vec::new();
+        let mut affiliations = Vec::new();
         for item in items_in(query)? {
             match rank_in(item)? {
                 Rank::Role(role) => roles.push(self.read_role_change(sender, item, role)?),
@@ -397,7 +400,8 @@ impl Room {
             StanzaCondition::NotAllowed,
             "users of that domain cannot enter this room",
         )?;
-        let (is_own, is_ban) = (user == sender.user, affiliation == Affiliation::Outcast);
+        let is_own = user == sender.user;
+        let is_ban = affiliation == Affiliation::Outcast;
         // §9.1.
         require(!(is_own && is_ban), StanzaCondition::Conflict, "you cannot ban yourself")?;
         if own < Affiliation::Owner {
@@ -448,7 +452,8 @@ impl Room {
 
     /// Checks the reserved nicknames, and `rooms.affiliations`.
     pub(super) fn check_affiliations(&self, changes: &[AffiliationChange]) -> Handled {
-        let (mut nicks, mut added) = (HashSet::new(), 0);
+        let mut nicks = HashSet::new();
+        let mut added = 0;
         for change in changes {
             added += usize::from(
                 change.affiliation != Affiliation::None && !self.members.contains_key(&change.user),

@@ -43,8 +43,8 @@ impl Room {
         }
 
         // An owner must be able to see and undo a rule that is in effect.
-        let needs_nick_rules = self.facts.config.compatibility.openfire_room_fields
-            || !options.nick_rules.is_default();
+        let needs_nick_rules =
+            self.facts.config.compatibility.openfire_room_fields || !options.nick_rules.is_default();
         if needs_nick_rules {
             form.fields.extend(options.nick_rules.fields());
         }

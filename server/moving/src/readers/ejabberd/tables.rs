@@ -137,9 +137,12 @@ struct Reader<'a> {
 
 impl Reader<'_> {
     fn read_all(&self, uploads: &mut UploadFolder, out: &mut Output<'_>) -> Outcome {
-        let (mut users, mut rooms) = (Index::new()?, Index::new()?);
+        let mut users = Index::new()?;
+        let mut rooms = Index::new()?;
         self.list_owners(&mut users, &mut rooms, out)?;
-        let (total, mut done, mut nodes) = (users.length() + rooms.length(), 0, 0);
+        let total = users.length() + rooms.length();
+        let mut done = 0;
+        let mut nodes = 0;
         users.visit_owners(out, |out, first, user| {
             done += user.len() as u64;
             out.progress(done, total);
@@ -181,7 +184,8 @@ impl Reader<'_> {
         for &table in USER_TABLES.iter().chain(DETAIL_TABLES) {
             let query = format!("SELECT DISTINCT {server_host}username FROM {table}");
             self.database.each_row(out, table, &query, &[], |_, row| {
-                let (name, host) = (row.text("username")?, self.host(row)?);
+                let name = row.text("username")?;
+                let host = self.host(row)?;
                 // The name of a room's archive is its whole address.
                 let (index, entry) = match name.split_once('@') {
                     Some((room, service)) if table != "users" && !service.is_empty() => {
@@ -438,7 +442,8 @@ impl Reader<'_> {
             if row.text("xml")?.starts_with(COMPRESSED) {
                 return out.skip("messages that ejabberd has stored with `compress_xml` are not imported");
             }
-            let (mut message, mut author) = (into_client(row.element("xml")?, &[]), None);
+            let mut message = into_client(row.element("xml")?, &[]);
+            let mut author = None;
             if is_room {
                 super::set_occupant(&mut message, &name, row.optional("nick").unwrap_or_default());
                 author = row.optional("bare_peer").map(str::to_owned);
@@ -473,8 +478,8 @@ impl Reader<'_> {
 
     fn skip_archive(&self, room: &[Entry], out: &mut Output<'_>) -> Outcome {
         for entry in entries_in(room, "archive") {
-            let (query, name) =
-                ("SELECT count(*) FROM archive WHERE username = $1 {host}", entry.spelling.address());
+            let query = "SELECT count(*) FROM archive WHERE username = $1 {host}";
+            let name = entry.spelling.address();
             let (query, values) = self.within(&entry.server_host, query, &[name.as_str()]);
             out.origin.position = Position::Table("archive");
             out.skip_many(self.database.count(&query, &values)?, TEMPORARY_ARCHIVES)?;
@@ -483,7 +488,9 @@ impl Reader<'_> {
     }
 
     fn read_group(&self, row: &Row, visible: &super::VisibleGroups, out: &mut Output<'_>) -> Outcome {
-        let (id, host, options) = (row.text("name")?, self.host(row)?, term(row, "opts")?);
+        let id = row.text("name")?;
+        let host = self.host(row)?;
+        let options = term(row, "opts")?;
         let Some(name) = visible.group_name(id, host, &options, true, out)? else { return Ok(()) };
         let (query, values) = match super::is_true(options.get("all_users")) {
             true => self.within(host, "SELECT DISTINCT username FROM users WHERE username <> '' {host}", &[]),
@@ -567,7 +574,8 @@ fn privacy_item(row: &Row) -> Outcome<Element> {
 
 /// The subscriptions of an address are `STATE:ID,STATE:ID`.
 fn read_node_state(out: &mut Output<'_>, row: &Row) -> Outcome {
-    let (node, jid) = (row.text("node")?.to_owned(), row.text("jid")?.to_owned());
+    let node = row.text("node")?.to_owned();
+    let jid = row.text("jid")?.to_owned();
     let affiliations = [
         ("o", "owner"),
         ("p", "publisher"),

@@ -47,7 +47,8 @@ impl Openfire {
         if !self.database.has_table(ARCHIVE) {
             return Ok(());
         }
-        let (receiver, is_to_room) = (self.private_receiver(), self.room_condition());
+        let receiver = self.private_receiver();
+        let is_to_room = self.room_condition();
         // For NOT EXISTS instead of these joins, SQLite would scan all rooms or users for each message.
         let query = format!(
             "WITH rooms AS (SELECT DISTINCT CAST(lower(r.name || '@' || s.subdomain) || '.' || CAST($1 AS text) AS text) AS jid, \
@@ -133,11 +134,12 @@ impl Openfire {
         out: &mut Output<'_>,
     ) -> Outcome {
         let start = out.archive_start();
-        let (log_start, archive_start) =
-            (format!("{:015}", start.as_millis()), start.max(created).as_millis().to_string());
+        let log_start = format!("{:015}", start.as_millis());
+        let archive_start = start.max(created).as_millis().to_string();
         let mut values = vec![id, log_start.as_str()];
         let column = |table, name, type_name| self.database.column_or_null(table, name, type_name);
-        let (number, stanza) = (column(LOG, "messageid", "bigint"), column(LOG, "stanza", "text"));
+        let number = column(LOG, "messageid", "bigint");
+        let stanza = column(LOG, "stanza", "text");
         let mut query = format!(
             "SELECT CAST({number} AS bigint) AS id, CAST(logtime AS bigint) AS sentdate, sender, nickname, \
              subject, body, {stanza} AS stanza FROM {LOG} WHERE roomid = $1 AND logtime >= $2"
@@ -150,8 +152,8 @@ impl Openfire {
                     format!("printf('%015d', a.sentdate {sign} {SAME_MESSAGE_MS})"),
                 )
             };
-            let (number, stanza) =
-                (column(ARCHIVE, "messageid", "bigint"), column(ARCHIVE, "stanza", "text"));
+            let number = column(ARCHIVE, "messageid", "bigint");
+            let stanza = column(ARCHIVE, "stanza", "text");
             let nick = column(ARCHIVE, "tojidresource", "text");
             values.extend([jid, archive_start.as_str()]);
             query += &format!(
@@ -194,7 +196,8 @@ fn stored_message(row: &Row, kind: &str) -> Outcome<Element> {
 /// A message as `owner` has sent or received it. In a private message of a room, the other party stays an occupant.
 fn user_message(row: &Row, owner: &str) -> Outcome<Element> {
     let mut message = stored_message(row, "chat")?;
-    let (sender, receiver) = (row.text("fromjid")?, row.text("tojid")?);
+    let sender = row.text("fromjid")?;
+    let receiver = row.text("tojid")?;
     let mut from = full(sender, row.optional("fromjidresource"));
     let mut to = full(receiver, row.optional("tojidresource"));
     if row.optional("receiver").is_some() {

@@ -37,7 +37,8 @@ impl Openfire {
         if row.flag("has_viewers") && !row.flag("is_visible") {
             out.skip("a group is shown only to its members here, and no longer to selected other groups")?;
         }
-        let (group, label) = (row.text("groupname")?, row.text("label")?);
+        let group = row.text("groupname")?;
+        let label = row.text("label")?;
         // Groups with one name would become one group.
         let name = if row.integer("uses")? == 1 { label.to_owned() } else { format!("{label} ({group})") };
         out.put(Record::Group { name, members: self.members(group)? }.visible_if(row.flag("is_visible")))

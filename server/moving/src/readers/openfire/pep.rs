@@ -41,16 +41,15 @@ impl Openfire {
 
     /// The only collection of an account is the root of its nodes.
     pub(super) fn read_nodes(&self, user: &str, out: &mut Output<'_>) -> Outcome {
-        let (query, owner) = (
-            "SELECT * FROM ofpubsubnode WHERE serviceid = $1 AND leaf = 1 ORDER BY nodeid",
-            self.address(user),
-        );
+        let query = "SELECT * FROM ofpubsubnode WHERE serviceid = $1 AND leaf = 1 ORDER BY nodeid";
+        let owner = self.address(user);
         self.database
             .each_row(out, "ofpubsubnode", query, &[&owner], |out, row| self.read_node(&owner, row, out))
     }
 
     fn read_node(&self, owner: &str, row: &Row, out: &mut Output<'_>) -> Outcome {
-        let (database, node) = (&self.database, row.text("nodeid")?);
+        let database = &self.database;
+        let node = row.text("nodeid")?;
         let key = [owner, node];
         // A node that does not persist items keeps the last one.
         let limit = if row.flag("persistitems") {
@@ -79,12 +78,14 @@ impl Openfire {
 
         let query = format!("SELECT jid, affiliation FROM ofpubsubaffiliation {OF_NODE}");
         database.each_row(out, "ofpubsubaffiliation", &query, &key, |out, row| {
-            let (jid, affiliation) = (row.text("jid")?.to_owned(), row.text("affiliation")?.to_owned());
+            let jid = row.text("jid")?.to_owned();
+            let affiliation = row.text("affiliation")?.to_owned();
             out.put(Record::NodeAffiliation { node: node.to_owned(), jid, affiliation })
         })?;
         let query = format!("SELECT jid, state FROM ofpubsubsubscription {OF_NODE}");
         database.each_row(out, "ofpubsubsubscription", &query, &key, |out, row| {
-            let (jid, state) = (row.text("jid")?.to_owned(), row.text("state")?.to_owned());
+            let jid = row.text("jid")?.to_owned();
+            let state = row.text("state")?.to_owned();
             out.put(Record::NodeSubscription { node: node.to_owned(), jid, state })
         })?;
 
@@ -99,13 +100,14 @@ impl Openfire {
             if row.optional("payload").is_none() {
                 return out.skip("items of PEP nodes without a payload are not imported");
             }
-            let (id, payload) = (row.text("item")?.to_owned(), row.element("payload")?);
+            let id = row.text("item")?.to_owned();
+            let payload = row.element("payload")?;
             // Private XML (XEP-0049) is this item of the node that has the name of its namespace.
             if is_private && id == "current" && payload.has_ns(node) {
                 out.put(Record::Private(payload.clone()))?;
             }
-            let (published, publisher) =
-                (Some(time(row, "creationdate")?), row.optional("jid").map(str::to_owned));
+            let published = Some(time(row, "creationdate")?);
+            let publisher = row.optional("jid").map(str::to_owned);
             out.put(Record::Item { node: node.to_owned(), id, published, publisher, payload })
         })
     }

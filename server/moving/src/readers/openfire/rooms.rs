@@ -41,9 +41,11 @@ impl Openfire {
         let Some(subdomain) = row.optional("subdomain") else {
             return out.skip("rooms of a deleted service are not imported");
         };
-        let (name, host) = (row.text("name")?, format!("{}.{}", subdomain.to_lowercase(), self.domain));
-        let (jid, id, created) =
-            (format!("{}@{host}", normal_name(name)), row.text("roomid")?, time(row, "creationdate")?);
+        let name = row.text("name")?;
+        let host = format!("{}.{}", subdomain.to_lowercase(), self.domain);
+        let jid = format!("{}@{host}", normal_name(name));
+        let id = row.text("roomid")?;
+        let created = time(row, "creationdate")?;
         let is_locked = row.integer("lockeddate")? > 0;
         let mut config = config(row)?;
         config.set_flag("membersonly", is_locked || row.flag("membersonly"));
@@ -66,7 +68,8 @@ impl Openfire {
                      UNION ALL SELECT jid, 30, nickname FROM ofmucmember WHERE roomid = $1";
         let mut by_user = BTreeMap::<String, Affiliation>::new();
         self.database.each_row(out, "ofmucaffiliation", query, &[room], |out, row| {
-            let (jid, number) = (row.text("jid")?, row.integer("affiliation")?);
+            let jid = row.text("jid")?;
+            let number = row.integer("affiliation")?;
             let rank = AFFILIATIONS.iter().position(|(_, known)| *known == number);
             let rank = rank.ok_or("the affiliation is not 10, 20, 30 or 40")?;
             let (users, nick) = match jid.split_once('/') {

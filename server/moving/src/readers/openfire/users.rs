@@ -39,7 +39,8 @@ impl Openfire {
     }
 
     pub(super) fn read_users(&self, out: &mut Output<'_>) -> Outcome {
-        let (database, mut users) = (&self.database, Index::new()?);
+        let database = &self.database;
+        let mut users = Index::new()?;
         for table in USER_TABLES.into_iter().chain(DETAIL_TABLES) {
             // `ofVCard` also has the vCards of rooms, under their addresses.
             let query = format!("SELECT DISTINCT username FROM {table} WHERE username NOT LIKE '%@%'");
@@ -110,7 +111,8 @@ impl Openfire {
         );
         for row in self.database.rows(&query, &[user])? {
             let now = time(&row, "now")?;
-            let (start, end) = (time(&row, "starttime").ok(), time(&row, "endtime").ok());
+            let start = time(&row, "starttime").ok();
+            let end = time(&row, "endtime").ok();
             if end.is_some_and(|end| end < now) {
                 continue;
             }
@@ -152,7 +154,8 @@ impl Openfire {
 
     /// Returns whether the user or room has a vCard.
     pub(super) fn read_stored_vcard(&self, owner: &str, out: &mut Output<'_>) -> Outcome<bool> {
-        let (query, mut is_found) = ("SELECT vcard FROM ofvcard WHERE username = $1", false);
+        let query = "SELECT vcard FROM ofvcard WHERE username = $1";
+        let mut is_found = false;
         self.database.each_row(out, "ofvcard", query, &[owner], |out, row| {
             is_found = true;
             out.put(Record::Vcard(into_namespace(row.element("vcard")?, ns::VCARD)))
@@ -164,7 +167,8 @@ impl Openfire {
     fn read_privacy_lists(&self, user: &str, out: &mut Output<'_>) -> Outcome {
         let query = "SELECT name, isdefault, list FROM ofprivacylist WHERE username = $1 ORDER BY name";
         self.database.each_row(out, "ofprivacylist", query, &[user], |out, row| {
-            let (name, list) = (row.text("name")?, into_namespace(row.element("list")?, ns::PRIVACY));
+            let name = row.text("name")?;
+            let list = into_namespace(row.element("list")?, ns::PRIVACY);
             out.put(elements::privacy_list(name, list.children().cloned().collect()))?;
             out.put_all(row.flag("isdefault").then(|| Record::DefaultPrivacyList(name.to_owned())))
         })
@@ -189,18 +193,21 @@ impl Openfire {
 }
 
 fn read_contact(out: &mut Output<'_>, row: &Row) -> Outcome {
-    let (jid, state) = (row.text("jid")?, row.integer("sub")?);
+    let jid = row.text("jid")?;
+    let state = row.integer("sub")?;
     if state == REMOVED {
         return Ok(());
     }
     let subscription = usize::try_from(state).ok().and_then(|index| SUBSCRIPTIONS.get(index).copied());
     let subscription = subscription.ok_or("the subscription is not within 0 to 3")?;
-    let (is_asked, has_request) = (row.integer("ask")? == ASKED, row.integer("recv")? == RECEIVED);
+    let is_asked = row.integer("ask")? == ASKED;
+    let has_request = row.integer("recv")? == RECEIVED;
     let groups: Vec<String> = serde_json::from_str(row.optional("groups").unwrap_or("[]"))
         .map_err(|_| "a group of the contact has no name")?;
     // A stranger's request has a row too, which is not in the roster.
     if !has_request || is_asked || subscription != "none" || !groups.is_empty() {
-        let (name, groups) = (row.optional("nick"), groups.iter().map(String::as_str).collect());
+        let name = row.optional("nick");
+        let groups = groups.iter().map(String::as_str).collect();
         let contact =
             Contact { jid, name, subscription: Some(subscription), is_asked, is_approved: false, groups };
         out.put(contact.into_record())?;

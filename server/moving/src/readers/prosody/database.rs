@@ -77,7 +77,8 @@ impl Database {
 
     fn entry(&self, row: &Row<'_>, table: &str) -> Outcome<Entry> {
         let (host, owner, store): (String, String, String) = (row.get(0)?, row.get(1)?, row.get(2)?);
-        let (file, offset) = (self.path.clone(), u64::from(table == ITEMS));
+        let file = self.path.clone();
+        let offset = u64::from(table == ITEMS);
         Ok(Entry { order: ORDER, file, offset, ..stores::entry(&owner, &host, &store) })
     }
 
@@ -91,7 +92,8 @@ impl Database {
         );
         let mut statement = self.connection.prepare_cached(&query)?;
         let mut rows = statement.query((&entry.spelling.host, &entry.spelling.name, &entry.part))?;
-        let (mut keys, mut first) = (Table::default(), None);
+        let mut keys = Table::default();
+        let mut first = None;
         while let Some(row) = rows.next()? {
             out.origin.position = Position::Row { table, id: row.get(0)? };
             first.get_or_insert(out.origin.position);

@@ -66,7 +66,8 @@ impl Prosody {
             let path = path.canonicalize().map_err(unreadable(path))?;
             return Ok(Some(Prosody { path, files: Files::OfOneHost, database: None }));
         }
-        let (mut has_hosts, mut has_accounts) = (false, false);
+        let mut has_hosts = false;
+        let mut has_accounts = false;
         let mut refusal = None;
         for host in entries(path).map_err(unreadable(path))? {
             let host = host.map_err(unreadable(path))?;
@@ -93,7 +94,8 @@ impl Prosody {
     }
 
     fn read_all(&self, out: &mut Output<'_>) -> Outcome {
-        let (mut index, mut contents) = (Index::new()?, 0);
+        let mut index = Index::new()?;
+        let mut contents = 0;
         if let Some(database) = &self.database {
             database.list(&mut index, out)?;
         }
@@ -106,8 +108,11 @@ impl Prosody {
                 _ => out.omit(OTHER_FILE),
             })?,
         }
-        let (mut owner, mut previous, mut done) = (Owner::default(), Entry::default(), 0);
-        let (mut circles, mut slots) = (Vec::new(), Vec::new());
+        let mut owner = Owner::default();
+        let mut previous = Entry::default();
+        let mut done = 0;
+        let mut circles = Vec::new();
+        let mut slots = Vec::new();
         index.visit(out, |out, entry| {
             // The files need the accounts of their owners.
             if entry.owner.is_empty() && entry.part == uploads::LIST {

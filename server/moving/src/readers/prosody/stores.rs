@@ -200,7 +200,8 @@ impl Owner {
             if !self.nodes.contains(node) {
                 return out.skip("items of a PEP node without a configuration are not imported");
             }
-            let (node, id) = (node.to_owned(), key.ok_or("the item has no id")?);
+            let node = node.to_owned();
+            let id = key.ok_or("the item has no id")?;
             let publisher = with.filter(|publisher| !publisher.is_empty());
             return out.put(Record::Item { node, id, published: when, publisher, payload: element });
         }
@@ -334,7 +335,8 @@ fn read_archive_preferences(value: &Value, out: &mut Output<'_>) -> Outcome {
         Value::Flag(false) => "never",
         other => other.text().unwrap_or("always"),
     };
-    let (mut always, mut never) = (Vec::new(), Vec::new());
+    let mut always = Vec::new();
+    let mut never = Vec::new();
     for field in fields(value) {
         let (jid, is_archived) = field?;
         if is_archived.is_true() { &mut always } else { &mut never }.push(jid.to_owned());
@@ -368,7 +370,8 @@ fn read_node(node: &str, state: &Value, out: &mut Output<'_>) -> Outcome {
         out.put(Record::NodeAffiliation { node: node.to_owned(), jid: jid.to_owned(), affiliation })
     })?;
     out.each(fields(state.get("subscribers")), |out, field| {
-        let (node, jid) = (node.to_owned(), field?.0.to_owned());
+        let node = node.to_owned();
+        let jid = field?.0.to_owned();
         out.put(Record::NodeSubscription { node, jid, state: "subscribed".to_owned() })
     })
 }

@@ -218,7 +218,8 @@ impl Apply for NumberEvents {
             log.epoch = self.random.max(1);
         }
         log.origin = self.origin;
-        let (first, mut lanes) = (log.last, [Vec::new(), Vec::new(), Vec::new()]);
+        let first = log.last;
+        let mut lanes = [Vec::new(), Vec::new(), Vec::new()];
         for key in self.keys.iter().filter(|key| EVENT_QUEUE.has(key) && key.len() > 1) {
             let Some(value) = rows.get(key)? else { continue };
             rows.remove(key.to_vec());
@@ -254,7 +255,8 @@ impl NumberEvents {
         let mut entries = entries.into_iter().peekable();
         while entries.peek().is_some() {
             let mut chunk = Chunk { time: self.now, epoch: log.epoch, entries: Vec::new() };
-            let (mut bytes, mut last) = (0, 0);
+            let mut bytes = 0;
+            let mut last = 0;
             while chunk.entries.len() < CHUNK_ENTRIES
                 && bytes < CHUNK_BYTES
                 && let Some((number, entry)) = entries.next()
@@ -305,7 +307,9 @@ impl Apply for ExpireEvents {
             return Ok(false);
         }
         for (lane, before) in [(MAIN_LANE, self.before), (AUDIT_LANE, self.audit_before)] {
-            let (totals, prefix, mut deleted) = (log.lane_mut(lane), lane_prefix(lane), Vec::new());
+            let totals = log.lane_mut(lane);
+            let prefix = lane_prefix(lane);
+            let mut deleted = Vec::new();
             let start = chunk_key(lane, totals.expired);
             totals.oldest = None;
             for row in rows.scan(&prefix, Excluded(start.as_slice())) {
@@ -389,7 +393,9 @@ impl Lookup for ReadEvents {
 impl ReadEvents {
     /// Adds the events of a lane to the page, and lowers its end if the lane may have more.
     fn read_lane(&self, tree: &Tree, lane: u8, limit: usize, page: &mut EventPage) -> Result<(), Fault> {
-        let (start, before, mut bytes) = (chunk_key(lane, self.after.number), page.events.len(), 0);
+        let start = chunk_key(lane, self.after.number);
+        let before = page.events.len();
+        let mut bytes = 0;
         for (count, row) in (1..).zip(tree.rest_of_prefix(&lane_prefix(lane), Excluded(&start))) {
             let (key, value) = row?;
             let chunk: Chunk = decode(&key, &value)?;
@@ -453,7 +459,8 @@ impl Lookup for ReadEventTexts {
     }
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
-        let (mut stanzas, mut fill) = (Vec::new(), PageFill::default());
+        let mut stanzas = Vec::new();
+        let mut fill = PageFill::default();
         for EventText { id, room } in &self.texts {
             let found = rows.between_batches(|tree| match room {
                 Some(room) => rooms::room_text_of(tree, room, *id),

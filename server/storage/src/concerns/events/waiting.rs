@@ -103,7 +103,8 @@ impl Lookup for FindDueWatches {
         let (chunks, watches) = rows.between_batches(|tree| {
             let first = EventLog::read(tree)?.watched.start;
             tree.stop_if_incomplete()?;
-            let (mut chunks, mut watches) = (first..first, Vec::new());
+            let mut chunks = first..first;
+            let mut watches = Vec::new();
             for row in tree.rest_of_prefix(&lane_prefix(WATCH_LANE), Included(chunk_key(WATCH_LANE, first))) {
                 let (key, value) = row?;
                 let chunk: Chunk = decode(&key, &value)?;

@@ -159,7 +159,8 @@ impl ChangeGroupMembers {
         user: &BareJid,
         capacity: usize,
     ) -> Result<(GroupMemberOutcome, bool), Fault> {
-        let (name, is_member) = (self.name.as_str(), self.is_member);
+        let name = self.name.as_str();
+        let is_member = self.is_member;
         // All is read before the first decision, so that PostgreSQL needs one round trip for all users.
         let group: Option<Group> = rows.read(&group_key(name))?;
         let before: Option<GroupMember> = rows.read(&member_key(name, user))?;
@@ -253,7 +254,8 @@ pub(super) fn update_settled(
     updated: &mut GroupRostersUpdated,
 ) -> Result<Vec<BareJid>, Fault> {
     let user = &member.user;
-    let (prefix, after) = (grants_prefix(user), member.after.as_ref().map(|after| grant_key(user, after)));
+    let prefix = grants_prefix(user);
+    let after = member.after.as_ref().map(|after| grant_key(user, after));
     let start = after.as_deref().map_or(Included(prefix.as_slice()), Excluded);
     let mut contacts = Vec::new();
     for row in rows.scan(&prefix, start).take(MEMBERS_PER_STEP) {
@@ -450,9 +452,11 @@ impl ContactCounter {
         let has_views = names.iter().any(|name| visible::parse_view(name).is_some());
         // All are tried before the first error is returned, so that PostgreSQL fetches them in the same round trips.
         let lists: Vec<_> = names.into_iter().map(|name| GetMemberList { name }.read(rows)).collect();
-        let (mut numbers, mut groups) = (HashMap::new(), HashMap::new());
+        let mut numbers = HashMap::new();
+        let mut groups = HashMap::new();
         for list in lists {
-            let (list, mut members) = (list?, Vec::new());
+            let list = list?;
+            let mut members = Vec::new();
             for member in list.members {
                 let next = numbers.len();
                 members.push(*numbers.entry(member).or_insert(next));

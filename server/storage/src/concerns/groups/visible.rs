@@ -72,7 +72,8 @@ pub(super) fn views_of(rows: &Rows, user: &BareJid) -> Result<Option<Vec<(String
     let domain = user.domain().as_str();
     let names = rows.between_batches(|tree| visible_in(tree, domain))?;
     let Some(names) = names.filter(|_| is_registered(user)) else { return Ok(None) };
-    let (mut views, mut union) = (Vec::new(), 0);
+    let mut views = Vec::new();
+    let mut union = 0;
     for name in &names {
         let version = rows.read::<u64>(&version_key(name))?.unwrap_or_default();
         views.push((format!("{VIEW}{domain}{VIEW}{name}"), next_version(version, 0)));
@@ -136,7 +137,8 @@ pub(super) fn show_stored(
     if names.is_empty() || !is_domain_peer(owner, contact) {
         return Ok(item);
     }
-    let (own, theirs) = (derived_groups(rows, owner)?, derived_groups(rows, contact)?);
+    let own = derived_groups(rows, owner)?;
+    let theirs = derived_groups(rows, contact)?;
     let groups: Vec<_> = names.iter().filter(|name| theirs.contains(name)).map(String::as_str).collect();
     Ok(show(item, contact, &groups, own.iter().any(|name| names.contains(name))))
 }

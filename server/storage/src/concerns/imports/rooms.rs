@@ -87,7 +87,8 @@ impl RoomData {
                 (head, RoomMark { has_all_rows: is_last, ..mark }, changes)
             }
             (RoomData::Message { id, stamp, xml, author, nick, is_history }, Some((mut head, mark))) => {
-                let (id, number) = (id.in_archive_of(room), head.messages.end);
+                let id = id.in_archive_of(room);
+                let number = head.messages.end;
                 // Messages between the first and the last imported one may have been deleted since.
                 let is_earlier = mark.times.is_some_and(|(first, last)| (first..last).contains(&stamp));
                 if is_earlier || rows.get(&index_key(room, id))?.is_some() {
@@ -141,7 +142,8 @@ pub(super) fn change_rows(
     let Some(head) = rows.read::<RoomHead>(&head_key(room))?.filter(|_| is_imported) else {
         return Ok(Imported::Conflict);
     };
-    let (based_on, head) = (Some(head.revision), Some(RoomHead { revision: head.revision + 1, ..head }));
+    let based_on = Some(head.revision);
+    let head = Some(RoomHead { revision: head.revision + 1, ..head });
     Ok(added(CommitRoom { room: room.clone(), based_on, head, changes }.apply(rows)?))
 }
 

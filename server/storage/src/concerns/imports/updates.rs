@@ -127,7 +127,8 @@ impl ImportPlace {
                 let Some(found) = rows.read::<PubsubNode>(&pubsub::node_key(&owner, &node))? else {
                     return Ok(true);
                 };
-                let (seen, changes) = (found.revision, vec![(subscriber, None)]);
+                let seen = found.revision;
+                let changes = vec![(subscriber, None)];
                 return ChangeSubscriptions { owner, node, seen, changes, limit: u32::MAX, bytes: u64::MAX }
                     .apply(rows);
             }
@@ -227,7 +228,9 @@ impl ImportData {
             ImportData::Document { name, mut content, note, words, shown } => {
                 // With another number of the upload, the earlier parts are deleted.
                 let parts = put_parts(rows, (&owner, &name), digest, &mut content)?;
-                let (user, document, last) = (owner, name, content);
+                let user = owner;
+                let document = name;
+                let last = content;
                 let seal = SealDocument { user, document, upload: digest, parts, last, note, words, shown };
                 documents::seal(rows, seal)?.is_some()
             }
@@ -410,7 +413,8 @@ pub(super) fn put(
     if rows.get(&MARKS.of(&owner))?.is_none() {
         return Ok(Imported::Conflict);
     }
-    let (key, digest) = (mark_key(&owner, false, &place), data.digest());
+    let key = mark_key(&owner, false, &place);
+    let digest = data.digest();
     let earlier = rows.get(&key)?.map(|value| read_mark(&key, &value)).transpose()?;
     let result = match earlier {
         Some(Some(mark)) if mark.source == source && mark.digest != digest => match mark.is_stored {

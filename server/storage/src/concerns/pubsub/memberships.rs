@@ -171,11 +171,13 @@ mod tests {
 
     async fn the_next_user_of_a_name_has_no_rights_at_the_nodes_of_others(storage: Storage) {
         with_users(&storage).await;
-        let (juliet, romeo, service) =
-            (jid("juliet@example.com"), jid("romeo@example.com"), jid("pubsub.example.com"));
+        let juliet = jid("juliet@example.com");
+        let romeo = jid("romeo@example.com");
+        let service = jid("pubsub.example.com");
         let measure = MeasureAccount { user: romeo.clone() };
         let before = storage.ask(measure.clone()).await.unwrap();
-        let (owned, member) = (Affiliation::Owner, Affiliation::Member);
+        let owned = Affiliation::Owner;
+        let member = Affiliation::Member;
         for (owner, node, affiliations) in [
             (&romeo, "balcony", vec![(juliet.clone(), member)]),
             (&service, "tomb", vec![(juliet.clone(), owned)]),

@@ -65,7 +65,8 @@ pub(super) fn delete_while(
     }
     let prefix = within(&ITEMS, owner, name);
     let mut after = item_key(owner, name, lower_bound(rows, (owner, name))?.saturating_sub(1));
-    let (mut deleted, mut bytes) = (0, 0);
+    let mut deleted = 0;
+    let mut bytes = 0;
     while node.items > keep
         && deleted < step.items
         && bytes < step.bytes
@@ -120,7 +121,8 @@ impl Apply for TrimItems {
         let address = (&self.owner, self.node.as_str());
         let found = rows.read::<PubsubNode>(&node_key(&self.owner, &self.node))?;
         let Some(mut node) = found.filter(|node| node.revision == self.seen) else { return Ok(0) };
-        let (used, options) = (Used::by(Some(&node)), options::read(rows, address)?);
+        let used = Used::by(Some(&node));
+        let options = options::read(rows, address)?;
         let is_due = |item: &PubsubItem| self.now.is_none_or(|now| options.has_expired(item.stamp, now));
         let deleted = delete_while(rows, address, &mut node, Step::SHORT, self.keep, is_due)?;
         if deleted > 0 {

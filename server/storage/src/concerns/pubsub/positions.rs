@@ -66,7 +66,8 @@ impl Apply for ChangeItems {
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<ItemsChanged, Refusal> {
         let (owner, name) = self.change.address();
-        let (owner, name) = (owner.clone(), name.to_owned());
+        let owner = owner.clone();
+        let name = name.to_owned();
         let (is_done, retracted) = match self.change {
             PubsubChange::Publish(change) => (change.publish(rows, Step::SHORT)?, Vec::new()),
             PubsubChange::Retract(change) => (true, change.apply(rows)?),

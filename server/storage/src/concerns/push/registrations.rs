@@ -128,7 +128,8 @@ pub(crate) fn revoke_registrations(
     change: LifeCycle,
 ) -> Result<(), Fault> {
     let Some(selection) = PushSelection::revoked_by(change) else { return Ok(()) };
-    let (prefix, mut removed) = (namespace_key(user, PUSH_REGISTRATIONS), Vec::new());
+    let prefix = namespace_key(user, PUSH_REGISTRATIONS);
+    let mut removed = Vec::new();
     for (key, row) in rows.rows(&prefix)? {
         let id = PushServiceId::of(user, &String::from_utf8_lossy(&key[prefix.len()..]));
         if selection.contains(id, &row) {

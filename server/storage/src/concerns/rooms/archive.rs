@@ -202,7 +202,8 @@ impl ReadRoomArchive {
         mut messages: impl DoubleEndedIterator<Item = Result<Option<RoomMessage>, Fault>>,
     ) -> Result<RoomMessages, Fault> {
         let query = &self.query;
-        let (mut page, mut bytes) = (RoomMessages::default(), 0);
+        let mut page = RoomMessages::default();
+        let mut bytes = 0;
         for examined in 1..=MAX_EXAMINED {
             if (examined - 1).is_multiple_of((query.limit as usize + 1).max(MIN_FETCHED)) {
                 rows.tree().stop_if_incomplete()?;

@@ -33,7 +33,8 @@ impl Lookup for DescribePublicRooms {
         let listed = unlocked(rows).range((Excluded(DIRECTORY.of(&self.after)), Excluded(end)));
         let keys = listed.expecting(MAX_PAGE_ROOMS).keys().take(MAX_PAGE_ROOMS);
         let keys: Vec<Bytes> = keys.collect::<Result<_, _>>()?;
-        let (mut page, mut bytes) = (Page { rows: Vec::new(), more: keys.len() == MAX_PAGE_ROOMS }, 0);
+        let mut page = Page { rows: Vec::new(), more: keys.len() == MAX_PAGE_ROOMS };
+        let mut bytes = 0;
         for key in keys {
             if bytes >= MAX_PAGE_BYTES {
                 page.more = true;

@@ -89,7 +89,8 @@ pub(super) fn key_after(kind: &Keyspace, room: &BareJid, last: Option<&BareJid>)
 
 impl ListRoomFollowers {
     pub(super) fn read_from(&self, kind: &Keyspace, rows: &Rows) -> Result<Page<RoomFollower>, Fault> {
-        let (prefix, after) = (kind.of(&self.room), key_after(kind, &self.room, self.after.as_ref()));
+        let prefix = kind.of(&self.room);
+        let after = key_after(kind, &self.room, self.after.as_ref());
         Page::read(u64::MAX, MAX_PAGE_FOLLOWERS, |limit| {
             rows.scan(&prefix, Some(&after), limit, |key, value| decode(&key, &value))
         })

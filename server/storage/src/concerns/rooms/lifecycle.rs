@@ -96,7 +96,8 @@ fn add_room(
     user: &BareJid,
     limit: Option<u32>,
 ) -> Result<(), Refusal> {
-    let (mut creator, key) = (Creator::read(rows, user)?, pair_key(&CREATED, user, room));
+    let mut creator = Creator::read(rows, user)?;
+    let key = pair_key(&CREATED, user, room);
     if let Some(limit) = limit.map(u64::from).filter(|limit| creator.rooms >= *limit) {
         return Err(StorageError::Full { what: "rows", limit }.into());
     }

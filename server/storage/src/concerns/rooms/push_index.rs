@@ -34,7 +34,8 @@ fn has_device(rows: &Tx<'_, '_>, user: &BareJid) -> Result<bool, Fault> {
 
 fn add(rows: &mut Tx<'_, '_>, room: &BareJid, follower: &RoomFollower) -> Result<(), Fault> {
     let user = &follower.user;
-    let (has_device, links) = (has_device(rows, user)?, rows.keys(&LINKS.of(user), MAX_LINKS)?);
+    let has_device = has_device(rows, user)?;
+    let links = rows.keys(&LINKS.of(user), MAX_LINKS)?;
     let link = pair_key(&LINKS, user, room);
     let is_linked = links.len() < MAX_LINKS || links.contains(&link);
     if is_linked {
@@ -48,8 +49,10 @@ fn add(rows: &mut Tx<'_, '_>, room: &BareJid, follower: &RoomFollower) -> Result
 
 /// Adds a follower, or changes its nickname.
 pub(super) fn put_follower(rows: &mut Tx<'_, '_>, room: &BareJid, row: &RoomFollower) -> Result<(), Fault> {
-    let (key, copy) = (pair_key(&FOLLOWERS, room, &row.user), pair_key(&INDEX, room, &row.user));
-    let (is_new, has_index) = (rows.get(&key)?.is_none(), rows.get(&INDEX.of(room))?.is_some());
+    let key = pair_key(&FOLLOWERS, room, &row.user);
+    let copy = pair_key(&INDEX, room, &row.user);
+    let is_new = rows.get(&key)?.is_none();
+    let has_index = rows.get(&INDEX.of(room))?.is_some();
     if rows.get(&copy)?.is_some() {
         rows.put(copy, row)?;
     } else if is_new && has_index {
@@ -100,7 +103,8 @@ impl Apply for BuildPushIndex {
             (_, Some(Progress::Through(user))) => Some(user),
             (_, None) => None,
         };
-        let (prefix, start) = (FOLLOWERS.of(room), key_after(&FOLLOWERS, room, after.as_ref()));
+        let prefix = FOLLOWERS.of(room);
+        let start = key_after(&FOLLOWERS, room, after.as_ref());
         let page = rows.scan(&prefix, Excluded(start.as_slice())).take(STEP_FOLLOWERS);
         let page = page.map(|row| row.and_then(|(key, value)| decode(&key, &value)));
         let followers = page.collect::<Result<Vec<RoomFollower>, Fault>>()?;

@@ -62,7 +62,8 @@ impl Apply for CommitRoomAndSend {
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Self::Outcome, Refusal> {
         let CommitRoomAndSend { step, stanzas, outboxes, mut overflows, stamp, limits } = self;
-        let (room, has_head) = (step.commit.room.clone(), step.commit.head.is_some());
+        let room = step.commit.room.clone();
+        let has_head = step.commit.head.is_some();
         if !step.apply(rows)? {
             return Ok(None);
         }

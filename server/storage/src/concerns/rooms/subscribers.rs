@@ -180,7 +180,8 @@ impl CommitRoomAndCopy {
         event_quota: Option<InboxQuota>,
     ) -> Result<Option<RoomCopied>, Refusal> {
         let CommitRoomAndCopy { step, accounts, tombstones, messages, inbox } = self;
-        let (room, stamp) = (step.step.commit.room.clone(), step.stamp);
+        let room = step.step.commit.room.clone();
+        let stamp = step.stamp;
         let Some(outboxes) = step.apply(rows)? else { return Ok(None) };
         // The event log has the room's message. It needs no further entry for each subscriber.
         rows.is_silent = true;

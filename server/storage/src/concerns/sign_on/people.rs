@@ -272,8 +272,8 @@ impl Apply for ImportBindings {
         {
             return Ok(vec![Imported::Conflict]);
         }
-        let (has_logged_in, disabled) =
-            (rows.get(&GRANTS.of(&user))?.is_some(), rows.read(&DISABLED.of(&user))?);
+        let has_logged_in = rows.get(&GRANTS.of(&user))?.is_some();
+        let disabled = rows.read(&DISABLED.of(&user))?;
         match (bindings.oidc, here.oidc) {
             (Some(binding), None) => replace_binding(rows, &user, binding)?,
             // Until a login here, the source is more current. It lifts no restriction that is in force.

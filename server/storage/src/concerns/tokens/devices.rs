@@ -147,7 +147,8 @@ impl Apply for GrantToken {
         }
         self.evict_devices(rows, &account)?;
         let GrantToken { user, agent, stamp, token, now } = self;
-        let (key, device) = (record_key(&user, agent.id), agent.id.to_string());
+        let key = record_key(&user, agent.id);
+        let device = agent.id.to_string();
         let before = rows.read::<DeviceRecord>(&key)?;
         // The tokens of one credential must not live on under another. Two stamps of a password can be the same password.
         let is_password = |stamp| matches!(TokenBasis::of(stamp), TokenBasis::Password(_));
@@ -333,12 +334,15 @@ mod tests {
     const NOW: Timestamp = Timestamp::from_millis(5);
 
     async fn grant(storage: &Storage, device: u8, seed: u8, password: u8) -> bool {
-        let (agent, stamp) = (agent(device), account(password).credentials.stamp().unwrap());
+        let agent = agent(device);
+        let stamp = account(password).credentials.stamp().unwrap();
         storage.run(GrantToken { user: juliet(), agent, stamp, token: token(seed), now: NOW }).await.unwrap()
     }
 
     fn login(device: u8, seed: u8) -> RecordTokenLogin {
-        let (user, agent, secret) = (juliet(), agent(device), [seed; 32]);
+        let user = juliet();
+        let agent = agent(device);
+        let secret = [seed; 32];
         RecordTokenLogin { user, agent, secret, count: None, invalidate: false, next: None, now: NOW }
     }
 
@@ -390,7 +394,8 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let (user, device) = (|| BareJid::new("j@d").unwrap(), agent(1).id);
+        let user = || BareJid::new("j@d").unwrap();
+        let device = agent(1).id;
         let hex = |text: &str| -> &'static str {
             let text = text.replace("TOKEN", "SECRET014d6600").replace("SECRET", &"02".repeat(32));
             let text = text.replace("AGENT", "DEVICE01730164").replace("DEVICE", &"01".repeat(8));

@@ -63,7 +63,9 @@ impl Gaps {
     /// forgotten after a few splits: queues grow at their end, and would leave a range for each row.
     pub(super) fn fill(&mut self, key: &[u8]) {
         let Some((start, gap)) = self.containing(key) else { return };
-        let (start, end, cost) = (start.clone(), gap.end.clone(), gap.cost);
+        let start = start.clone();
+        let end = gap.end.clone();
+        let cost = gap.cost;
         self.remove(&start);
         self.add(start, Bytes::copy_from_slice(key), cost);
         if cost >= SLOW_STEP {
@@ -84,7 +86,8 @@ impl Gaps {
     pub(super) fn last_part(&self, start: &Bytes, end: Option<&Bytes>) -> Option<(Bytes, Option<Bytes>)> {
         let mut before =
             self.ranges.range::<[u8], _>((Unbounded, end.map_or(Unbounded, |end| Excluded(&**end))));
-        let (mut end, mut previous) = (end, before.next_back());
+        let mut end = end;
+        let mut previous = before.next_back();
         if let Some((first, gap)) = previous
             && end.is_some_and(|end| gap.end >= *end)
         {

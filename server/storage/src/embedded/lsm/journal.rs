@@ -141,7 +141,8 @@ impl Copies {
 
 /// Copies a journal and returns the path of the copy. A full disk must not prevent the start.
 fn copy(original: &File, path: &Path) -> io::Result<Option<PathBuf>> {
-    let (partial, copy) = (path.with_extension(PARTIAL_COPY), path.with_extension(COPY));
+    let partial = path.with_extension(PARTIAL_COPY);
+    let copy = path.with_extension(COPY);
     if copy.exists() {
         return Ok(Some(copy));
     }

@@ -179,7 +179,8 @@ impl Lsm {
         self.sync_journal()?;
         self.growing.follow(keyspace);
         let oldest_read = self.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
-        let (mut output, mut settled) = (Output { tables: self.growing.clone(), unsynced: 0 }, None);
+        let mut output = Output { tables: self.growing.clone(), unsynced: 0 };
+        let mut settled = None;
         // The versions of a row come newest first. Those after one that every reader sees are obsolete.
         let current = table.iter().filter(|row| {
             let is_obsolete = settled.as_ref() == Some(&row.key.user_key);

@@ -148,10 +148,12 @@ mod tests {
     /// for each message. Returns the duration and the number of messages of the last commit.
     fn flood(nodes: usize, fixed: Duration, each: Duration, end_ms: u64) -> (Duration, u32) {
         let mut windows: Vec<_> = (0..nodes).map(|_| Window::default()).collect();
-        let (start, mut elapsed) = (Instant::now(), Duration::from_millis(1_500));
+        let start = Instant::now();
+        let mut elapsed = Duration::from_millis(1_500);
         loop {
             let messages: u32 = windows.iter().map(|window| window.size(1, true)).sum();
-            let (submitted, duration) = (start + elapsed, fixed + each * messages);
+            let submitted = start + elapsed;
+            let duration = fixed + each * messages;
             elapsed += duration;
             if elapsed > Duration::from_millis(end_ms) {
                 return (duration, messages);
@@ -180,7 +182,9 @@ mod tests {
 
     #[test]
     fn a_window_that_is_not_used_does_not_grow() {
-        let (mut window, start, duration) = (Window::default(), Instant::now(), Duration::from_millis(1));
+        let mut window = Window::default();
+        let start = Instant::now();
+        let duration = Duration::from_millis(1);
         for number in 0..100 {
             window.record(Commit { submitted: start + duration * number, duration });
         }
@@ -201,7 +205,8 @@ mod tests {
 
     #[test]
     fn many_senders_keep_full_batches_if_the_target_is_out_of_reach() {
-        let (mut window, mut now) = (Window::default(), Instant::now());
+        let mut window = Window::default();
+        let mut now = Instant::now();
         commit_for(1, &mut window, &mut now, 3, false);
         commit_for(10, &mut window, &mut now, 15, true);
         assert_eq!([1, 4, 17, 1_000].map(|senders| window.size(senders, false)), [8, 32, 128, 128]);
@@ -222,7 +227,8 @@ mod tests {
 
     #[test]
     fn the_target_follows_a_store_that_has_become_slower() {
-        let (mut window, mut now) = (Window::default(), Instant::now());
+        let mut window = Window::default();
+        let mut now = Instant::now();
         for (millis, is_full, size) in [
             (3, true, MAX_WINDOW),
             (50, true, INITIAL_WINDOW),

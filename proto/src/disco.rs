@@ -57,8 +57,12 @@ pub struct Info {
 impl Info {
     /// Reads an answer. `None` if it is none, or if something occurs twice: then its hash proves nothing (XEP-0115 §5.4).
     pub fn parse(query: &Element) -> Option<Self> {
+        if !query.is("query", ns::DISCO_INFO) {
+            return None;
+        }
+
         let mut info = Info::default();
-        for child in query.children().filter(|_| query.is("query", ns::DISCO_INFO)) {
+        for child in query.children() {
             let attr = |name| child.attr(name).map(str::to_owned);
             match child.name() {
                 "identity" => {
@@ -78,7 +82,7 @@ impl Info {
                 _ => {}
             }
         }
-        query.is("query", ns::DISCO_INFO).then_some(info)
+        Some(info)
     }
 
     /// The `<query/>` element for `node`, or for the entity itself.
@@ -100,6 +104,7 @@ impl Info {
             .features
             .iter()
             .map(|var| Element::builder("feature", ns::DISCO_INFO).set(name!("var"), var).build());
+
         let mut query = Element::builder("query", ns::DISCO_INFO);
         if let Some(node) = node {
             query = query.set(name!("node"), node);
@@ -150,10 +155,12 @@ impl Info {
         for (category, kind, lang, name) in sorted(identities) {
             out.push_str(&format!("{category}/{kind}/{lang}/{name}<"));
         }
+
         for feature in &self.features {
             out.push_str(feature);
             out.push('<');
         }
+
         for form in sorted_by_type(&self.forms) {
             let scope = form.form_type().unwrap_or_default();
             out.push_str(scope);
@@ -173,6 +180,7 @@ impl Info {
         let mut out = Vec::new();
         out.extend(ended(self.features.iter().map(String::as_str)));
         out.push(0x1c);
+
         let identities = self.identities.iter().map(|identity| {
             let lang = identity.lang.as_deref();
             let name = identity.name.as_deref();
@@ -181,6 +189,7 @@ impl Info {
         });
         out.extend(sorted(identities).concat());
         out.push(0x1c);
+
         let forms = self.forms.iter().map(|form| {
             let fields = fields(form).map(|(var, values)| {
                 let mut bytes = joined([var], None);

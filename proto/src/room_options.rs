@@ -203,6 +203,7 @@ pub fn change_from_ejabberd<'a>(
             out.problems.push(Problem::new(name, ProblemKind::Unknown));
             continue;
         };
+
         // XEP-0004 §3.3: forms also write booleans as digits.
         let value = match text.trim() {
             "1" => "true",
@@ -219,12 +220,14 @@ pub fn change_from_ejabberd<'a>(
             Flag(field) if BOOLEAN.contains(&value) => drop(out.fields.insert(field, value.to_owned())),
             Permission if BOOLEAN.contains(&value) => drop(out.fields.insert(name, value.to_owned())),
             Flag(_) | Permission => problem(ProblemKind::Invalid(BOOLEAN)),
+
             // ejabberd stores any word, and treats those that it does not know as `nobody`. Back ends send this one.
             Combined(_) if name == "allow_private_messages_from_visitors" && value == "false" => {
                 combined.insert(name, "nobody");
             }
             Combined(values) if values.contains(&value) => drop(combined.insert(name, value)),
             Combined(values) => problem(ProblemKind::Invalid(values)),
+
             // An interval of 0 restricts nobody.
             Restriction if name == "voice_request_min_interval" && text == "0" => {}
             Restriction if value != default => problem(ProblemKind::Restriction(default)),
@@ -232,6 +235,7 @@ pub fn change_from_ejabberd<'a>(
             Restriction | Feature | NoEffect => {}
         }
     }
+
     combine(&combined, senders, &mut out.fields);
     out
 }
@@ -246,18 +250,21 @@ fn combine(
     if let Some(is_anonymous) = flag("anonymous") {
         fields.insert(ADDRESSES, if is_anonymous { "moderators" } else { "anyone" }.to_owned());
     }
+
     // With `members_by_default`, everybody has voice even in a moderated room. `moderated` is true unless it is set.
     let is_moderated = match flag("moderated") {
         Some(false) => Some(false),
         Some(true) | None => flag("members_by_default").map(|has_voice| !has_voice),
     };
     fields.extend(is_moderated.map(|is_moderated| (MODERATED, is_moderated.to_string())));
+
     if let Some(is_protected) = flag("password_protected") {
         fields.insert(PROTECTED, is_protected.to_string());
         if !is_protected {
             fields.insert(PASSWORD, String::new());
         }
     }
+
     let mut senders = match flag("allow_private_messages") {
         Some(false) => Some("none"),
         Some(true) => options.get("allowpm").copied().or(Some("anyone")),

@@ -87,6 +87,7 @@ impl Request {
             Request::Allocate => (0x003, Some((REQUESTED_TRANSPORT, [UDP, 0, 0, 0]))),
             Request::Release => (0x004, Some((LIFETIME, [0; 4]))),
         };
+
         let mut message = method.to_be_bytes().to_vec();
         message.extend([0, 0]);
         message.extend(COOKIE);
@@ -94,6 +95,7 @@ impl Request {
         if let Some((kind, value)) = attribute {
             append(&mut message, kind, &value)?;
         }
+
         if let Some(credentials) = credentials {
             append(&mut message, USERNAME, credentials.username.as_bytes())?;
             append(&mut message, REALM, credentials.realm)?;

@@ -83,17 +83,19 @@ impl std::fmt::Debug for Head {
 /// # Errors
 /// The request is malformed or exceeds a limit. Then none of its elements count.
 pub(super) fn payload(mut request: &[u8], limits: Limits, may_skip: bool) -> Result<Vec<u8>, Refusal> {
-    let most = max_request_bytes(limits);
+    let max_bytes = max_request_bytes(limits);
     let too_large =
-        || Refusal::new(Condition::PolicyViolation, format!("a request may have at most {most} bytes"));
-    if request.len() > most {
+        || Refusal::new(Condition::PolicyViolation, format!("a request may have at most {max_bytes} bytes"));
+    if request.len() > max_bytes {
         return Err(too_large());
     }
+
     let mut reader = reader(limits);
     let mut payload = Vec::new();
     root(&mut reader, &mut request)?;
     reader.set_skipping(may_skip);
     let mut discarded = 0;
+
     loop {
         let unread = request.len();
         match reader.next(&mut request)? {
@@ -115,10 +117,13 @@ pub(super) fn payload(mut request: &[u8], limits: Limits, may_skip: bool) -> Res
             Some(XmlEvent::StreamStart(_)) | None => return Err(bad_request("<body/> has no end")),
         }
         // An element grows when it is written, if its parts use a prefix that was declared once.
-        if payload.len() > most || payload.len() + discarded > most.saturating_mul(MAX_WRITTEN_FACTOR) {
+        if payload.len() > max_bytes
+            || payload.len() + discarded > max_bytes.saturating_mul(MAX_WRITTEN_FACTOR)
+        {
             return Err(too_large());
         }
     }
+
     // Anything but whitespace after the end is an error.
     reader.next(&mut request)?;
     Ok(payload)

@@ -131,12 +131,14 @@ impl<T: PartialEq> Session<T> {
     ) -> Result<Self, Answer> {
         let payload = request::payload(body, limits, false)
             .map_err(|refusal| refusal.answer(head.version.is_none()))?;
+
         let seconds = head.wait.unwrap_or(u64::MAX).min(MAX_WAIT.as_secs());
         let wait = Duration::from_secs(if head.hold == Some(0) { 0 } else { seconds });
         // The first answer waits for the features, also in a polling session.
         let deadline = now.after(MAX_WAIT);
         let request =
             Request { rid: head.rid, requester: Some(requester), digest: digest(&payload), deadline };
+
         let mut session = Session {
             greeting: Some(greeting(sid, &head, wait, inactivity)),
             wait,
@@ -156,6 +158,7 @@ impl<T: PartialEq> Session<T> {
             refusal: None,
             creation: head.clone(),
         };
+
         session.open_stream(&head);
         session.input.extend_from_slice(&payload);
         Ok(session)
@@ -172,6 +175,7 @@ impl<T: PartialEq> Session<T> {
         };
         let rid = head.rid;
         let digest = digest(&payload);
+
         if !payload.is_empty() && rid == self.next - 1 && matches!(self.phase, Phase::Open) {
             // A page that is loaded again continues with the first rid whose answer it has not seen. §14.3 covers only exact
             // copies. But no later request is processed yet, so these stanzas keep their order, and none is processed twice.
@@ -185,12 +189,13 @@ impl<T: PartialEq> Session<T> {
                 self.feed_stream(&head, &payload);
             }
         }
+
         let kept = self.kept.iter().find(|kept| kept.rid == rid);
         let open = self.queued.get_mut(&rid).map(|queued| &mut queued.request);
         let open = open.or(self.held.as_mut().filter(|held| held.rid == rid));
         let known = kept.map(|kept| kept.digest).or(open.as_ref().map(|open| open.digest));
         if !payload.is_empty() && known.is_some_and(|known| known != digest) {
-            // As a repetition, the request would lose its stanzas unnoticed.
+            // If the request were treated as a retransmission, its stanzas would be lost silently.
             let refusal = Refusal::new(Condition::ItemNotFound, "this rid was used for other content");
             return self.refuse(requester, refusal, now);
         }
@@ -202,6 +207,7 @@ impl<T: PartialEq> Session<T> {
             let earlier = open.requester.replace(requester);
             return self.answers.extend(earlier.map(|earlier| (earlier, Answer::recoverable())));
         }
+
         let window = self.next..self.next + WINDOW + u64::from(head.terminates || head.pauses);
         if self.is_ended() || !window.contains(&rid) {
             return self.refuse(
@@ -346,7 +352,7 @@ impl<T: PartialEq> Session<T> {
     /// Passes the next request to the stream, and holds it in place of the one before.
     fn process(&mut self, Queued { request, head, payload }: Queued<T>, now: Timestamp) {
         self.next += 1;
-        // §9.2. A client that goes on beyond the window has given up the answer.
+        // §9.2. A client that continues beyond the window no longer expects the missing response.
         let missing = self.unconfirmed.filter(|data| {
             self.has_acks() && head.ack.is_some_and(|ack| ack < data.rid) && head.rid < data.rid + WINDOW
         });
@@ -354,6 +360,7 @@ impl<T: PartialEq> Session<T> {
         if matches!(self.phase, Phase::Open) {
             self.feed_stream(&head, &payload);
         }
+
         if head.terminates {
             // §13: the oldest connection gets the terminal answer.
             let mut requesters =
@@ -362,6 +369,7 @@ impl<T: PartialEq> Session<T> {
             self.answers.extend(requesters.map(|other| (other, Answer::new(b"", b""))));
             return self.end(Answer::terminal(None, b""), now);
         }
+
         if let Some(earlier) = self.held.take() {
             self.answer(earlier, Vec::new(), b"", now);
         }
@@ -373,6 +381,7 @@ impl<T: PartialEq> Session<T> {
             return self
                 .fail(Refusal::new(Condition::PolicyViolation, "empty requests are too frequent"), now);
         }
+
         if let Some(missing) = missing {
             let mut report = Vec::new();
             write_attribute("report", &missing.rid.to_string(), &mut report);
@@ -419,7 +428,8 @@ impl<T: PartialEq> Session<T> {
         let Some(held) = self.held.take_if(|held| held.requester.is_some()) else { return };
         if !self.output.is_empty() {
             let payload = std::mem::take(&mut self.output);
-            (self.unconfirmed, self.last_poll) = (Some(Unconfirmed { rid: held.rid, sent: now }), None);
+            self.unconfirmed = Some(Unconfirmed { rid: held.rid, sent: now });
+            self.last_poll = None;
             self.answer(held, Vec::new(), &payload, now);
         } else if let Phase::Ending(last) = &self.phase {
             let last = last.clone();

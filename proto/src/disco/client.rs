@@ -83,9 +83,11 @@ impl CapabilityHash {
                 // §4.3: the name of a hash function may contain a full stop.
                 let Some((function, value)) = name.rsplit_once('.') else { return false };
                 let function = FUNCTIONS.iter().find(|(name, _)| *name == function);
-                let Some((_, function)) = function.filter(|_| is_hashable(answer, &info)) else {
+                let Some((_, function)) = function else { return false };
+                if !is_hashable(answer, &info) {
                     return false;
-                };
+                }
+
                 // §4.1: names without a language inherit it. Not all clients know this rule.
                 if encode(function, &info.hashed_bytes()) == value {
                     return true;

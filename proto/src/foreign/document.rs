@@ -225,6 +225,7 @@ impl<R: BufRead> Document<R> {
         if self.open.pop_if(|tag| tag.is_empty_element()).is_some() {
             return Ok(None);
         }
+
         loop {
             let token = self.read()?;
             match token.kind {
@@ -298,10 +299,11 @@ impl<R: BufRead> Document<R> {
 
     /// The damage that an end tag shows if it is not that of the current element.
     fn mismatch(&mut self, token: Token) -> Damage {
-        let Some(current) = self.open.last().filter(|_| self.is_open(token.name())) else {
-            return token.start.damage(&format!("</{}> has no start tag", token.name().escape_ascii()));
+        let damage = match self.open.last() {
+            Some(current) if self.is_open(token.name()) => current.unclosed(),
+            _ => return token.start.damage(&format!("</{}> has no start tag", token.name().escape_ascii())),
         };
-        let damage = current.unclosed();
+
         self.pending = Some(token);
         // The next call leaves the element, as it leaves an empty one.
         self.open.last_mut().into_iter().for_each(|tag| tag.kind = Kind::Start { is_empty: true });
@@ -335,6 +337,7 @@ impl<R: BufRead> Document<R> {
     ) -> Result<(), Damage> {
         let mut inner: Vec<Vec<u8>> = if tag.is_empty_element() { vec![] } else { vec![tag.name().to_vec()] };
         let mut elements = 0;
+
         while !inner.is_empty() {
             let token = self.read()?;
             match token.kind {
@@ -365,6 +368,7 @@ impl<R: BufRead> Document<R> {
                     None => {}
                 },
             }
+
             xml.take_if(|xml| xml.len() + token.bytes.len() > RECORD_BYTES || elements > RECORD_VALUES);
             xml.iter_mut().for_each(|xml| xml.extend_from_slice(&token.bytes));
         }

@@ -123,6 +123,7 @@ fn term(scanner: &mut Scanner<'_>, depth: usize) -> Result<Term, Damage> {
     } else if scanner.accept("<<") {
         return binary(scanner).map(Term::Bytes);
     }
+
     match scanner.peek() {
         Some(b'"') => scanner.take_quoted(escape).map(Term::Bytes),
         Some(b'\'') => Ok(Term::Atom(String::from_utf8_lossy_owned(scanner.take_quoted(escape)?))),

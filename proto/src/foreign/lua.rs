@@ -103,6 +103,7 @@ impl Value {
         let (Some(table), Some(name)) = (self.table(), self.get("name").bytes()) else {
             return Err("expected an XML element".to_owned());
         };
+
         xml.begin_tag(name)?;
         let attributes = self.get("attr").table().into_iter().flat_map(|attributes| &attributes.fields);
         for (number, (name, value)) in attributes.enumerate() {
@@ -124,6 +125,7 @@ impl Value {
             }
         }
         xml.end_tag();
+
         for child in table.list.values() {
             match child {
                 Value::Bytes(text) => xml.text(text)?,

@@ -74,6 +74,7 @@ fn write_lua(value: &Value) -> String {
         });
         format!("\"{}\"", escaped.collect::<String>())
     };
+
     match value {
         Value::Nil => "nil".to_owned(),
         Value::Flag(flag) => flag.to_string(),

@@ -40,8 +40,10 @@ impl<R: BufRead> Records<R> {
     }
 
     fn fill(&mut self) -> Result<(), Damage> {
-        let Some(input) = self.input.as_mut().filter(|_| self.piece.is_empty()) else { return Ok(()) };
-        if let Err(error) = input.take(PIECE_BYTES).read_until(b'\n', &mut self.piece) {
+        if self.piece.is_empty()
+            && let Some(input) = self.input.as_mut()
+            && let Err(error) = input.take(PIECE_BYTES).read_until(b'\n', &mut self.piece)
+        {
             self.input = None;
             self.piece.clear();
             return Err(Damage::new(self.line, format!("the rest of the file cannot be read: {error}")));
@@ -53,6 +55,7 @@ impl<R: BufRead> Records<R> {
         let mut record = RawRecord { line: self.line, offset: self.offset, bytes: Vec::new() };
         let mut is_line_start = false;
         let mut fits = true;
+
         loop {
             self.fill()?;
             if self.piece.is_empty() || (is_line_start && self.piece.starts_with(self.start)) {
@@ -60,7 +63,7 @@ impl<R: BufRead> Records<R> {
             }
             fits &= record.bytes.len() + self.piece.len() <= RECORD_BYTES;
             if fits {
-                let unmarked = self.piece.strip_prefix(BOM).filter(|_| self.offset == 0);
+                let unmarked = if self.offset == 0 { self.piece.strip_prefix(BOM) } else { None };
                 record.bytes.extend_from_slice(unmarked.unwrap_or(&self.piece));
             }
             is_line_start = self.piece.ends_with(b"\n");
@@ -68,6 +71,7 @@ impl<R: BufRead> Records<R> {
             self.offset += self.piece.len() as u64;
             self.piece.clear();
         }
+
         if !fits {
             return Err(Damage::new(record.line, too_large()));
         }

@@ -64,6 +64,7 @@ impl Dialect {
                 token => drop(dump.read_message(&token).ok()??),
             }
         };
+
         let mut previous = first;
         let mut has_statement = false;
         // The first sign decides, because the text after it may be misread. So may values.
@@ -85,6 +86,7 @@ impl Dialect {
             has_statement |= token == Token::Mark(b';');
             previous = token;
         }
+
         (dump.has_mysql_syntax || has_statement).then_some(Dialect::Mysql)
     }
 
@@ -421,7 +423,8 @@ impl<R: BufRead> Dump<R> {
 
     fn read_copy(&mut self) -> Result<Item, Damage> {
         let head = self.read_rest()?;
-        let item = self.rows_of(&head).filter(|_| head.last().is_some_and(|token| token.is("stdin")));
+        let is_from_stdin = head.last().is_some_and(|token| token.is("stdin"));
+        let item = if is_from_stdin { self.rows_of(&head) } else { None };
         let item = item.ok_or_else(|| self.unexpected("COPY FROM stdin without options"))?;
         self.read_line_start()?;
         self.place = Place::Copy;
@@ -517,6 +520,7 @@ impl<R: BufRead> Dump<R> {
         if token.is("NULL") || (token.is("DEFAULT") && self.dialect == Dialect::Postgres) {
             return Ok(None);
         }
+
         let value = match token {
             _ if token.is("X") => self.read_hex()?,
             _ if token.is("UNHEX") => {
@@ -605,6 +609,7 @@ impl<R: BufRead> Dump<R> {
                     self.read_byte()?;
                     continue;
                 }
+
                 (b'\'', _) => Token::Text(self.read_quoted(byte, self.has_escapes)?),
                 (b'E', Some(b'\'')) if is_postgres => {
                     self.read_byte()?;
@@ -616,12 +621,14 @@ impl<R: BufRead> Dump<R> {
                     self.has_mysql_syntax = true;
                     Token::Name(self.read_quoted(byte, false)?)
                 }
+
                 // The byte order mark.
                 (0xEF, Some(0xBB)) if self.line == 1 => {
                     self.read_byte()?;
                     self.skip(0xBF)?;
                     continue;
                 }
+
                 _ if is_in_word(byte) => {
                     let mut word = vec![byte];
                     let is_number = byte.is_ascii_digit() || byte == b'-';
@@ -630,6 +637,7 @@ impl<R: BufRead> Dump<R> {
                 }
                 _ => Token::Mark(byte),
             };
+
             self.spend(TOKEN_BYTES)?;
             return Ok(Some(token));
         }
@@ -832,12 +840,14 @@ fn unescape(mut text: &[u8], dialect: Dialect) -> Vec<u8> {
             (_, b'n') => b'\n',
             (_, b'r') => b'\r',
             (_, b't') => b'\t',
+
             (Dialect::Mysql, b'0') => 0,
             (Dialect::Mysql, b'Z') => 0x1A,
             (Dialect::Mysql, b'%' | b'_') => {
                 bytes.push(b'\\');
                 letter
             }
+
             (Dialect::Postgres, b'f') => 0x0C,
             (Dialect::Postgres, b'v') => 0x0B,
             (Dialect::Postgres, b'0'..=b'7') => {
@@ -852,9 +862,11 @@ fn unescape(mut text: &[u8], dialect: Dialect) -> Vec<u8> {
             }
             _ => letter,
         };
+
         bytes.push(byte);
         text = &escape[length..];
     }
+
     bytes.extend_from_slice(text);
     bytes
 }
@@ -863,8 +875,9 @@ fn unescape(mut text: &[u8], dialect: Dialect) -> Vec<u8> {
 fn unescape_utf16(mut text: &[u8]) -> Vec<u8> {
     let unit = |text: &[u8]| {
         let (value, digits) = leading_number(text.strip_prefix(b"\\u")?, 16, 4);
-        u16::try_from(value).ok().filter(|_| digits == 4)
+        if digits == 4 { u16::try_from(value).ok() } else { None }
     };
+
     let mut bytes = Vec::with_capacity(text.len());
     while let [first, rest @ ..] = text {
         let Some(high) = unit(text) else {
@@ -872,6 +885,7 @@ fn unescape_utf16(mut text: &[u8]) -> Vec<u8> {
             text = rest;
             continue;
         };
+
         text = &text[6..];
         match char::decode_utf16([high].into_iter().chain(unit(text))).next() {
             Some(Ok(character)) => {
@@ -912,6 +926,7 @@ fn columns(body: &[Token], dialect: Dialect) -> Vec<Column> {
             _ => {}
         }
     }
+
     let default_charset = charset(&body[start..]);
     let is_constraint = |word: &Token| {
         word.is_any(CONSTRAINTS) || (dialect == Dialect::Mysql && word.is_any(MYSQL_CONSTRAINTS))

@@ -78,6 +78,7 @@ impl Form {
         {
             return Err(FormError::OtherForm(asked.to_owned()));
         }
+
         let mut answers = BTreeMap::new();
         for asked in &self.fields {
             let Some(var) = asked.var.as_deref().filter(|var| *var != FORM_TYPE) else { continue };
@@ -86,6 +87,7 @@ impl Form {
             if given.next().is_some() {
                 return Err(FormError::Several(var.to_owned()));
             }
+
             let values = asked.take(var, field.map_or(&[][..], |field| &field.values))?;
             if values.is_empty() && asked.required {
                 return Err(FormError::Missing(var.to_owned()));
@@ -115,6 +117,7 @@ impl Field {
             if !fits {
                 return Err(FormError::Value(var.to_owned()));
             }
+
             let value = match kind {
                 FieldKind::Boolean | FieldKind::JidSingle | FieldKind::JidMulti => value.trim(),
                 _ => value,
@@ -127,6 +130,7 @@ impl Field {
             }
             taken.push(value.to_owned());
         }
+
         if taken.len() > 1 && !kind.is_multi() {
             return Err(FormError::Several(var.to_owned()));
         }

@@ -164,6 +164,7 @@ impl Field {
         if field.var.is_none() && field.kind != Some(FieldKind::Fixed) {
             return Err(FormError::NotAForm);
         }
+
         for child in element.children().filter(|child| child.has_ns(ns::DATA_FORMS)) {
             match child.name() {
                 "value" => field.values.push(child.text()),
@@ -190,12 +191,14 @@ impl Field {
         if let Some(label) = &self.label {
             builder = builder.set(name!("label"), label);
         }
+
         if let Some(text) = &self.description {
             builder = builder.append(Element::builder("desc", ns::DATA_FORMS).append(text.as_str()));
         }
         if self.required {
             builder = builder.append(Element::bare("required", ns::DATA_FORMS));
         }
+
         let value = |value: &String| Element::builder("value", ns::DATA_FORMS).append(value.as_str()).build();
         builder = builder.append_all(self.values.iter().map(value));
         let options = self.options.iter().map(|(label, chosen)| {

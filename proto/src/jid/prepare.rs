@@ -44,17 +44,20 @@ fn part<'t>(
             Cow::Owned(old(&newer).map(Cow::into_owned).unwrap_or(newer))
         }
     };
+
     if prepared.is_empty() {
         return Err(AddressError::Empty(part));
     }
-    let again = |text: &str| old(text).map(Cow::into_owned).ok().or_else(|| new(text));
-    let is_stable = matches!(prepared, Cow::Borrowed(_)) || again(&prepared).as_deref() == Some(&*prepared);
+    let prepare_again = |text: &str| old(text).map(Cow::into_owned).ok().or_else(|| new(text));
+    let is_stable =
+        matches!(prepared, Cow::Borrowed(_)) || prepare_again(&prepared).as_deref() == Some(&*prepared);
     if !is_stable || stored::is_escaped(&prepared, old) {
         return Err(AddressError::Prohibited(part));
     }
     if prepared.len() > MAX_PART || stored::write(&prepared, old).len() > MAX_PART {
         return Err(AddressError::TooLong(part));
     }
+
     Ok(prepared)
 }
 

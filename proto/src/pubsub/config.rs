@@ -233,6 +233,7 @@ impl NodeConfig {
             let field = Field::list(var).value(value).labelled(label);
             names.into_iter().fold(field, |field, name| field.option(None, name))
         };
+
         let access = access.iter().map(|choice| choice.name()).collect();
         let publish = PublishModel::ALL.iter().map(|choice| choice.name()).collect();
         let send_last = send_last.iter().map(|choice| choice.name()).collect();
@@ -246,6 +247,7 @@ impl NodeConfig {
         let groups = Field::new(crate::form::FieldKind::ListMulti, "pubsub#roster_groups_allowed")
             .labelled("Roster groups that may read")
             .all(self.groups.iter().map(String::as_str));
+
         Form::new(kind)
             .typed(NODE_CONFIG)
             .with(text("pubsub#title", &self.title, "Name"))
@@ -284,6 +286,7 @@ impl NodeConfig {
             form.fields.remove(0);
         }
         let answers = form.read(submission)?;
+
         let mut config = self.clone();
         let given = |var: &str| submission.field(var).is_some();
         for (var, text) in [
@@ -311,6 +314,7 @@ impl NodeConfig {
         if given("pubsub#roster_groups_allowed") {
             config.groups = answers.all("pubsub#roster_groups_allowed").to_vec();
         }
+
         let choice = |var: &str| answers.get(var);
         config.access =
             choice("pubsub#access_model").and_then(AccessModel::from_name).unwrap_or(config.access);
@@ -319,6 +323,7 @@ impl NodeConfig {
         config.send_last = choice("pubsub#send_last_published_item")
             .and_then(SendLast::from_name)
             .unwrap_or(config.send_last);
+
         match answers.get("pubsub#max_items") {
             None => {}
             Some("max") => config.max_items = MAX_ITEMS,
@@ -329,6 +334,7 @@ impl NodeConfig {
         }
         config.options.reply =
             choice("pubsub#itemreply").and_then(ItemReply::from_name).unwrap_or(config.options.reply);
+
         match answers.get("pubsub#item_expire") {
             None => {}
             Some("max") => config.options.item_expire_s = None,
@@ -339,6 +345,7 @@ impl NodeConfig {
                 config.options.item_expire_s = Some(seconds);
             }
         }
+
         Ok(config)
     }
 }

@@ -71,6 +71,7 @@ impl Event {
                 .set(name!("jid"), jid.as_str())
                 .set(name!("subscription"), state.map_or("none", SubscriptionState::name)),
         };
+
         let event = Element::builder("event", ns::PUBSUB_EVENT).append(event.build()).build();
         Stanza::message(MessageType::Headline, owner.clone(), None, [event])
     }
@@ -78,8 +79,10 @@ impl Event {
 
 /// The node that a notification is about, if the stanza is one.
 pub fn notified_node(stanza: &Stanza) -> Option<&str> {
-    let is_message = matches!(stanza.kind(), Kind::Message(_));
-    let event = stanza.element().get_child("event", ns::PUBSUB_EVENT).filter(|_| is_message)?;
+    if !matches!(stanza.kind(), Kind::Message(_)) {
+        return None;
+    }
+    let event = stanza.element().get_child("event", ns::PUBSUB_EVENT)?;
     event.children().next()?.attr("node")
 }
 

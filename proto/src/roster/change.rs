@@ -165,6 +165,7 @@ fn subscription(before: Option<RosterItem>, jid: &BareJid, event: SubscriptionEv
     let old = item.state();
     let found = transition(old, item.approved, event.direction, event.kind);
     let new = found.state;
+
     let pending_in = match (new.pending_in, item.pending_in) {
         (false, _) => None,
         (true, Some(waiting)) => Some(waiting),
@@ -182,6 +183,7 @@ fn subscription(before: Option<RosterItem>, jid: &BareJid, event: SubscriptionEv
         ..item
     };
     let after = (after.listed || after.pending_in.is_some()).then_some(after);
+
     let push = match (&before, &after) {
         (Some(before), Some(after)) => !before.looks_like(after),
         (Some(only), None) | (None, Some(only)) => only.listed,

@@ -77,6 +77,7 @@ impl ScramClient {
             }
             _ => return Err(ClientError::Binding),
         };
+
         let username = prepare(username).ok_or(PasswordError::Prohibited)?;
         let authzid = authzid.map(|id| format!("a={}", scram::escape(id))).unwrap_or_default();
         Ok(ScramClient {

@@ -32,6 +32,7 @@ pub fn parse(message: &[u8]) -> Result<BearerMessage, SaslFailure> {
     let text = std::str::from_utf8(message).map_err(|_| malformed("OAUTHBEARER is not UTF-8"))?;
     let parts = text.strip_suffix("\x01\x01").and_then(|text| text.split_once('\x01'));
     let (header, pairs) = parts.ok_or(malformed("OAUTHBEARER needs a header, pairs and an end"))?;
+
     // The mechanism has no channel binding, so `p=` is refused.
     let authzid =
         header.strip_prefix("n,").or(header.strip_prefix("y,")).and_then(|rest| rest.strip_suffix(','));
@@ -42,6 +43,7 @@ pub fn parse(message: &[u8]) -> Result<BearerMessage, SaslFailure> {
             Some(name.ok_or(malformed("bad authorization identity"))?)
         }
     };
+
     let mut values = pairs.split('\x01').filter_map(|pair| pair.strip_prefix("auth="));
     let (Some(auth), None) = (values.next(), values.next()) else {
         return Err(malformed("OAUTHBEARER needs exactly one auth"));
@@ -50,6 +52,7 @@ pub fn parse(message: &[u8]) -> Result<BearerMessage, SaslFailure> {
     if !auth.is_empty() && !scheme.eq_ignore_ascii_case("bearer") {
         return Err(malformed("the scheme is not Bearer"));
     }
+
     let token = token.trim_start_matches(' ');
     if token.len() > MAX_TOKEN_BYTES {
         return Err(malformed("the token is too long"));

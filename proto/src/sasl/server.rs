@@ -50,6 +50,7 @@ impl ScramStart {
     ) -> Result<ScramStart, SaslFailure> {
         let hash = mechanism.hash().ok_or(SaslCondition::InvalidMechanism)?;
         let first = scram::client_first(message)?;
+
         let mut binding = first.gs2_header.as_bytes().to_vec();
         match (first.flag, mechanism.is_plus()) {
             (BindingFlag::Cannot, false) => {}
@@ -71,6 +72,7 @@ impl ScramStart {
                 return Err(Malformed("channel binding needs a -PLUS mechanism").into());
             }
         }
+
         // RFC 5802 §5.1: the server prepares the name before it looks up the account.
         let username = prepare(&first.username)
             .filter(|name| !name.is_empty())

@@ -43,6 +43,7 @@ impl Stanza {
             Ok(None) => return Err(ParseError::NotAStanza(Box::new(element))),
             Err(error) => return Err(refuse(element, error)),
         };
+
         let from = match address(&element, "from") {
             Ok(from) => from,
             Err(()) => {
@@ -55,11 +56,13 @@ impl Stanza {
             let error = StanzaError::new(StanzaCondition::JidMalformed, "the 'to' attribute is not a JID");
             return Err(refuse(element, error));
         };
+
         if let Kind::Iq(iq_type) = kind
             && let Err(error) = check_iq(&element, iq_type)
         {
             return Err(refuse(element, error));
         }
+
         let element = Arc::new(element);
         let wire = OnceLock::new();
         Ok(Stanza { inner: Arc::new(Inner { kind, from, to, element, wire, original: None }) })
@@ -87,6 +90,7 @@ impl Stanza {
             }
             Err(other) => return Err(other),
         };
+
         match stanza.from() {
             None => {}
             Some(from) if from.as_str() == sender.as_str() => return Ok(stanza),
@@ -98,6 +102,7 @@ impl Stanza {
                 )));
             }
         }
+
         // The stanza has no other reference yet, so it can be changed in place.
         match Arc::get_mut(&mut stanza.inner) {
             Some(inner) => inner.from = Some(sender.clone().into()),

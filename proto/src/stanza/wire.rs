@@ -81,7 +81,12 @@ impl Stanza {
 
     /// The serialized stanza with one more child, if the stanza is serialized already and has an end tag.
     pub(super) fn bytes_with_child(&self, child: &minidom::Element) -> Option<Bytes> {
-        let bytes = self.inner.wire.get().filter(|_| self.element().nodes().len() > 0)?;
+        let bytes = self.inner.wire.get()?;
+        let has_end_tag = self.element().nodes().len() > 0;
+        if !has_end_tag {
+            return None;
+        }
+
         let (content, end_tag) = bytes.split_at(bytes.len() - "</>".len() - self.kind().element_name().len());
         let mut out = Vec::with_capacity(bytes.len() + 160);
         out.extend_from_slice(content);

@@ -25,15 +25,17 @@ impl StreamMachine {
     /// Processes an element from a client that has logged in. Only a bind request is allowed (§7.1).
     pub(super) fn bind(&mut self, element: &Element, out: &mut Output<'_>) {
         let State::Bind { user } = &self.state else { return };
-        let to_us = element.attr("to").is_none_or(|to| {
+        let is_to_us = element.attr("to").is_none_or(|to| {
             Jid::new(to).is_ok_and(|to| to.as_str() == user.as_str() || to.as_str() == user.domain().as_str())
         });
-        let Some(request) = bind_request(element).filter(|_| to_us) else {
-            return self.fail(premature(element), out);
+        let request = match bind_request(element) {
+            Some(request) if is_to_us => request,
+            _ => return self.fail(premature(element), out),
         };
-        let Some(id) = element.attr("id").filter(|_| element.attr("type") == Some("set")) else {
+        let (Some(id), Some("set")) = (element.attr("id"), element.attr("type")) else {
             return self.bind_failed(element.attr("id"), BindError::BadRequest, out);
         };
+
         let mut wanted = request.children().filter(|child| child.is("resource", ns::BIND));
         let resource = match (wanted.next().map(Element::text), wanted.next()) {
             (_, Some(_)) => return self.bind_failed(Some(id), BindError::BadRequest, out),
@@ -46,6 +48,7 @@ impl StreamMachine {
         let Ok(resource) = prepared else {
             return self.bind_failed(Some(id), BindError::BadRequest, out);
         };
+
         let user = user.clone();
         out.push(Action::Bind { user: user.clone(), resource, requested });
         self.state = State::Binding { user, id: id.to_owned() };

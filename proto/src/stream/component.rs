@@ -176,6 +176,7 @@ impl ComponentMachine {
                 State::Attaching => return self.waiting.extend_from_slice(input),
                 State::Header | State::Handshake | State::Established => {}
             }
+
             match self.reader.next(&mut input) {
                 Ok(None) => return,
                 Ok(Some(XmlEvent::StreamStart(header))) => self.open(&header, out),

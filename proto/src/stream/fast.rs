@@ -56,7 +56,7 @@ impl StreamMachine {
         }
         // Operators remove the -PLUS mechanisms if a proxy ends the client's TLS. No channel binding works there.
         let can_bind = self.config.mechanisms.iter().any(|mechanism| mechanism.is_plus());
-        TokenMechanism::available(self.tls.as_ref().filter(|_| can_bind)).collect()
+        TokenMechanism::available(if can_bind { self.tls.as_ref() } else { None }).collect()
     }
 
     /// Handles the only message of a client that logs in with a token (§3.4).

@@ -36,6 +36,7 @@ pub(super) fn mechanisms(
     if !may_log_in(config, tls) {
         return Vec::new();
     }
+
     // On TLS 1.2, clients use the channel binding `tls-unique` (RFC 5802 §6.1), which is not supported here.
     // `tls-exporter` data shows that the connection has TLS 1.3.
     let can_bind = tls.is_some_and(|tls| tls.exporter.is_some());
@@ -43,10 +44,12 @@ pub(super) fn mechanisms(
         |mechanism: &Mechanism| config.mechanisms.contains(mechanism) && (can_bind || !mechanism.is_plus());
     let anonymous = domain.is_some_and(|domain| config.anonymous.contains(domain));
     let mut offered: Vec<Mechanism> = Mechanism::ALL.into_iter().filter(fits).collect();
+
     let has_keys = |mechanism: &Mechanism| mechanism.hash().is_none_or(|hash| !withheld.contains(&hash));
     if offered.iter().any(has_keys) {
         offered.retain(has_keys);
     }
+
     if let Some(source) = config.source_of(domain) {
         offered = source.bearer.iter().map(|_| Mechanism::OAuthBearer).chain([Mechanism::Plain]).collect();
     }
@@ -56,7 +59,9 @@ pub(super) fn mechanisms(
 
 /// The types of channel binding that are announced with the mechanisms `offered` (XEP-0440).
 pub(super) fn bindings(tls: Option<&TlsInfo>, offered: &[Mechanism]) -> Vec<ChannelBinding> {
-    let tls = tls.filter(|_| offered.iter().any(|mechanism| mechanism.is_plus()));
+    if !offered.iter().any(|mechanism| mechanism.is_plus()) {
+        return Vec::new();
+    }
     tls.map(|tls| tls.available().collect()).unwrap_or_default()
 }
 

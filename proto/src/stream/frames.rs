@@ -99,6 +99,7 @@ impl FrameReader {
                     frame => return Ok(frame),
                 }
             }
+
             let count = payload.left.min(input.len()).min(chunk.len());
             if count == 0 {
                 return Ok(None);
@@ -110,6 +111,7 @@ impl FrameReader {
             }
             payload.at += count;
             payload.left -= count;
+
             if payload.opcode < CLOSE {
                 return Ok(Some(Frame::Text(count)));
             }
@@ -134,10 +136,12 @@ impl FrameReader {
             if self.filled < needed {
                 return Ok(false);
             }
+
             if needed == 2 {
                 self.check_start()?;
                 continue;
             }
+
             self.filled = 0;
             let [first, second, rest @ ..] = self.head;
             let length = match second & 0x7F {
@@ -150,6 +154,7 @@ impl FrameReader {
             let mut mask = [0; 4];
             mask.copy_from_slice(&self.head[needed - 4..needed]);
             let opcode = first & 0x0F;
+
             // Control frames are small and can arrive between the frames of a message, so they do not count.
             if opcode < CLOSE {
                 self.count(length, limit)?;

@@ -40,6 +40,7 @@ pub(super) fn check(header: &StreamHeader, domains: &[DomainPart]) -> Result<Ope
     if !header.version.as_deref().is_some_and(is_supported) {
         return Err(StreamError::new(StreamCondition::UnsupportedVersion, "version 1.0 is needed"));
     }
+
     let domain = match &header.to {
         None => domains.first(),
         Some(to) => {
@@ -94,6 +95,7 @@ pub(super) fn write(
             write_attribute("xmlns", ns::FRAMING, out);
         }
     }
+
     write_attribute("id", id, out);
     if let Some(from) = from {
         write_attribute("from", from.as_str(), out);

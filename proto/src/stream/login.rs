@@ -64,6 +64,7 @@ impl StreamMachine {
             // XEP-0388 §2.4: during an exchange, other elements end the stream.
             return self.fail(premature(element), out);
         }
+
         let response = || if is_sasl2 { sasl2::data(element) } else { decode_response(element) };
         // A failed step ends the exchange (§6.4.5), and the client can begin another one.
         let state = std::mem::replace(&mut self.state, State::Login);
@@ -149,12 +150,14 @@ impl StreamMachine {
             self.state = State::Password { user };
             return Ok(());
         }
+
         if let Mechanism::Token(mechanism) = mechanism {
             return self.token_message(mechanism, message, out);
         }
         if mechanism == Mechanism::OAuthBearer {
             return self.bearer_message(message, out);
         }
+
         if mechanism == Mechanism::Plain {
             let max_bytes = match self.bearer_login() {
                 Some(_) => crate::sasl::oauth::MAX_TOKEN_BYTES,
@@ -166,6 +169,7 @@ impl StreamMachine {
             self.state = State::Password { user };
             return Ok(());
         }
+
         let tls = self.tls.as_ref();
         let offered = self.offered();
         let plus_offered = offered.iter().any(|offered| offered.is_plus());
@@ -175,6 +179,7 @@ impl StreamMachine {
         if self.sasl2.is_some() || self.config.sasl1_downgrade_protection {
             start.protect_offer(&offered, &features::bindings(tls, &offered));
         }
+
         let user = self.account(start.username(), start.authzid())?;
         out.push(Action::FetchCredentials { user: user.clone() });
         self.state = State::ScramKeys { start: Box::new(start), user };
@@ -221,6 +226,7 @@ impl StreamMachine {
             }
             other => return self.state = other,
         };
+
         let (credentials, known, bar) = match reply {
             CredentialsReply::Found { credentials, bar } if credentials.has(start.hash()) => {
                 (credentials, true, bar)
@@ -233,6 +239,7 @@ impl StreamMachine {
                 return self.login_failed(&SaslCondition::TemporaryAuthFailure.into(), out);
             }
         };
+
         let keys = credentials.keys(start.hash());
         let (challenge, message) = start.challenge(keys);
         self.send_challenge(&message, out);

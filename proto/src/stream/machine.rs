@@ -99,6 +99,7 @@ impl StreamMachine {
             Transport::WebSocket(tls) => (tls, Framing::WebSocket),
             Transport::Bosh { is_encrypted } => (is_encrypted.then(TlsInfo::default), Framing::Bosh),
         };
+
         StreamMachine {
             state: State::Header { user: None },
             entropy: Entropy::from_seed(seed),
@@ -170,6 +171,7 @@ impl StreamMachine {
                     self.restart(None);
                 }
             }
+
             Input::Credentials(reply) => self.credentials(reply, out),
             Input::PasswordChecked(verdict) => self.password_checked(verdict, out),
             Input::ProofReleased => self.release_proof(out),
@@ -180,6 +182,7 @@ impl StreamMachine {
             Input::Bound(result) => self.bound(result, out),
             Input::Resumed(result) => self.resumed(result, out),
             Input::PreLoginReply(reply) => self.pre_login_reply(&reply, now, out),
+
             Input::Timer => self.timer(now, out),
             Input::PeerClosed => {
                 if let Some(websocket) = &mut self.websocket {
@@ -190,6 +193,7 @@ impl StreamMachine {
             Input::Fail(error) => self.fail(error, out),
             Input::End => self.end(now, out),
         }
+
         self.read_waiting(out);
         if self.is_established() {
             self.opening = Vec::new();
@@ -306,6 +310,7 @@ impl StreamMachine {
         if self.websocket.is_some() {
             return self.read_frames(input, out);
         }
+
         loop {
             match self.state {
                 State::Ended => return,
@@ -321,12 +326,14 @@ impl StreamMachine {
                 input = input.get(blank..).unwrap_or_default();
                 self.padding = input.is_empty();
             }
+
             let offered = input;
             self.reader.set_skipping(self.jid().is_some());
             let event = next_event(&mut self.reader, &mut input);
             if matches!(self.state, State::Header { .. }) && self.opening.len() <= MAX_OPENING_BYTES {
                 self.opening.extend_from_slice(&offered[..offered.len() - input.len()]);
             }
+
             match event {
                 Ok(None) => return,
                 Ok(Some(XmlEvent::Element(element))) if self.framing == Framing::Bosh => {

@@ -40,6 +40,7 @@ impl StreamMachine {
             State::Resuming { user, previd } => (user, previd),
             other => return self.state = other,
         };
+
         match result {
             Ok(Resumption { jid, handled }) => {
                 let resumed = management::resumed(&previd, handled);

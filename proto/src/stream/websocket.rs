@@ -52,6 +52,7 @@ impl StreamMachine {
                 _ if self.state.waits() => return self.buffer_input(input, out),
                 _ => {}
             }
+
             self.reader.set_skipping(self.jid().is_some());
             let limit = self.reader.hard_limit();
             let Some(websocket) = &mut self.websocket else { return };

@@ -38,6 +38,7 @@ impl Boundary {
                     self.depth += 1;
                     Place::StartTag
                 }
+
                 (Place::StartTag, b'\'' | b'"') => Place::Value(byte),
                 (Place::StartTag, b'/') => Place::EmptyTag,
                 (Place::StartTag | Place::Section(2), b'>') => Place::Text,
@@ -47,6 +48,7 @@ impl Boundary {
                     self.depth -= 1;
                     Place::Text
                 }
+
                 (Place::Section(count), b']') => Place::Section((count + 1).min(2)),
                 (Place::Section(_), _) => Place::Section(0),
                 (place, _) => place,

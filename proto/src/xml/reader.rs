@@ -274,6 +274,7 @@ impl StreamReader {
             if let Some(skipping) = self.skipping.take() {
                 return self.skip(skipping, input);
             }
+
             if self.used == 0 && !self.drain {
                 self.skip_whitespace(input);
                 if let Some(element) = self.read_whole_element(input) {
@@ -287,6 +288,7 @@ impl StreamReader {
                     Some(b'<') if self.phase != Phase::Ended => {}
                     Some(&byte) => return Err(self.stray(byte)),
                 }
+
                 if self.is_parser_behind {
                     self.restart_parser();
                 }
@@ -295,6 +297,7 @@ impl StreamReader {
                 self.boundary = (self.may_skip && is_skippable).then(Boundary::default);
                 unscanned = *input;
             }
+
             // The tokenizer gets no bytes beyond the limit, so a longer stanza cannot complete.
             let limit = self.limits.stanza_bytes;
             let bytes_left = if self.drain { 0 } else { limit.saturating_sub(self.used) };
@@ -305,6 +308,7 @@ impl StreamReader {
             let consumed = offered - window.len();
             let used_before = self.used;
             self.used += consumed;
+
             let needs_bytes = matches!(result, Err(EndOrError::NeedMoreData)) && !self.drain;
             let outcome = match result {
                 Ok(Some(event)) => self.build(event),
@@ -319,6 +323,7 @@ impl StreamReader {
                 // The tokenizer only returns this at the end of a file, which is never signalled here.
                 Ok(None) => Err(not_well_formed("unexpected end")),
             };
+
             if let (Err(XmlError::Limit(exceeded)), Some(mut boundary)) = (&outcome, self.boundary) {
                 boundary.find_end(&unscanned[..unscanned.len() - input.len()]);
                 // The bytes of this step stay in `input`, since the element may end in them.
@@ -326,6 +331,7 @@ impl StreamReader {
                 self.begin_skipping(*exceeded, boundary)?;
                 continue;
             }
+
             *input = &input[consumed..];
             match outcome? {
                 None if !needs_bytes || !input.is_empty() => {}
@@ -437,7 +443,8 @@ impl StreamReader {
         let end = skipping.boundary.find_end(window);
         *input = &input[end.unwrap_or(window.len())..];
         if end.is_some() {
-            (self.used, self.exceeded) = (0, Some(skipping.limit));
+            self.used = 0;
+            self.exceeded = Some(skipping.limit);
             if self.document {
                 self.phase = Phase::Ended;
             }
@@ -481,6 +488,7 @@ impl StreamReader {
         if self.document {
             self.phase = Phase::Stream;
         }
+
         if self.phase == Phase::Stream {
             if self.open.len() >= self.limits.depth {
                 return Err(LimitExceeded::Depth(self.limits.depth).into());
@@ -494,6 +502,7 @@ impl StreamReader {
                 self.children += 1;
             }
         }
+
         self.head = Some(Head {
             prefix,
             name,
@@ -516,6 +525,7 @@ impl StreamReader {
             return Err(LimitExceeded::Attributes(self.limits.attributes).into());
         }
         head.count += 1;
+
         match prefix {
             None if name == "xmlns" => self.scope.declare(head.mark, None, value),
             Some(prefix) if prefix == "xmlns" => self.scope.declare(head.mark, Some(name), value),
@@ -539,10 +549,12 @@ impl StreamReader {
             let namespace = self.scope.prefixed(&prefix)?.clone();
             insert(&mut head.attributes, namespace, name, value)?;
         }
+
         let namespace = match &head.prefix {
             Some(prefix) => self.scope.prefixed(prefix)?,
             None => self.scope.default_namespace(),
         };
+
         if self.phase == Phase::Prolog {
             let prefix = head.prefix.as_ref().map(|prefix| format!("{prefix}:")).unwrap_or_default();
             self.root = format!("{prefix}{}", head.name).into();
@@ -558,6 +570,7 @@ impl StreamReader {
             self.drain = true;
             return Ok(Some(event));
         }
+
         let namespace = namespace.as_str();
         let namespace = if self.content == Some(namespace) { ns::CLIENT } else { namespace };
         let mut element = bare_element(head.name.as_str(), namespace);

@@ -96,6 +96,7 @@ fn bad_stanzas_have_their_condition() {
         (b"<!DOCTYPE a>", C::RestrictedXml),
         (b"<?xml version='1.0'?>", C::RestrictedXml),
     ];
+
     for (bytes, condition) in cases {
         let mut reader = in_stream(Limits::AFTER_LOGIN);
         assert_eq!(refused(&mut reader, bytes), Some(*condition), "{}", bytes.escape_ascii());

@@ -110,6 +110,7 @@ pub(crate) fn write_attributes(element: &Element, skip: impl Fn(&str) -> bool, o
             }
             continue;
         }
+
         if namespace == Namespace::xml() {
             out.extend_from_slice(b" xml:");
         } else {
@@ -120,6 +121,7 @@ pub(crate) fn write_attributes(element: &Element, skip: impl Fn(&str) -> bool, o
             }
             out.extend_from_slice(format!(" a{generated}:").as_bytes());
         }
+
         out.extend_from_slice(name.as_bytes());
         out.extend_from_slice(b"='");
         write_attr_value(value, out);
@@ -139,16 +141,17 @@ fn escape(text: &str, attribute: bool, out: &mut Vec<u8>) {
     if !bytes.iter().fold(false, |found, byte| found | is_special(*byte)) {
         return out.extend_from_slice(bytes);
     }
-    let mut plain = 0;
+
+    let mut plain_start = 0;
     for (at, &byte) in bytes.iter().enumerate() {
         // Most bytes are letters and need only this comparison.
         if byte > b'>' && byte != 0xEF {
             continue;
         }
-        let (with, length): (&[u8], usize) = match byte {
+        let (escaped, length): (&[u8], usize) = match byte {
             b'&' => (b"&amp;", 1),
             b'<' => (b"&lt;", 1),
-            b'>' if attribute || ends_with_brackets(out, &bytes[plain..at]) => (b"&gt;", 1),
+            b'>' if attribute || ends_with_brackets(out, &bytes[plain_start..at]) => (b"&gt;", 1),
             b'\'' if attribute => (b"&apos;", 1),
             b'\t' if attribute => (b"&#9;", 1),
             b'\n' if attribute => (b"&#10;", 1),
@@ -158,11 +161,12 @@ fn escape(text: &str, attribute: bool, out: &mut Vec<u8>) {
             0xEF if matches!(bytes.get(at + 1..at + 3), Some([0xBF, 0xBE | 0xBF])) => (REPLACEMENT, 3),
             _ => continue,
         };
-        out.extend_from_slice(&bytes[plain..at]);
-        out.extend_from_slice(with);
-        plain = at + length;
+
+        out.extend_from_slice(&bytes[plain_start..at]);
+        out.extend_from_slice(escaped);
+        plain_start = at + length;
     }
-    out.extend_from_slice(&bytes[plain..]);
+    out.extend_from_slice(&bytes[plain_start..]);
 }
 
 /// Whether the output ends with `]]` once `pending` is added. An adjacent text node may have written the brackets.

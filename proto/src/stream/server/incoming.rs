@@ -209,6 +209,7 @@ impl IncomingMachine {
         if self.is_ended() {
             return;
         }
+
         match input {
             IncomingInput::Bytes(bytes) => self.read(bytes, policy, out),
             IncomingInput::Encrypted if self.is_encrypted => {}
@@ -229,6 +230,7 @@ impl IncomingMachine {
                     self.fail(StreamError::new(StreamCondition::PolicyViolation, text), out);
                 }
             }
+
             // Without XEP-0198 the peer cannot tell which stanzas have arrived, so all are accepted until its end tag. With it,
             // later stanzas could not be acknowledged, and would arrive twice.
             IncomingInput::Shutdown
@@ -237,7 +239,8 @@ impl IncomingMachine {
                     && self.counters.enabled_at.is_none() =>
             {
                 self.send(b"</stream:stream>".to_vec(), out);
-                (self.state, self.is_writable) = (State::HalfClosed, false);
+                self.state = State::HalfClosed;
+                self.is_writable = false;
             }
             IncomingInput::Shutdown => self.end(None, out),
             IncomingInput::Fail(error) => self.fail(error, out),
@@ -317,6 +320,7 @@ impl IncomingMachine {
         let to = header.to.as_deref().filter(|to| !to.is_empty());
         self.local = to.and_then(parse_domain).filter(|local| policy.serves(local));
         self.remote = header.from.as_deref().and_then(parse_domain);
+
         let content = header.content_namespace.as_deref();
         if header.namespace != ns::STREAM || content.is_some_and(|content| content != NS_SERVER) {
             let text = "this port is for federation: the content namespace must be jabber:server";
@@ -336,6 +340,7 @@ impl IncomingMachine {
             let text = "this server does not accept streams from that domain";
             return Err(StreamError::new(StreamCondition::PolicyViolation, text));
         }
+
         self.external = match (&self.local, &self.remote) {
             (Some(local), Some(remote))
                 if self.is_encrypted && !self.is_authenticated() && policy.is_certified(remote) =>
@@ -344,6 +349,7 @@ impl IncomingMachine {
             }
             _ => None,
         };
+
         self.send_header(out);
         self.send_element(&self.features(policy), out);
         self.state = State::Open;
@@ -375,12 +381,14 @@ impl IncomingMachine {
                 Element::builder("max-bytes", ns::STREAM_LIMITS).append(limits.stanza_bytes.to_string());
             with_child("limits", ns::STREAM_LIMITS, bytes.build())
         };
+
         let mut features = Element::bare("features", ns::STREAM);
         if !self.is_encrypted {
             features.append_child(with_child("starttls", ns::TLS, Element::bare("required", ns::TLS)));
             features.append_child(limits(self.limits.before));
             return features;
         }
+
         // XEP-0178 §3: only a mechanism that will succeed is offered, because some peers give up after a failure.
         if self.external.is_some() {
             let external = Element::builder("mechanism", ns::SASL).append("EXTERNAL").build();
@@ -390,6 +398,7 @@ impl IncomingMachine {
             let errors = Element::bare("errors", NS_DIALBACK_FEATURE);
             features.append_child(with_child("dialback", NS_DIALBACK_FEATURE, errors));
         }
+
         // Dialback does not restart the stream, so these two describe the authenticated stream already.
         features.append_child(Element::bare("sm", ns::STREAM_MANAGEMENT));
         features.append_child(limits(self.limits.after));
@@ -407,7 +416,8 @@ impl IncomingMachine {
                 return Err(StreamError::new(StreamCondition::PolicyViolation, "TLS is required"));
             }
             self.send_element(&Element::bare("proceed", ns::TLS), out);
-            (self.state, self.is_writable) = (State::Handshake, false);
+            self.state = State::Handshake;
+            self.is_writable = false;
             out.push(IncomingAction::StartTls(self.local.clone()));
         } else if element.has_ns(ns::CLIENT) {
             let received = self.check_stanza(element, policy)?;
@@ -441,12 +451,11 @@ impl IncomingMachine {
         out: &mut Actions,
     ) -> Result<(), StreamError> {
         let stub = skipped::stub(element, limit).map_err(|error| StreamError::from(&error))?;
-        // A room can take an error for its stanzas as a reason to remove the receiver (XEP-0045 §18.1.2).
+        // A room can take an error for its stanzas as a reason to remove the recipient (XEP-0045 §18.1.2).
         let is_answered = stub.name() != "presence" && stub.attr("type") != Some("groupchat");
         let received = match skipped::refusal(&stub) {
-            Some(error) => {
-                error_for(&stub, &error).filter(|_| is_answered).map(|answer| self.address_refusal(answer))
-            }
+            Some(error) if is_answered => error_for(&stub, &error).map(|answer| self.address_refusal(answer)),
+            Some(_) => None,
             None => self.check_stanza(stub, policy).ok(),
         };
         let received = received.unwrap_or(Received::Dropped("it exceeds a limit"));
@@ -492,6 +501,7 @@ impl IncomingMachine {
         let claim = Claim::read(element)?;
         let key = element.text().trim().to_owned();
         let pair = claim.pair.clone();
+
         let (condition, reason) = if !policy.serves(pair.local()) {
             (StanzaCondition::ItemNotFound, "the domain is not served here")
         } else if !policy.permits(pair.remote()) {
@@ -519,6 +529,7 @@ impl IncomingMachine {
             out.push(IncomingAction::Verify { pair, stream_id: self.id.clone(), key });
             return Ok(());
         };
+
         self.send(claim.answer("result", None, Err(StanzaError::new(condition, reason))), out);
         self.count_failure(reason, out);
         Ok(())
@@ -642,6 +653,7 @@ impl IncomingMachine {
             (Some(Request::Resume { .. }), _) => {
                 self.send(management::failed_bytes(StanzaCondition::FeatureNotImplemented), out);
             }
+
             (Some(Request::Ask), Some(_)) => {
                 self.counters.requested = Some(received);
                 if handled == received {
@@ -670,7 +682,8 @@ impl IncomingMachine {
     /// Awaits a new header (RFC 6120 §4.3.3). Keys that were sent for the old stream id are void.
     fn restart(&mut self) {
         self.reader = StreamReader::new(self.reader.limits()).with_content(NS_SERVER);
-        (self.state, self.is_writable) = (State::Header, false);
+        self.state = State::Header;
+        self.is_writable = false;
         self.claims.clear();
     }
 

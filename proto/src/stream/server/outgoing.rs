@@ -301,11 +301,13 @@ impl OutgoingMachine {
         match (self.state, element.ns().as_str(), element.name()) {
             (_, ns::STREAM, "error") => self.end(Ending::PeerError(describe(element)), out),
             (State::Features, ns::STREAM, "features") => self.read_features(element, out),
+
             (State::Proceed, ns::TLS, "proceed") => {
                 out.push(OutgoingAction::StartTls);
                 self.state = State::Connecting;
             }
             (State::Proceed, ns::TLS, "failure") => self.end(Ending::NoTls, out),
+
             (State::Sasl, ns::SASL, "success") => {
                 self.authentication = Some(Authentication::Certificate);
                 self.open(out);
@@ -319,6 +321,7 @@ impl OutgoingMachine {
                 self.send(format!("<response xmlns='{}'>=</response>", ns::SASL), State::Sasl, out);
             }
             (State::Dialback, NS_DIALBACK, _) => self.read_dialback(element, out),
+
             (State::Enabling, ns::STREAM_MANAGEMENT, "enabled") => {
                 self.received = Some(Count(0));
                 self.establish(out);
@@ -333,6 +336,7 @@ impl OutgoingMachine {
                     None => self.fail(StreamCondition::BadFormat, "<a/> has no valid count", out),
                 }
             }
+
             (_, ns::CLIENT, "message" | "presence" | "iq") => {
                 self.received = self.received.map(Count::next);
                 out.push(OutgoingAction::Discarded);
@@ -349,6 +353,7 @@ impl OutgoingMachine {
                 false => self.end(Ending::NoTls, out),
             };
         }
+
         let limit = |name: &str| {
             let limit =
                 features.get_child("limits", ns::STREAM_LIMITS)?.get_child(name, ns::STREAM_LIMITS)?;
@@ -359,6 +364,7 @@ impl OutgoingMachine {
             max_bytes: limit("max-bytes").and_then(|bytes| usize::try_from(bytes).ok()),
             idle: limit("idle-seconds").map(|seconds| Duration::from_secs(seconds.into())),
         };
+
         let has_external = features
             .get_child("mechanisms", ns::SASL)
             .is_some_and(|list| list.children().any(|mechanism| mechanism.text().trim() == "EXTERNAL"));
@@ -411,6 +417,7 @@ impl OutgoingMachine {
         {
             return;
         }
+
         match (answer.attr("type"), &self.purpose) {
             // Without a type, the element is a request.
             (None, _) => {}

@@ -67,11 +67,13 @@ impl<'a> Access<'a> {
                 access.is_open = is_allowed;
                 break;
             }
+
             count += patterns.len();
             if count > MAX_PATTERNS {
                 access.denied.push(OTHER);
                 break;
             }
+
             // An earlier denial wins, and a repetition adds nothing.
             let is_new =
                 |new: &Pattern<'a>| !seen.contains(&(false, *new)) && seen.insert((is_allowed, *new));
@@ -107,6 +109,7 @@ impl Amounts {
             Some(option) => option.settle().as_text().and_then(named).or(Some(option)),
             None => named(default),
         };
+
         let mut amounts = Amounts::default();
         for step in rule.into_iter().flat_map(|rule| steps(rule.settle())) {
             let name =
@@ -116,6 +119,7 @@ impl Amounts {
                 _ if name == "infinity" || name.parse::<u64>().is_ok() => (name, condition(step, scope)),
                 _ => (step.as_text().unwrap_or_default(), acl(name, scope)),
             };
+
             if patterns.iter().any(|pattern| pattern.matches_all(Some(host))) {
                 amounts.common = amount.parse().ok();
                 break;
@@ -208,11 +212,15 @@ impl Pattern<'_> {
 
     /// The account that a `user` pattern names. A name without a domain stands for the account on `host`.
     pub(super) fn account(&self, host: &str) -> Option<BareJid> {
+        if self.kind != "user" {
+            return None;
+        }
+
         let address = match self.value.contains('@') {
             true => self.value.to_owned(),
             false => format!("{}@{}", self.value, self.host.unwrap_or(host)),
         };
-        BareJid::new(&address).ok().filter(|_| self.kind == "user")
+        BareJid::new(&address).ok()
     }
 
     /// Whether it can match a user of `host`. A condition that cannot be evaluated here can.

@@ -159,6 +159,7 @@ fn load(
     if root.as_text().is_some() {
         return Err(root.place.error("expected options of the form `name: value`"));
     }
+
     let (includes, own): (Vec<&Node>, _) =
         root.entries().partition(|option| option.name == "include_config_file");
     let mut found: Vec<Node> = own.into_iter().cloned().collect();
@@ -176,6 +177,8 @@ fn load(
             }
         }
     }
+
+    // If an option occurs several times, tables are merged, and otherwise the last value wins.
     let mut joined = Vec::<Node>::new();
     let mut positions = HashMap::new();
     for option in found {
@@ -206,6 +209,7 @@ fn expand(
         node.value = definition.value.clone();
         return if is_itself { Ok(()) } else { expand(node, macros, budget, depth + 1) };
     }
+
     match &mut node.value {
         Value::Table(children) => {
             children.iter_mut().try_for_each(|child| expand(child, macros, budget, depth + 1))
@@ -235,11 +239,13 @@ fn add_listener(listener: &Node, out: &mut Translation) {
         listener.settle();
         return out.note_on(&name, advice::about(module));
     };
+
     let ip = options.get("ip").map_or(Some(IpAddr::from(Ipv4Addr::UNSPECIFIED)), Node::parse);
     let Some(address) = ip.zip(port).map(SocketAddr::from) else {
         listener.settle();
         return out.note_on(&name, advice::INVALID);
     };
+
     let has_tls = options.flag("tls", false);
     out.certificates.extend(options.text("certfile").map(Into::into));
     match module {
@@ -275,6 +281,7 @@ fn add_listener(listener: &Node, out: &mut Translation) {
         "ejabberd_http" if !serves_clients(&options, address, out) => return,
         _ => {}
     }
+
     out.listen(keys[usize::from(has_tls)], address);
 }
 
@@ -317,6 +324,7 @@ fn add_admins(scope: &Scope<'_>, host: Option<&str>, out: &mut Translation) {
             }
         }
     }
+
     for Pattern { kind, value, host: own } in patterns.into_iter().filter(is_named) {
         let addresses: Vec<String> = match own.or(host) {
             _ if value.contains('@') => vec![value.to_owned()],
@@ -376,12 +384,14 @@ impl<'a> Host<'a> {
         let filters =
             ["mod_filter", "mod_isolation"].into_iter().filter(|name| self.modules.peek(name).is_some());
         out.unknown_names.extend(filters.map(str::to_owned));
+
         self.registration(out);
         self.strangers(out);
         self.offline(out);
         self.federation(out);
         self.rooms(out);
         self.upload(out);
+
         let archive = self.module("mod_mam");
         out.set("archive.enabled", archive.is_some());
         if let Some(archive) = archive {
@@ -397,15 +407,19 @@ impl<'a> Host<'a> {
                 out.record(&self.name, Topic::RoomRetention, Rule::Open);
             }
         }
+
         out.set("search.enabled", self.module("mod_vcard").is_some_and(|vcard| vcard.flag("search", false)));
         if let Some(pubsub) = self.service("mod_pubsub", "pubsub", "pubsub.service", out) {
             out.set_creators("pubsub.creators", self.access(&pubsub, "access_createnode").is_unrestricted());
             pubsub.get("plugins").map(Node::settle);
         }
+
         if let Some(proxy) = self.module("mod_proxy65") {
             let is_open = self.access(&proxy, "access").is_unrestricted();
             out.set("proxy65.enabled", is_open);
-            if let Some(rule) = proxy.get("access").filter(|_| !is_open) {
+            if let Some(rule) = proxy.get("access")
+                && !is_open
+            {
                 out.note(rule, advice::CLOSED_PROXY);
             }
             let ip = proxy.parse("ip").unwrap_or(IpAddr::from([0_u16; 8]));
@@ -413,6 +427,7 @@ impl<'a> Host<'a> {
             out.listen("proxy65.listen", SocketAddr::new(ip, port.unwrap_or(7777)));
             proxy.text("hostname").into_iter().for_each(|name| out.set("proxy65.host", self.with_host(name)));
         }
+
         let contacts = self.module("mod_disco").and_then(|disco| disco.get("server_info"));
         for entry in contacts.into_iter().flat_map(Node::items) {
             let fields = Scope(vec![entry]);
@@ -422,6 +437,7 @@ impl<'a> Host<'a> {
                 false => out.note(entry, advice::INVALID),
             }
         }
+
         self.calls(out);
     }
 
@@ -451,6 +467,7 @@ impl<'a> Host<'a> {
             out.block_logins("*", &self.name);
             return out.record(&self.name, Topic::Logins, Rule::Off);
         }
+
         let mut blocked = BTreeSet::new();
         let mut lost = None;
         for (rule, access) in rules.iter().zip(&mut accesses) {
@@ -465,6 +482,7 @@ impl<'a> Host<'a> {
                 blocked.extend(names.iter().filter_map(|name| out.block_logins(name, &self.name)));
                 out.set("registration.reserved_names", names);
             }
+
             let Some(rule) = *rule else { continue };
             if !is_applied {
                 // Nobody may get a new account that the rule would refuse.
@@ -478,6 +496,7 @@ impl<'a> Host<'a> {
                 );
             }
         }
+
         match lost {
             Some(rule) => out.record_lost(&self.name, Topic::Logins, rule),
             None => out.record(&self.name, Topic::Logins, Rule::except(blocked)),
@@ -543,12 +562,18 @@ impl<'a> Host<'a> {
         if !module.flag("drop", true) || access.is_unrestricted() {
             return;
         }
-        let senders: Option<Vec<String>> =
-            access.allowed.iter().map(|pattern| pattern.sender(&self.name)).collect();
-        let senders = senders.filter(|_| access.denied.is_empty());
-        if let Some(rule) = module.get("access").filter(|_| senders.is_none()) {
+
+        let senders: Option<Vec<String>> = if access.denied.is_empty() {
+            access.allowed.iter().map(|pattern| pattern.sender(&self.name)).collect()
+        } else {
+            None
+        };
+        if let Some(rule) = module.get("access")
+            && senders.is_none()
+        {
             out.note(rule, "Its senders are refused like other strangers. Add them to filters.rules.");
         }
+
         let mut exceptions = BTreeSet::from_iter(senders.unwrap_or_default());
         if allows_local_users {
             exceptions.extend(out.domains.iter().cloned());
@@ -631,10 +656,12 @@ impl<'a> Host<'a> {
         let mut access = Access::of(rule, &self.scope, None);
         // The rule is matched against domains. Sites share one ACL of blocked users and servers.
         access.denied.retain(|pattern| pattern.kind != "user");
-        let server = |pattern: &Pattern<'_>| domain(pattern.value).filter(|_| pattern.kind == "server");
+        let server =
+            |pattern: &Pattern<'_>| if pattern.kind == "server" { domain(pattern.value) } else { None };
         let denied: Option<Vec<String>> = access.denied.iter().map(server).collect();
         let allowed: Vec<String> =
-            access.allowed.iter().filter(|_| !access.is_open).filter_map(server).collect();
+            if access.is_open { Vec::new() } else { access.allowed.iter().filter_map(server).collect() };
+
         let is_listening =
             ["federation.listen", "federation.listen_tls"].iter().any(|key| !out.listeners(key).is_empty());
         // Old versions have this option, with exceptions for single domains.
@@ -644,19 +671,20 @@ impl<'a> Host<'a> {
             "federation.enabled",
             is_listening && policy.is_none() && denied.is_some() && (access.is_open || !allowed.is_empty()),
         );
+
         self.dialback(is_listening, out);
-        if let Some(rule) = rule.filter(|_| {
-            denied.is_none() || !access.is_open && allowed.is_empty() && !access.allowed.is_empty()
-        }) {
-            out.note(rule, advice::CLOSED_FEDERATION);
-        } else if let Some(rule) = rule.filter(|_| !access.is_open && allowed.len() < access.allowed.len()) {
-            out.note(
-                rule,
-                "Only its `server` entries are in federation.allow. Add the domains that the others match.",
-            );
-        }
         let is_partial = denied.is_none() || !access.is_open && allowed.len() < access.allowed.len();
-        match policy.or(rule.filter(|_| is_partial)) {
+        let partial_rule = if is_partial { rule } else { None };
+        if let Some(rule) = partial_rule {
+            let advice = if denied.is_none() || allowed.is_empty() {
+                advice::CLOSED_FEDERATION
+            } else {
+                "Only its `server` entries are in federation.allow. Add the domains that the others match."
+            };
+            out.note(rule, advice);
+        }
+
+        match policy.or(partial_rule) {
             _ if !is_listening || !access.is_open && access.allowed.is_empty() => {}
             Some(option) => out.record_lost(&self.name, Topic::Federation, option),
             None => {
@@ -687,15 +715,19 @@ impl<'a> Host<'a> {
 
     fn rooms(&self, out: &mut Translation) {
         let Some(module) = self.service("mod_muc", "rooms", "rooms.service", out) else { return };
-        // ejabberd has no option for these habits.
+
+        // ejabberd always behaves like this, and has no options for it.
         out.set("compatibility.unlocked_rooms", true);
         out.set("compatibility.plain_joins", true);
         out.set("compatibility.api_room_defaults", true);
         // Apps with fixed room names recreate a destroyed room by joining it.
         out.set("rooms.tombstone_days", 0);
+
         out.set_creators("rooms.creators", self.access(&module, "access_create").is_unrestricted());
         for name in ["access", "access_persistent", "access_mam"] {
-            if let Some(rule) = module.get(name).filter(|_| !self.access(&module, name).is_unrestricted()) {
+            if let Some(rule) = module.get(name)
+                && !self.access(&module, name).is_unrestricted()
+            {
                 out.note(rule, advice::about(name));
                 out.record_lost(&self.name, Topic::RoomAccess, rule);
             }
@@ -703,6 +735,7 @@ impl<'a> Host<'a> {
         if !Access::of(module.get("access"), &self.scope, None).is_open {
             out.set("rooms.remote_domains", 0);
         }
+
         module.parse::<i64>("history_size").into_iter().for_each(|count| out.set("rooms.history", count));
         self.room_defaults(module.get("default_room_options"), out);
     }
@@ -717,6 +750,7 @@ impl<'a> Host<'a> {
             .map(|(option, value)| (option.name.as_str(), value.as_str()))
             .collect();
         let defaults = room_options::ejabberd_defaults(&pairs);
+
         for (key, value) in defaults.settings {
             out.set(key, value);
         }
@@ -740,15 +774,18 @@ impl<'a> Host<'a> {
     fn upload(&self, out: &mut Translation) {
         let Some(module) = self.service("mod_http_upload", "upload", "upload.enabled", out) else { return };
         out.record(&self.name, Topic::UploadAccess, Rule::Open);
-        if let Some(rule) = module.get("access").filter(|_| !self.access(&module, "access").is_unrestricted())
+        if let Some(rule) = module.get("access")
+            && !self.access(&module, "access").is_unrestricted()
         {
             out.note(rule, advice::about("access"));
             out.record_lost(&self.name, Topic::UploadAccess, rule);
         }
+
         let put = module.get("put_url");
         let option = module.get("get_url").or(put);
         let url = option.and_then(Node::text).unwrap_or("https://@HOST@:5443/upload");
         out.set_upload_url(&self.with_host(url), option.unwrap_or(module.0[0]));
+
         let size = module.get("max_size").map_or(Some(DEFAULT_FILE_BYTES), limit);
         out.record(&self.name, Topic::FileSize, size.map_or(Rule::Unknown, Rule::limit));
         if let Some(bytes) = size {

@@ -71,6 +71,7 @@ fn tokenize(text: &str, file: &Place) -> Result<Vec<(Token, usize)>, Unreadable>
     let mut tokens = Vec::new();
     let mut rest = text;
     let mut line = 1;
+
     while let Some(first) = rest.chars().next() {
         let unclosed = |what| file.at(line).error(format!("{what} is not closed; the file may be truncated"));
         let length_of =
@@ -102,6 +103,7 @@ fn tokenize(text: &str, file: &Place) -> Result<Vec<(Token, usize)>, Unreadable>
                 .at(line)
                 .error(format!("Lua does not allow the character U+{:04X} here", first as u32)));
         };
+
         tokens.extend(token.map(|token| (token, line)));
         line += rest[..length].matches('\n').count();
         rest = &rest[length..];
@@ -193,6 +195,7 @@ impl<'a> Parser<'a> {
             self.found.push(Statement::Code(place, self.reach_since(first)));
             return Ok(());
         }
+
         let name = self.name()?;
         let code = Node::new(place.clone(), Value::Code);
         if self.accept("=") {
@@ -226,6 +229,7 @@ impl<'a> Parser<'a> {
             if !is_call && !is_more {
                 return Err(self.expected("`=`"));
             }
+
             let call = Node { name: name.to_owned(), ..Node::new(place.clone(), Value::Table(arguments)) };
             let reach = self.reach_since(first);
             self.found.push(if is_more {
@@ -269,6 +273,7 @@ impl<'a> Parser<'a> {
             self.at += 1;
             self.locals.remove(word);
             has_section |= matches!(word, "VirtualHost" | "Component");
+
             match word {
                 "if" | "do" | "repeat" | "function" => open += 1,
                 "end" | "until" if open > 1 => open -= 1,
@@ -307,6 +312,7 @@ impl<'a> Parser<'a> {
     fn operand(&mut self, depth: usize) -> Result<Node, Unreadable> {
         let mut node = Node::new(self.place(), Value::Code);
         self.budget.spend(&node, depth)?;
+
         if let Some((Token::Text(text), _)) = self.tokens.get(self.at) {
             self.at += 1;
             node.value = Value::Text(text.clone());
@@ -337,6 +343,7 @@ impl<'a> Parser<'a> {
                 node.value = Value::Code;
             }
         }
+
         Ok(node)
     }
 

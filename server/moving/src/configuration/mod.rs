@@ -112,6 +112,7 @@ impl Loader<'_> {
             return Err(from
                 .error(format!("includes are nested more than {MAX_INCLUDE_DEPTH} deep, or form a cycle")));
         }
+
         let mut report = |path: &Path, error: io::Error| {
             let advice =
                 format!("It cannot be read: {error}. Supply it, and repeat the command with --replace.");
@@ -121,6 +122,7 @@ impl Loader<'_> {
             report(pattern, error);
             Vec::new()
         });
+
         let mut found = Vec::new();
         for path in paths {
             self.count += 1;

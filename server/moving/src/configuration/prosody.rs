@@ -50,6 +50,7 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
     let file = loader.place(path);
     let mut sections = vec![Section::new(Node::new(file.clone(), Value::Text(String::new())), None)];
     load(text, path, 0, loader, &mut sections, &mut out)?;
+
     let global = &sections[0].options;
     let mut hosts = Vec::new();
     let mut components = Vec::new();
@@ -61,6 +62,7 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
             out.unknown_names.extend(option.has_code().then(|| option.name.clone()));
         }
     }
+
     for section in &sections[1..] {
         let scope = Scope(vec![&section.options, global]);
         if section.name.has_code() || !Scope(vec![&section.options]).flag("enabled", true) {
@@ -86,6 +88,7 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
             ),
         });
     }
+
     for section in sections.iter().filter(|section| section.options.usage.get() != Usage::Settled) {
         out.find_obstacles(&section.options);
     }
@@ -98,6 +101,7 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
     for (section, scope) in &components {
         add_component(section, scope, &hosts, &mut out);
     }
+
     // Althing has one archive for users and rooms.
     if !out.retentions.is_empty() {
         out.set("archive.enabled", true);
@@ -106,6 +110,7 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
     if let Some(proxies) = global.get("trusted_proxies") {
         out.set("web.trusted_proxies", proxies.texts());
     }
+
     for section in sections.iter().filter(|section| section.options.usage.get() != Usage::Settled) {
         let default = std::ptr::eq(&section.options, global).then_some("certs");
         add_certificates(&section.options, loader.directory, default, &mut out);
@@ -150,6 +155,7 @@ fn load(
                 continue;
             }
         };
+
         match (call.name.as_str(), call.children()) {
             ("Include" | "include", [Node { value: Value::Text(pattern), .. }]) => {
                 for file in loader.include(&path.with_file_name("").join(pattern), &call.place, depth, out)? {
@@ -166,6 +172,7 @@ fn load(
                     out.note_gap(&call.place, kind, advice::CODE, Reach::Anything);
                     name.value = Value::Code;
                 }
+
                 let known = sections
                     .iter()
                     .skip(1)
@@ -257,6 +264,7 @@ fn listen(
     let ports = first([format!("{service}_ports"), format!("{service}_port")]);
     let ports =
         ports.map_or(Vec::from_iter(default), |ports| ports.items().iter().filter_map(Node::parse).collect());
+
     let general = if is_private { "local_interface" } else { "interface" };
     let interfaces = first([format!("{service}_interfaces"), format!("{service}_interface")])
         .or_else(|| first([format!("{general}s"), general.to_owned()]));
@@ -273,6 +281,7 @@ fn listen(
     if addresses.contains(&Ipv6Addr::UNSPECIFIED.into()) {
         addresses = vec![Ipv6Addr::UNSPECIFIED.into()];
     }
+
     for port in ports {
         addresses.iter().for_each(|address| out.listen(key, SocketAddr::new(*address, port)));
     }
@@ -338,6 +347,7 @@ impl Host<'_> {
             let advice = "auth.blocked_accounts keeps all its accounts from logging in.";
             out.note_on(&format!("mod_c2s is disabled on {}", self.name), advice);
         }
+
         listen(server, "c2s", Some(5222), false, "listen.c2s", out);
         listen(server, "c2s_direct_tls", None, false, "listen.c2s_tls", out);
         listen(server, "legacy_ssl", None, false, "listen.c2s_tls", out);
@@ -354,6 +364,7 @@ impl Host<'_> {
                 .filter(|path| ["bosh", "websocket"].contains(&path.name.as_str()))
                 .for_each(|path| out.note(path, advice::WEB_PATH));
         }
+
         self.registration(out);
         self.federation(server, out);
         out.set("offline.enabled", self.has("offline"));
@@ -364,6 +375,7 @@ impl Host<'_> {
             out.record(&self.name, Topic::Strangers, Rule::Off);
             out.refuse_strangers(&self.name, BTreeSet::new());
         }
+
         let seconds = retention(scope, "archive_expires_after", WEEK_S);
         if self.has("mam") {
             let days = record_retention(&self.name, Topic::ChatRetention, seconds, out);
@@ -376,11 +388,13 @@ impl Host<'_> {
             out.set("archive.default", policy);
             out.record(&self.name, Topic::ArchivedChats, Rule::archiving(policy));
         }
+
         for role in scope.get("contact_info").into_iter().flat_map(Node::entries) {
             if out.add_contacts(&role.name, role.texts()) {
                 role.read();
             }
         }
+
         if self.has("http_file_share") {
             limit_uploads(&self.name, "http_file_share", scope, out);
             add_upload(&self.name, scope, out);
@@ -392,6 +406,7 @@ impl Host<'_> {
         if self.has("proxy65") {
             add_proxy(scope, out);
         }
+
         for module in ["turn_external", "turncredentials"].into_iter().filter(|module| self.has(module)) {
             let option = |name: &str| format!("{module}_{name}");
             let Some(secret) = scope.text(&option("secret")) else {
@@ -419,13 +434,13 @@ impl Host<'_> {
             method.is_none_or(|method| method.text().is_some_and(|name| name.starts_with("internal")));
         let name = if has_accounts { Some("password") } else { method.and_then(Node::as_text) };
         out.record(&self.name, Topic::LoginMethods, name.map_or(Rule::Unknown, |name| Rule::only([name])));
-        match method.filter(|_| !has_accounts) {
-            Some(method) if method.as_text() == Some("anonymous") => {
+        if !has_accounts && let Some(method) = method {
+            if method.as_text() == Some("anonymous") {
                 return out.add("auth.anonymous_hosts", self.name.as_str());
             }
-            Some(method) => out.note(method, advice::EXTERNAL_ACCOUNTS),
-            None => {}
+            out.note(method, advice::EXTERNAL_ACCOUNTS);
         }
+
         let is_allowed = scope.flag("allow_registration", false);
         let is_managed = self.has("register") || self.has("user_account_management");
         out.set("registration.password_change", is_managed);
@@ -486,12 +501,14 @@ impl Host<'_> {
         let scope = &self.scope;
         listen(server, "s2s", Some(5269), false, "federation.listen", out);
         listen(server, "s2s_direct_tls", None, false, "federation.listen_tls", out);
+
         let domains = |name| {
             let items = scope.get(name).into_iter().flat_map(Node::items);
             self.has(name).then(|| items.filter_map(|item| item.convert(domain)).collect::<Vec<_>>())
         };
         let allowed = domains("s2s_whitelist");
         let denied = domains("s2s_blacklist");
+
         let is_listening =
             ["federation.listen", "federation.listen_tls"].iter().any(|key| !out.listeners(key).is_empty());
         let is_closed = scope.flag("disallow_s2s", false) || allowed.as_ref().is_some_and(Vec::is_empty);
@@ -504,6 +521,7 @@ impl Host<'_> {
             );
             out.record(&self.name, Topic::Federation, rule);
         }
+
         let secure_domains = scope.get("s2s_secure_domains").filter(|domains| !domains.items().is_empty());
         match !scope.flag("s2s_secure_auth", false) && self.has("dialback") {
             true => out.set_dialback(secure_domains),
@@ -520,6 +538,7 @@ impl Host<'_> {
                 out.note(option, advice::LOST_EXCEPTIONS);
             }
         }
+
         out.restrict_federation(allowed.unwrap_or_default(), denied.unwrap_or_default());
     }
 }
@@ -531,6 +550,7 @@ fn add_component(section: &Section, scope: &Scope<'_>, hosts: &[Host<'_>], out: 
     out.check_service_address(&address, &name.place);
     let server = Scope(scope.0[1..].to_vec());
     let modules = modules(&own, out);
+
     let is_parent = |host: &&Host<'_>| address.split_once('.').is_some_and(|(_, parent)| parent == host.name);
     let lists_it = |host: &&Host<'_>| {
         let items = host.scope.get("disco_items").into_iter().flat_map(Node::items);
@@ -540,6 +560,7 @@ fn add_component(section: &Section, scope: &Scope<'_>, hosts: &[Host<'_>], out: 
     let Some(host) = host.or_else(|| hosts.iter().min_by_key(|host| host.name == "localhost")) else {
         return;
     };
+
     let module = section.module.as_deref().unwrap_or_default();
     if !modules.contains(&"s2s") {
         let advice = if module == "muc" {
@@ -550,6 +571,7 @@ fn add_component(section: &Section, scope: &Scope<'_>, hosts: &[Host<'_>], out: 
         };
         out.note_on(&format!("mod_s2s is disabled on {address}"), advice);
     }
+
     let service = match module {
         "component" => {
             listen(&server, "component", Some(5347), true, "components.listen", out);
@@ -564,6 +586,7 @@ fn add_component(section: &Section, scope: &Scope<'_>, hosts: &[Host<'_>], out: 
             return out.note(name, advice::about(module));
         }
     };
+
     // The data of a service that is left out can still be imported, so its retention counts.
     if module == "muc" {
         let seconds = retention(scope, "muc_log_expires_after", WEEK_S);
@@ -577,6 +600,7 @@ fn add_component(section: &Section, scope: &Scope<'_>, hosts: &[Host<'_>], out: 
     } else if service == "upload" {
         limit_uploads(&host.name, module, scope, out);
     }
+
     if !out.set_service(&host.name, service, &address) {
         section.options.settle();
         return out.note(
@@ -584,6 +608,7 @@ fn add_component(section: &Section, scope: &Scope<'_>, hosts: &[Host<'_>], out: 
             "A domain has only one service of this type. Assign it to another domain in xmpp.hosts.",
         );
     }
+
     match module {
         "muc" => {
             out.set("rooms.service", true);

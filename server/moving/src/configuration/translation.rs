@@ -253,6 +253,7 @@ impl Translation {
             self.settings.insert(key.to_owned(), new);
             return;
         };
+
         match (old, new) {
             (Value::Array(old), Value::Array(new)) => {
                 for item in new {
@@ -272,6 +273,7 @@ impl Translation {
             (old, new) if new.as_str() == Some("admins") => *old = new,
             _ => {}
         }
+
         self.note_on(
             key,
             "The old server had several values, but this key has one for the whole server. Check it.",
@@ -366,6 +368,7 @@ impl Translation {
         if !self.domains.iter().any(|known| known == domain) || host.is_some_and(|host| host != domain) {
             return false;
         }
+
         let is_known = self
             .settings
             .get("xmpp.admins")
@@ -458,6 +461,7 @@ impl Translation {
             self.turn_off("federation.enabled", GAP_CLOSES);
             self.note_on("[listen]", "The parts that could not be read may restrict addresses and ports. Check all listeners before the first start.");
         }
+
         self.finish_retentions();
         self.finish_upload_quota();
         self.finish_stranger_rules();
@@ -465,6 +469,7 @@ impl Translation {
         if !self.blocked_patterns.is_empty() {
             self.set("auth.blocked_accounts", Vec::from_iter(self.blocked_patterns.clone()));
         }
+
         // Packages define `localhost`, and the first domain is the default.
         self.domains.sort_by_key(|domain| domain == "localhost");
         self.set("xmpp.domains", self.domains.clone());
@@ -480,6 +485,7 @@ impl Translation {
                 self.add("xmpp.hosts", host);
             }
         }
+
         self.finish_listeners();
         for (section, keys) in BASE.parse::<Table>().unwrap_or_default() {
             for (key, value) in keys.as_table().into_iter().flatten() {
@@ -517,7 +523,9 @@ impl Translation {
     fn finish_upload_quota(&mut self) {
         const KEY: &str = "upload.max_bytes_per_user";
         let days = self.settings.get("upload.expiry_days").and_then(Value::as_integer).unwrap_or(0);
-        if let Some(bytes) = self.daily_upload_bytes.filter(|_| days > 0) {
+        if days > 0
+            && let Some(bytes) = self.daily_upload_bytes
+        {
             self.set(KEY, integer(bytes).saturating_mul(days));
             self.note_on(
                 KEY,
@@ -608,6 +616,7 @@ impl Translation {
             permitted.push(Ipv4Addr::LOCALHOST.into());
         }
         let is_public = permitted.iter().any(IpAddr::is_unspecified);
+
         for key in ["listen.web", "listen.web_tls"] {
             let listeners = self.listeners(key);
             self.settings.remove(key);

@@ -50,6 +50,7 @@ impl Reader<'_> {
     fn node(&mut self, event: Event, place: Place, depth: usize) -> Result<Node, Unreadable> {
         let mut node = Node::new(place, Value::Table(Vec::new()));
         self.budget.spend(&node, depth)?;
+
         let anchor = match event {
             Event::Scalar(text, _, anchor, _) => {
                 node.value = Value::Text(text);
@@ -69,6 +70,7 @@ impl Reader<'_> {
             }
             _ => return Err(node.place.error("invalid YAML: a value is missing")),
         };
+
         if anchor != 0 {
             self.budget.spend(&node, depth)?;
             self.anchors.insert(anchor, node.clone());

@@ -128,6 +128,7 @@ fn load_server(
     let mut found = None;
     let mut items = 0_u64;
     let mut lobs = Lobs::of_script(path);
+
     while let Some(item) = dump.next_item()? {
         match item {
             Item::Charset(name) => charset = Some(name),
@@ -150,11 +151,13 @@ fn load_server(
             }
             Item::Row(values) => current.schema(&target.schema)?.insert(&values, &lobs, dump.line())?,
         }
+
         items += 1;
         if items.is_multiple_of(PROGRESS_ITEMS) {
             progress(file.stream_position()?, total);
         }
     }
+
     current.finish(&mut found)?;
     let schema: Schema = found.ok_or("the dump has no Prosody, ejabberd or Openfire tables")?;
     schema.create_indexes(&mut || progress(total, total))?;
@@ -323,6 +326,7 @@ impl Schema {
         if values.len() != columns.len() {
             return Err(format!("a row has {} values for {} columns", values.len(), columns.len()));
         }
+
         for (column, value) in columns.iter().zip(values) {
             let Some(bytes) = value.as_deref().filter(|bytes| !bytes.is_ascii() && is_text(column)) else {
                 continue;

@@ -118,6 +118,7 @@ impl Dump {
         let columns = Columns::new(
             &erlang::parse(&records.next().ok_or("the file is empty")??)?.unwrap_or(Term::Other),
         );
+
         let mut index = Index::new()?;
         let mut has_accounts = false;
         let mut visible = VisibleGroups::default();
@@ -131,6 +132,7 @@ impl Dump {
         if !has_accounts {
             out.warn("the dump has no accounts. If ejabberd keeps data in SQL, import that database too")?;
         }
+
         let mut reader = Reader { file, columns, index: &index, visible, done: 0, owner: Owner::None };
         let mut previous = Entry::default();
         index.visit(out, |out, entry| {
@@ -145,6 +147,7 @@ impl Dump {
             previous = entry;
             Ok(out.settle(outcome)?)
         })?;
+
         self.uploads.read(out)
     }
 }
@@ -223,7 +226,10 @@ fn microseconds(term: &Term) -> Option<i64> {
 }
 
 fn time(term: &Term) -> Option<Timestamp> {
-    let micros = microseconds(term).filter(|_| term.parts().len() == 3)?;
+    if term.parts().len() != 3 {
+        return None;
+    }
+    let micros = microseconds(term)?;
     Some(Timestamp::from_millis(u64::try_from(micros).ok()? / 1_000))
 }
 
@@ -255,6 +261,7 @@ fn list(
     } else if !TABLES.contains(&table) {
         return out.skip(&format!("the table `{}` is not imported", table.escape_debug()));
     }
+
     let row = columns.parse(record)?;
     // An account and a room come before their other rows.
     let defines_owner = ["passwd", "muc_room"].contains(&table);
@@ -278,6 +285,7 @@ fn list(
         "sr_user" => keyed("", group_key(row.get("group_host"))?),
         _ => of(row.get("us"))?,
     };
+
     let when = if table == "pubsub_item" { row.get("modification").at(0) } else { row.get("timestamp") };
     let order = microseconds(when).unwrap_or_default();
     index.add(&Entry { order, offset: record.offset, line: record.line, defines_owner, ..entry })
@@ -351,6 +359,7 @@ impl Reader<'_> {
             }
             (_, Owner::User) => {}
         }
+
         self.owner = Owner::User;
         match table {
             "passwd" => out.put_all(password(row.get("password"))?),
@@ -522,6 +531,7 @@ fn read_affiliations(options: &Term, mut subscribers: Subscribers, out: &mut Out
         out.put(Record::RoomAffiliation { jid, affiliation, nick })?;
         subscription.map_or(Ok(()), |subscription| out.subscribe(subscription))
     })?;
+
     out.each(subscribers, |out, (jid, subscription)| {
         if jid.split_once('@').is_some_and(|(_, host)| banned.contains(host)) {
             return out.omit("subscribers from a banned domain do not become members of the room");
@@ -584,6 +594,7 @@ impl VisibleGroups {
         let is_rule =
             (is_true(options.get("all_users")) && !can_list_all) || is_true(options.get("online_users"));
         let is_mutual = self.has(id, host) || displayed.iter().any(|group| group.text() == Some(id));
+
         if is_true(options.get("all_users")) && !is_mutual {
             return out
                 .omit("a group of all users is not needed to make other groups visible")
@@ -597,6 +608,7 @@ impl VisibleGroups {
         if displayed.iter().filter_map(Term::text).any(|other| other != id && !self.has(other, host)) {
             out.skip("members of a shared roster group do not see the members of other groups")?;
         }
+
         let mut labels = [options.get("label"), options.get("name")].into_iter().filter_map(Term::text);
         Ok(Some(labels.find(|name| !name.is_empty()).unwrap_or(id).to_owned()))
     }

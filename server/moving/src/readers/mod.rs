@@ -53,6 +53,7 @@ pub fn open(
     if is_url(path) {
         return open_database(Database::open_postgres(&path.to_string_lossy())?, options);
     }
+
     let metadata = fs::metadata(path).map_err(unreadable(path))?;
     if metadata.is_dir() {
         let script = path.join(openfire::SCRIPT);
@@ -61,6 +62,7 @@ pub fn open(
     if !metadata.is_file() {
         return Err(unknown(path, "is not a regular file. Save the data as a file first"));
     }
+
     let start = read_start(path)?;
     let text = start.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(&start).trim_ascii_start();
     if start.starts_with(b"SQLite format 3\0") {

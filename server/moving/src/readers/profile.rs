@@ -52,7 +52,11 @@ impl Profile {
 
     /// The vCard and the origin of its data, if the user has only a vCard 4.
     pub(super) fn into_vcard(self) -> Option<(Origin, Element)> {
-        let (origin, vcard4) = self.vcard4.filter(|_| self.is_open && !self.has_vcard)?;
+        if !self.is_open || self.has_vcard {
+            return None;
+        }
+
+        let (origin, vcard4) = self.vcard4?;
         Some((
             origin,
             Element::builder("vCard", ns::VCARD).append_all(vcard4.children().filter_map(convert)).build(),
@@ -79,6 +83,7 @@ fn convert(property: &Element) -> Option<Element> {
         let flags = kinds.map(|kind| Element::bare(kind, ns::VCARD));
         Element::builder(name, ns::VCARD).append_all(flags).append_all(parts).build()
     };
+
     Some(match property.name() {
         name @ ("fn" | "nickname" | "title" | "role" | "note" | "categories") => {
             value(&name.to_ascii_uppercase(), &text("text")?)

@@ -232,6 +232,7 @@ impl Walk {
                 if root(&file).is_ok_and(|root| root.name() == "server-data") { "1" } else { "2" }.to_owned();
             index.add(&Entry { host, owner: file.to_string_lossy().into_owned(), file, ..Entry::default() })
         })?;
+
         index.visit(out, |out, entry| {
             out.move_to(entry.file.as_path(), Position::Whole);
             let outcome = match entry.file.metadata() {
@@ -300,6 +301,7 @@ impl Walk {
             (Level::Server, "server-data", FORMAT) => Ok(Level::Server),
             (Level::Server, "host", FORMAT) => attribute(tag, "jid").map(Level::Host),
             (Level::Host(host), "user", FORMAT) => self.begin_user(tag, host, out),
+
             (Level::User { .. }, "query", ns::ROSTER) => Ok(Level::Roster),
             (Level::User { .. }, "query", ns::PRIVATE) => Ok(Level::Private),
             (Level::User { .. }, "offline-messages", FORMAT) => Ok(Level::Waiting),
@@ -308,13 +310,15 @@ impl Walk {
             (Level::User { .. } | Level::ServiceNode, "pubsub", ns::PUBSUB) => Ok(Level::Nodes),
             (Level::Nodes, "items", ns::PUBSUB) => self.begin_items(tag, out),
             (Level::Nodes, "archive", ARCHIVE) => Ok(Level::NodeHistory),
+
             (Level::Host(_), "muc", tigase::MUC) => {
                 // Tigase uses the prefix here without declaring it.
                 input.document.declare("xi", XINCLUDE);
                 Ok(Level::Rooms)
             }
             (Level::Server, "node", ALTHING) => {
-                (self.nodes, self.has_lost_node) = (HashSet::new(), false);
+                self.nodes = HashSet::new();
+                self.has_lost_node = false;
                 althing::service_node(tag).and_then(|node| out.put(node)).map(|()| Level::ServiceNode)
             }
             (Level::Host(_), "upload", ALTHING) => {
@@ -331,6 +335,7 @@ impl Walk {
                 Ok(Level::Affiliations)
             }
             (Level::Room { .. }, "archive", ARCHIVE) => Ok(Level::Archive),
+
             // §5: deeper down, it can be data of the user.
             (Level::Server | Level::Host(_) | Level::User { .. } | Level::Rooms, "include", XINCLUDE) => {
                 input.document.skip()?;
@@ -338,6 +343,7 @@ impl Walk {
             }
             _ => return self.read_data(&mut input.document, level, tag, out),
         };
+
         match inner {
             Ok(inner) => {
                 let is_user = matches!(inner, Level::User { .. });
@@ -375,7 +381,10 @@ impl Walk {
         let name = attribute(user, "name")?;
         out.end_user()?;
         out.put(Record::User { name: name.clone(), host: host.to_owned() })?;
-        (self.nodes, self.has_lost_node, out.profile) = (HashSet::new(), false, Some(Profile::default()));
+        self.nodes = HashSet::new();
+        self.has_lost_node = false;
+        out.profile = Some(Profile::default());
+
         out.put_all((user.attr_ns(PROSODY, "disabled") == Some("true")).then_some(Record::Disabled))?;
         if let Some(status) = user.attr_ns(tigase::USER, "status") {
             out.put_all(tigase::is_disabled(status).then_some(Record::Disabled))?;
@@ -384,6 +393,7 @@ impl Walk {
         if user.attr("password") == Some(name.as_str()) {
             self.warn_once(MISSING_FROM_OPENFIRE, out)?;
         }
+
         let created = user.attr_ns(PROSODY, "created").and_then(|seconds| seconds.parse().ok());
         out.put_all(created.map(elements::from_seconds).map(Record::Created))?;
         out.each(user.attr("password").filter(|password| !password.is_empty()), |out, password| {
@@ -433,6 +443,7 @@ impl Walk {
             (Level::User { .. }, "plugin-value", ALTHING) => {
                 return althing::read_plugin_value(&document.complete()?, out);
             }
+
             (Level::Server, "domain", ALTHING) => {
                 // Without its settings, an isolated domain could be imported into an open one.
                 let domain = document.complete().map_err(Failure::from).and_then(|it| althing::domain(&it));
@@ -442,6 +453,7 @@ impl Walk {
             (Level::Server, "domain-settings", ALTHING) => althing::own_settings(&document.complete()?)?,
             (Level::Server, "group", ALTHING) => althing::group(&document.complete()?)?,
             (Level::Upload, "chunk", ALTHING) => althing::file_chunk(&document.complete()?)?,
+
             (Level::Room { jid }, "x", ns::DATA_FORMS) => {
                 let room = althing::room(jid, &document.complete()?)?;
                 self.has_room = true;
@@ -452,6 +464,7 @@ impl Walk {
             (Level::Affiliations, "item", ns::MUC_ADMIN) => {
                 return althing::read_member(&document.complete()?, out);
             }
+
             (Level::User { .. }, "query", ns::PRIVACY) => return read_privacy(&document.complete()?, out),
             (Level::User { .. } | Level::Room { .. }, "vCard", ns::VCARD) => {
                 Record::Vcard(document.complete()?)
@@ -466,6 +479,7 @@ impl Walk {
             (Level::User { .. }, "presence-withdrawn", ALTHING) => {
                 Record::PresenceWithdrawnFrom(attribute(&document.complete()?, "jid")?)
             }
+
             (Level::Roster, "item", ns::ROSTER) => {
                 let item = document.complete()?;
                 if item.get_child("group", ns::ROSTER).is_some_and(|group| group.text().is_empty()) {
@@ -478,6 +492,7 @@ impl Walk {
                 Record::Waiting { stamp: None, message: into_client(document.complete()?, &PIE) }
             }
             (Level::Archive, "result", _) => archived(document.complete()?)?,
+
             (Level::NodeSettings, "configure", ns::PUBSUB_OWNER) => {
                 return self.read_node(&document.complete()?, out);
             }
@@ -489,6 +504,7 @@ impl Walk {
                 document.skip()?;
                 return out.omit("only the current items of a PEP node are imported, not its change history");
             }
+
             (Level::Room { jid }, "config", _) => {
                 let config = document.complete()?;
                 let form = config.get_child("x", ns::DATA_FORMS).ok_or("<config> has no form")?;
@@ -502,6 +518,7 @@ impl Walk {
                 let affiliation = attribute(tag, "affiliation")?;
                 Record::RoomAffiliation { jid, affiliation, nick: tag.attr("nick").map(str::to_owned) }
             }
+
             (_, name, _) => {
                 document.skip()?;
                 return out.skip(&format!(

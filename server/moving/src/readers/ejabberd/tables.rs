@@ -140,6 +140,7 @@ impl Reader<'_> {
         let mut users = Index::new()?;
         let mut rooms = Index::new()?;
         self.list_owners(&mut users, &mut rooms, out)?;
+
         let total = users.length() + rooms.length();
         let mut done = 0;
         let mut nodes = 0;
@@ -159,6 +160,7 @@ impl Reader<'_> {
             out.progress(done, total);
             self.read_room(room, out)
         })?;
+
         let mut visible = super::VisibleGroups::default();
         self.database.each_row(out, "sr_group", "SELECT * FROM sr_group", &[], |_, row| {
             // The second pass reports unreadable rows.
@@ -174,6 +176,7 @@ impl Reader<'_> {
             &[],
             |out, row| self.read_group(row, &visible, out),
         )?;
+
         self.report_rest(nodes, out)?;
         uploads.read(out)
     }
@@ -197,6 +200,7 @@ impl Reader<'_> {
                 index.add(&Entry { defines_owner: table == "users", server_host: host.to_owned(), ..entry })
             })?;
         }
+
         self.database.each_row(
             out,
             "pubsub_node",
@@ -207,6 +211,7 @@ impl Reader<'_> {
                 user.map_or(Ok(()), |(name, host)| users.add(&Entry::of_owner(name, host, "pubsub_node")))
             },
         )?;
+
         let query = format!("SELECT {server_host}name, host FROM muc_room");
         self.database.each_row(out, "muc_room", &query, &[], |_, row| {
             let host = row.optional("host").ok_or("the room has no host")?;
@@ -227,6 +232,7 @@ impl Reader<'_> {
             "PEP nodes of users without any other data are not imported",
         )?;
         out.skip_many(self.database.count_table("pubsub_node")? - personal, SERVICE_NODES)?;
+
         for table in UNNEEDED_TABLES.iter().filter(|table| self.database.has_table(table)) {
             out.origin.position = Position::Table(table);
             out.omit_many(self.database.count_table(table)?, super::unneeded(table))?;
@@ -239,6 +245,7 @@ impl Reader<'_> {
             out.origin.position = Position::Table(SUBSCRIBERS);
             out.omit_many(self.database.count(&query, &[])?, "subscribers of deleted rooms are not needed")?;
         }
+
         let known = [&[REQUIRED_TABLES, UNNEEDED_TABLES, &[SUBSCRIBERS]], MODULE_TABLES].concat();
         self.database.skip_other_tables(out, |table| known.iter().any(|tables| tables.contains(&table)))
     }
@@ -280,6 +287,7 @@ impl Reader<'_> {
             out.put_all(created.and_then(|time| Timestamp::from_xep0082(&time)).map(Record::Created))?;
             out.put_all(password(row)?)
         })?;
+
         self.read_roster(user, out)?;
         self.each_row(
             out,
@@ -292,10 +300,12 @@ impl Reader<'_> {
             out.put(Record::Private(row.element("data")?))
         })?;
         self.read_privacy(user, out)?;
+
         let mut nodes = 0;
         for entry in entries_in(user, "pubsub_node") {
             nodes += self.read_nodes(&entry.spelling.address(), out)?;
         }
+
         let waiting = "SELECT seq AS id, xml FROM spool WHERE username = $1 {host} ORDER BY seq";
         self.each_row(out, user, ("spool", waiting), |out, row| {
             out.put(Record::Waiting { stamp: None, message: into_client(row.element("xml")?, &[]) })
@@ -316,6 +326,7 @@ impl Reader<'_> {
             groups.entry(normal_address(row.text("jid")?)).or_default().push(row.text("grp")?.to_owned());
             Ok(())
         })?;
+
         self.each_row(
             out,
             user,
@@ -386,14 +397,17 @@ impl Reader<'_> {
             config.extend(super::node_setting(&Term::Tuple(vec![Term::Atom(name.to_owned()), value])));
             Ok(())
         })?;
+
         let count = nodes.len() as u64;
         if count == 0 {
             return Ok(0);
         }
         out.put_all(nodes.into_iter().map(|(node, config)| Record::Node { node, config }))?;
+
         let query = "SELECT stateid AS id, node, jid, affiliation, subscriptions \
                      FROM pubsub_node JOIN pubsub_state USING (nodeid) WHERE host = $1";
         self.database.each_row(out, "pubsub_state", query, &[user], read_node_state)?;
+
         let query = "SELECT node, itemid, publisher, modification, payload \
                      FROM pubsub_node JOIN pubsub_item USING (nodeid) WHERE host = $1 ORDER BY modification, itemid";
         self.database.each_row(out, "pubsub_item", query, &[user], |out, row| {
@@ -431,6 +445,7 @@ impl Reader<'_> {
             self.database.column_or_null("archive", "nick", "text")
         );
         let (query, values) = self.within(&owner.server_host, &query, &[name.as_str(), start]);
+
         let mut previous = None;
         self.database.each_row(out, "archive", &query, &values, |out, row| {
             let micros = row.integer("timestamp")?;
@@ -439,6 +454,7 @@ impl Reader<'_> {
                 true => format!("{micros}-{}", row.text("id")?),
                 false => micros.to_string(),
             };
+
             if row.text("xml")?.starts_with(COMPRESSED) {
                 return out.skip("messages that ejabberd has stored with `compress_xml` are not imported");
             }

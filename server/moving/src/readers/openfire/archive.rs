@@ -44,6 +44,7 @@ impl Openfire {
         let query = "SELECT count(*) FROM ofmucconversationlog l WHERE NOT EXISTS \
                      (SELECT 1 FROM ofmucroom r WHERE r.roomid = l.roomid)";
         out.skip_many(self.database.count(query, &[])?, reason)?;
+
         if !self.database.has_table(ARCHIVE) {
             return Ok(());
         }
@@ -57,6 +58,7 @@ impl Openfire {
              WHERE {is_to_room} AND {receiver} IS NULL AND rooms.jid IS NULL"
         );
         out.skip_many(self.database.count(&query, &[&self.domain])?, reason)?;
+
         let query = format!(
             "SELECT a.fromjid, coalesce({receiver}, a.tojid) AS recipient, count(*) AS messages FROM {ARCHIVE} a \
              WHERE {receiver} IS NOT NULL OR NOT {is_to_room} GROUP BY 1, 2"
@@ -120,7 +122,8 @@ impl Openfire {
             let is_own_id =
                 |child: &Element| child.is("stanza-id", ns::STANZA_ID) && child.attr("by") == Some(owner);
             // Without an id in the stanza, the plugin gives clients the number of the row.
-            let id = row.optional("id").filter(|_| !message.children().any(is_own_id)).map(str::to_owned);
+            let id =
+                if message.children().any(is_own_id) { None } else { row.optional("id").map(str::to_owned) };
             out.put(Record::Archived { id, stamp, author: None, message })
         })
     }
@@ -137,6 +140,7 @@ impl Openfire {
         let log_start = format!("{:015}", start.as_millis());
         let archive_start = start.max(created).as_millis().to_string();
         let mut values = vec![id, log_start.as_str()];
+
         let column = |table, name, type_name| self.database.column_or_null(table, name, type_name);
         let number = column(LOG, "messageid", "bigint");
         let stanza = column(LOG, "stanza", "text");
@@ -144,6 +148,7 @@ impl Openfire {
             "SELECT CAST({number} AS bigint) AS id, CAST(logtime AS bigint) AS sentdate, sender, nickname, \
              subject, body, {stanza} AS stanza FROM {LOG} WHERE roomid = $1 AND logtime >= $2"
         );
+
         if self.database.has_table(ARCHIVE) {
             let receiver = self.private_receiver();
             let bound = |sign: char| {
@@ -165,6 +170,7 @@ impl Openfire {
                 bound('+')
             );
         }
+
         self.database.each_row(out, LOG, &format!("{query} ORDER BY sentdate, id"), &values, |out, row| {
             let mut message = stored_message(row, "groupchat")?;
             message.set(name!("from"), full(jid, row.optional("nickname")));

@@ -50,14 +50,18 @@ impl Passwords {
         if !self.are_valid {
             return Ok(());
         }
+
         // Until version 38 of the schema, the keys are columns of the user.
         let mut others = Vec::new();
-        for &name in names.iter().filter(|_| database.has_table("ofuserscram")) {
-            others.extend(database.rows("SELECT * FROM ofuserscram WHERE username = $1", &[name])?);
+        if database.has_table("ofuserscram") {
+            for &name in names {
+                others.extend(database.rows("SELECT * FROM ofuserscram WHERE username = $1", &[name])?);
+            }
         }
         let keys: Vec<&Row> =
             [user].into_iter().chain(&others).filter(|row| row.optional("storedkey").is_some()).collect();
         out.each(keys.iter().copied(), read_keys)?;
+
         let password = match user.optional("encryptedpassword") {
             Some(text) => match self.cipher.as_ref().and_then(|cipher| decrypt(cipher, text)) {
                 None if keys.is_empty() => {

@@ -83,6 +83,7 @@ impl Openfire {
             }
             Ok(())
         })?;
+
         out.put_all(by_user.into_iter().map(|(jid, Affiliation { rank, nick })| Record::RoomAffiliation {
             jid,
             affiliation: AFFILIATIONS[rank].0.to_owned(),
@@ -115,12 +116,10 @@ fn config(row: &Row) -> Outcome<RoomConfig> {
     ] {
         config.set_flag(name, row.flag(column));
     }
+
     config.set_password(row.optional("roompassword"));
     config.set("whois", [if row.flag("candiscoverjid") { "anyone" } else { "moderators" }]);
-    config.set(
-        "maxusers",
-        Some(row.integer("maxusers")?).filter(|most| *most > 0).map(|most| most.to_string()),
-    );
+    config.set("maxusers", Some(row.integer("maxusers")?).filter(|max| *max > 0).map(|max| max.to_string()));
     let senders = row.optional("allowpm").and_then(|index| SENDERS.get(index.parse::<usize>().ok()?));
     config.set("allowpm", senders.copied());
     let roles = row.integer("rolestobroadcast")?;
@@ -128,6 +127,7 @@ fn config(row: &Row) -> Outcome<RoomConfig> {
         "presencebroadcast",
         ROLES.into_iter().filter(|(_, bit)| roles & bit != 0).map(|(role, _)| role),
     );
+
     for (name, column, restricting) in [
         ("reservednick", "usereservednick", true),
         ("canchangenick", "canchangenick", false),

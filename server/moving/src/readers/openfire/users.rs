@@ -52,10 +52,12 @@ impl Openfire {
                 users.add(&Entry { defines_owner: table == USERS, ..entry })
             })?;
         }
+
         out.each([Self::skip_other_nodes, Self::skip_other_messages], |out, skip| skip(self, &users, out))?;
         let passwords = Passwords::new(database)?;
         let mails = database.count("SELECT count(*) FROM ofuser WHERE email > ''", &[])?;
         out.skip_many(mails, "e-mail addresses of accounts are not imported, only those in vCards")?;
+
         let mut done = 0;
         users.visit_owners(out, |out, first, entries| {
             done += entries.len() as u64;
@@ -75,6 +77,7 @@ impl Openfire {
         let database = &self.database;
         // If this fails, the account gets no password.
         names.iter().try_for_each(|name| self.read_lockout(name, out))?;
+
         let mut created = None;
         for &name in names {
             database.each_row(
@@ -89,6 +92,7 @@ impl Openfire {
                 },
             )?;
         }
+
         out.each([names], |out, names| self.read_vcard(names, out))?;
         let parts: [fn(&Openfire, &str, &mut Output<'_>) -> Outcome; 5] = [
             Self::read_roster,
@@ -198,12 +202,14 @@ fn read_contact(out: &mut Output<'_>, row: &Row) -> Outcome {
     if state == REMOVED {
         return Ok(());
     }
+
     let subscription = usize::try_from(state).ok().and_then(|index| SUBSCRIPTIONS.get(index).copied());
     let subscription = subscription.ok_or("the subscription is not within 0 to 3")?;
     let is_asked = row.integer("ask")? == ASKED;
     let has_request = row.integer("recv")? == RECEIVED;
     let groups: Vec<String> = serde_json::from_str(row.optional("groups").unwrap_or("[]"))
         .map_err(|_| "a group of the contact has no name")?;
+
     // A stranger's request has a row too, which is not in the roster.
     if !has_request || is_asked || subscription != "none" || !groups.is_empty() {
         let name = row.optional("nick");
@@ -212,6 +218,7 @@ fn read_contact(out: &mut Output<'_>, row: &Row) -> Outcome {
             Contact { jid, name, subscription: Some(subscription), is_asked, is_approved: false, groups };
         out.put(contact.into_record())?;
     }
+
     if has_request {
         let presence = match row.optional("stanza") {
             Some(_) => into_client(row.element("stanza")?, &[]),

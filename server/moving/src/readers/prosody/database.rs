@@ -85,13 +85,14 @@ impl Database {
     /// Reads the store of an entry. Its `offset` is 1 for a list.
     pub(super) fn read(&self, entry: &Entry, owner: &mut Owner, out: &mut Output<'_>) -> Outcome {
         let is_list = entry.offset == 1;
-        let (table, more) = if is_list { (ITEMS, ", \"when\", \"with\"") } else { (KEYS, "") };
+        let (table, extra_columns) = if is_list { (ITEMS, ", \"when\", \"with\"") } else { (KEYS, "") };
         let query = format!(
-            "SELECT rowid, key, type, iif(octet_length(value) <= {RECORD_BYTES}, CAST(value AS BLOB), NULL){more} \
+            "SELECT rowid, key, type, iif(octet_length(value) <= {RECORD_BYTES}, CAST(value AS BLOB), NULL){extra_columns} \
              FROM {table} WHERE host = ? AND user = ? AND store = ? ORDER BY rowid"
         );
         let mut statement = self.connection.prepare_cached(&query)?;
         let mut rows = statement.query((&entry.spelling.host, &entry.spelling.name, &entry.part))?;
+
         let mut keys = Table::default();
         let mut first = None;
         while let Some(row) = rows.next()? {
@@ -103,6 +104,7 @@ impl Database {
             };
             out.settle(outcome)?;
         }
+
         if is_list {
             return Ok(());
         }
@@ -161,6 +163,7 @@ fn from_json(json: serde_json::Value) -> Outcome<Value> {
     use serde_json::Value as Json;
     let list = |values: Vec<Json>| values.into_iter().map(from_json).collect::<Outcome<Vec<Value>>>();
     let mut table = Table::default();
+
     match json {
         Json::Null => return Ok(Value::Nil),
         Json::Bool(flag) => return Ok(Value::Flag(flag)),
@@ -184,5 +187,6 @@ fn from_json(json: serde_json::Value) -> Outcome<Value> {
             }
         }
     }
+
     Ok(Value::Table(Box::new(table)))
 }

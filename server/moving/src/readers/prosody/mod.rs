@@ -66,6 +66,7 @@ impl Prosody {
             let path = path.canonicalize().map_err(unreadable(path))?;
             return Ok(Some(Prosody { path, files: Files::OfOneHost, database: None }));
         }
+
         let mut has_hosts = false;
         let mut has_accounts = false;
         let mut refusal = None;
@@ -76,17 +77,19 @@ impl Prosody {
             refusal =
                 refusal.or_else(|| host.is_dir().then(|| entries(&host).err().map(unreadable(&host)))?);
         }
+
         let file = path.join(DATABASE);
         let database = file.is_file().then(|| Database::open(&file)).transpose()?;
         // After prosody-migrator both exist, and the older one has deleted accounts and old passwords.
         if has_accounts && database.as_ref().is_some_and(Database::has_accounts) {
-            let cure = format!(
+            let advice = format!(
                 "has accounts in files and in {DATABASE}. If Prosody is configured with storage = \"sql\", give {}. \
                  Otherwise move that file out of the directory",
                 file.display()
             );
-            return Err(unknown(path, &cure));
+            return Err(unknown(path, &advice));
         }
+
         if !has_hosts && database.is_none() {
             return refusal.map_or(Ok(None), Err);
         }
@@ -108,6 +111,7 @@ impl Prosody {
                 _ => out.omit(OTHER_FILE),
             })?,
         }
+
         let mut owner = Owner::default();
         let mut previous = Entry::default();
         let mut done = 0;
@@ -124,36 +128,41 @@ impl Prosody {
                 circles.extend(owner.circle.take());
                 owner = Owner::new(&entry.owner, &entry.host);
             }
+
             let is_shadowed =
                 entry.has_owner_of(&previous) && entry.part == previous.part && previous.order < entry.order;
             out.move_to(entry.file.as_path(), Position::Whole);
-            let outcome = match self.database.as_ref().filter(|_| entry.order == database::ORDER) {
+            let outcome = match &self.database {
                 _ if is_shadowed => {
                     out.omit("files of a store that is also in the database are not imported")
                 }
                 _ if !stores::is_imported(&entry.part) || entry.owner.is_empty() => {
                     stores::skip(&entry.part, out)
                 }
-                Some(database) => database.read(&entry, &mut owner, out),
-                None => read_file(&entry, &mut owner, out),
+                Some(database) if entry.order == database::ORDER => database.read(&entry, &mut owner, out),
+                _ => read_file(&entry, &mut owner, out),
             };
-            (previous, done) = (entry, done + 1);
+            previous = entry;
+            done += 1;
             out.progress(done, index.length());
             Ok(out.settle(outcome)?)
         })?;
+
         out.end_user()?;
         circles.extend(owner.circle);
         circles::put_all(circles, out)?;
+
         out.each(slots, |out, entry| {
             out.move_to(entry.file.as_path(), Position::Whole);
             let host = &mut Owner::new("", &entry.spelling.host);
-            let outcome = match self.database.as_ref().filter(|_| entry.order == database::ORDER) {
-                Some(database) => database.read(&entry, host, out),
-                None => read_file(&entry, host, out),
+            let outcome = match &self.database {
+                Some(database) if entry.order == database::ORDER => database.read(&entry, host, out),
+                _ => read_file(&entry, host, out),
             };
             contents = u64::saturating_sub(contents, host.files);
             outcome
         })?;
+
         out.move_to(self.path.as_path(), Position::Whole);
         out.skip_many(contents, "uploaded files that the store `uploads` does not name are not imported")
     }
@@ -232,6 +241,7 @@ fn list_host(folder: &Path, index: &mut Index, contents: &mut u64, out: &mut Out
             _ => out.skip(OTHER_FILE),
         }
     };
+
     visit_folder(folder, out, |out, path| {
         if !path.is_dir() {
             return list(out, path, None);

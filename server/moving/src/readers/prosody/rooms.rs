@@ -60,15 +60,16 @@ pub(super) fn read_config(name: &str, host: &str, room: &Value, out: &mut Output
     let affiliations = Some(room.get("_affiliations")).filter(|value| value.is_true()).unwrap_or(room);
     out.each(fields(affiliations), |out, field| {
         let (jid, affiliation) = field?;
-        let Some(affiliation) = affiliation.text().filter(|_| jid.contains('@') || !jid.starts_with('_'))
-        else {
+        if jid.starts_with('_') && !jid.contains('@') {
             return Ok(());
-        };
-        let more = room.get("_affiliation_data").get(jid);
-        if more.get("hats").is_true() {
+        }
+        let Some(affiliation) = affiliation.text() else { return Ok(()) };
+
+        let details = room.get("_affiliation_data").get(jid);
+        if details.get("hats").is_true() {
             out.skip("hats are not imported")?;
         }
-        let nick = more.get("reserved_nickname").text().map(str::to_owned);
+        let nick = details.get("reserved_nickname").text().map(str::to_owned);
         out.put(Record::RoomAffiliation { jid: jid.to_owned(), affiliation: affiliation.to_owned(), nick })
     })?;
     if let Some(text) = data.get("subject").text().filter(|text| !text.is_empty()) {
@@ -86,6 +87,7 @@ fn config(data: &Value, is_closed: bool) -> RoomConfig {
     {
         config.set(name, data.get(key).text());
     }
+
     for (name, key) in [
         ("persistentroom", "persistent"),
         ("moderatedroom", "moderated"),
@@ -97,10 +99,12 @@ fn config(data: &Value, is_closed: bool) -> RoomConfig {
     config.set_flag("membersonly", is_closed || data.get("members_only").is_true());
     config.set_flag("publicroom", !data.get("hidden").is_true());
     config.set_flag("enablearchiving", *data.get("archiving") != Value::Flag(false));
+
     config.set_password(data.get("password").text());
     config.set("historylength", data.get("history_length").number().map(|length| length.to_string()));
     let shown = |role: &&str| data.get("presence_broadcast").get(role).is_true();
     config.set("presencebroadcast", ["moderator", "participant", "visitor"].into_iter().filter(shown));
+
     let senders = data.get("allow_pm").text().map(|role| match role {
         "visitor" | "everyone" => "anyone",
         "participant" | "participants" | "affiliated" | "members" => "participants",

@@ -156,6 +156,7 @@ impl Owner {
         if !self.begin(store, out)? {
             return Ok(());
         }
+
         match store {
             // The store `roles` is from before Prosody 13, and stays after the upgrade.
             "roles" if self.has_roles => Ok(()),
@@ -194,6 +195,7 @@ impl Owner {
         if !self.begin(store, out)? {
             return Ok(());
         }
+
         let ListItem { key, when, with, element } = item;
         if let Some(node) = store.strip_prefix(PEP_ITEMS) {
             // Without its configuration, a private node would become readable for contacts.
@@ -205,6 +207,7 @@ impl Owner {
             let publisher = with.filter(|publisher| !publisher.is_empty());
             return out.put(Record::Item { node, id, published: when, publisher, payload: element });
         }
+
         let message = into_client(element, &[]);
         let author = match store {
             _ if message.name() != "message" => {
@@ -215,6 +218,7 @@ impl Owner {
             "muc_log" => rooms::author(&message),
             _ => return Err("expected a table".into()),
         };
+
         self.has_history = true;
         out.put(Record::Archived {
             id: key,
@@ -238,6 +242,7 @@ impl Owner {
         self.has_roles = true;
         let user = format!("{}@{}", self.name, self.host);
         let user = user.escape_debug();
+
         out.each(fields(roles), |out, field| {
             let (key, value) = field?;
             match if key == "_default" { value.text().ok_or("the role is not a string")? } else { key } {
@@ -264,7 +269,7 @@ impl Owner {
 
     /// Prosody has no privacy lists any more. At a user's first login, it makes a block list of the default list.
     fn read_privacy(&self, value: &Value, out: &mut Output<'_>) -> Outcome {
-        let default = value.get("default").text().filter(|_| !self.has_block_list);
+        let default = if self.has_block_list { None } else { value.get("default").text() };
         let items = default.and_then(|name| value.get("lists").get(name).get("items").table());
         let denied = items.into_iter().flat_map(|items| items.list.values()).filter(|item| {
             item.get("type").text() == Some("jid") && item.get("action").text() == Some("deny")
@@ -319,6 +324,7 @@ fn read_roster(roster: &Value, out: &mut Output<'_>) -> Outcome {
         };
         out.put(contact.into_record())
     })?;
+
     out.each(old_requests.into_iter().chain([about(roster).get("pending")]).flat_map(fields), |out, field| {
         let (from, request) = field?;
         let presence = if request.table().is_some() {
@@ -364,6 +370,7 @@ fn read_node(node: &str, state: &Value, out: &mut Output<'_>) -> Outcome {
         config.push(elements::setting(format!("pubsub#{name}"), values));
     }
     out.put(Record::Node { node: node.to_owned(), config })?;
+
     out.each(fields(state.get("affiliations")), |out, field| {
         let (jid, affiliation) = field?;
         let affiliation = affiliation.text().ok_or("an affiliation is not a string")?.to_owned();

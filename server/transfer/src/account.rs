@@ -150,19 +150,21 @@ impl Account {
                 return Ok(Some(message.archived(&self.user, stamp, self.archived_at.count(stamp))));
             }
             Record::Waiting { stamp, message } => {
-                // The time for delivery begins again, since the user may not have reached the old server lately.
+                // The expiry period restarts, since the user may have been unable to reach the old server recently.
                 let times = (context.now, context.now.after(DAY * context.settings.expiry_days));
                 return messages::waiting(message, &self.user, stamp, times, &mut self.waiting_at).map(Some);
             }
+
             Record::Password(password) => self.password = Some(password),
             Record::Keys(hash, keys) => *self.credentials.keys_mut(hash) = checked_keys(hash, keys)?,
             Record::Created(time) => self.created = Some(time.min(context.now)),
             Record::Disabled => self.is_disabled = true,
             Record::DisabledSince(time) => self.disabled_since = Some(time),
+
             _ if self.collected_bytes > MAX_COLLECTED_BYTES => {
-                let most = MAX_COLLECTED_BYTES >> 20;
+                let max_mib = MAX_COLLECTED_BYTES >> 20;
                 return Err(Unusable::Skipped(format!(
-                    "the account has more than {most} MiB besides its messages"
+                    "the account has more than {max_mib} MiB besides its messages"
                 )));
             }
             record => self.collected_bytes += RECORD_BYTES + self.collect(record, context)?,
@@ -193,6 +195,7 @@ impl Account {
                 self.roster.entry(from).or_insert(unlisted).pending_in = Some(request);
                 return Ok(bytes);
             }
+
             Record::Vcard(vcard) if vcard.is("vCard", ns::VCARD) => self.vcard = Some(vcard),
             Record::Blocked(jid) => self.blocked.push(ImportData::Blocked(address(&jid, "the blocked")?)),
             Record::PrivacyList(list) => {
@@ -220,6 +223,7 @@ impl Account {
                 self.lists.push(ImportData::ArchivePreferences(preferences));
                 return Ok(size(&element));
             }
+
             Record::Node { node, config } => {
                 context.report_options(self.nodes.configure(&node, fields(config)))
             }
@@ -244,6 +248,7 @@ impl Account {
                 let publisher = publisher.map(|jid| address(&jid, "the publisher")).transpose()?;
                 self.nodes.publish_xml(&node, id, String::new(), publisher, published);
             }
+
             _ => return Err("this data does not belong to an account".into()),
         }
         Ok(0)
@@ -258,6 +263,7 @@ impl Account {
     ) -> Vec<ImportData> {
         self.nodes.convert_bookmarks(&mut self.private);
         self.nodes.convert_avatar(&mut self.vcard);
+
         match self.password.as_ref().map(derive) {
             Some(Ok(credentials)) => self.credentials = credentials,
             Some(Err(error)) if self.credentials.is_empty() => {
@@ -266,6 +272,7 @@ impl Account {
             _ => {}
         }
         self.warn(context);
+
         let mut data = Vec::new();
         for mut item in self.roster.into_values() {
             item.pending_in.take_if(|_| item.subscription.is_from());
@@ -273,8 +280,11 @@ impl Account {
         }
         let is_default = |list: &ImportData| matches!(list, ImportData::PrivacyList { name, .. } if Some(name) == self.default_list.as_ref());
         let has_default = self.lists.iter().any(is_default);
+
         data.extend(self.lists);
-        data.extend(self.default_list.filter(|_| has_default).map(ImportData::DefaultList));
+        if has_default {
+            data.extend(self.default_list.map(ImportData::DefaultList));
+        }
         data.extend(self.blocked);
         data.extend(self.private.into_iter().map(|(key, query)| {
             let value = stored_xml(&query).into();
@@ -286,6 +296,7 @@ impl Account {
             ImportData::Document { name: ns::VCARD.to_owned(), content, note, words, shown }
         }));
         data.extend(finish_nodes(self.nodes, context));
+
         data.push(ImportData::Standing {
             created: self.created,
             disabled: self.is_disabled.then_some(self.disabled_since.unwrap_or(context.now)),
@@ -338,6 +349,7 @@ impl Account {
                  import again",
             ),
         ];
+
         warnings
             .into_iter()
             .filter(|(applies, _)| *applies)

@@ -133,6 +133,7 @@ pub fn export(mut store: Store, args: &Selection, destination: Destination<'_>) 
             "{domain} is not a domain of this server: `althing domain list` shows all"
         );
     }
+
     let (counts, _) = match destination {
         Destination::PersonalFolder(folder) => return personal::export(store, args, folder),
         Destination::Stream(out) => write_all(&mut store, out, args, false)?,
@@ -143,10 +144,12 @@ pub fn export(mut store: Store, args: &Selection, destination: Destination<'_>) 
             written
         }
     };
+
     store.note(format!("exported {counts}"));
     if counts.group_contacts > 0 && counts.groups == 0 {
         store.note("not exported: the shared roster groups that some contacts come from; --groups adds them");
     }
+
     store.server.close()?;
     ensure!(
         counts.missing_files == 0,
@@ -172,11 +175,14 @@ fn write_all(
         kinds.chain(only.into_iter().chain(&args.room).chain(&args.domain).map(BareJid::to_string)).collect();
     // A store that is open only for queries refuses this. After any other error, the first query fails too.
     drop(store.server.perform(Action::BeginExport { targets }));
+
     let mut export = Export::new(store, out);
     export.out.begin_document()?;
     export.is_personal = is_personal;
     export.domain = args.domain.as_ref().map(BareJid::to_string);
-    (export.period.start, export.period.end) = (args.since, args.until);
+    export.period.start = args.since;
+    export.period.end = args.until;
+
     if let Some(domain) = &args.domain
         && let Some(host) = export.store.settings.hosts.get(domain.as_str()).cloned()
     {
@@ -192,6 +198,7 @@ fn write_all(
     if args.groups || has_all_accounts {
         export.groups()?;
     }
+
     export.out.end()?;
     export.out.file.flush()?;
     Ok((export.counts, export.files))
@@ -345,6 +352,7 @@ impl<'a, 'o> Export<'a, 'o> {
             Some(user) => vec![user.domain().as_str().to_owned()],
             None => self.domains(),
         };
+
         for domain in domains {
             self.out.start("host", PIE, &[("jid", &domain)])?;
             let mut users = match only {
@@ -354,8 +362,8 @@ impl<'a, 'o> Export<'a, 'o> {
             while !users.is_empty() {
                 for user in &users {
                     match self.store.ask(GetAccountStatus { user: user.clone() })? {
-                        Some(standing) => {
-                            self.user(user, &standing).with_context(|| format!("cannot export {user}"))?
+                        Some(status) => {
+                            self.user(user, &status).with_context(|| format!("cannot export {user}"))?
                         }
                         None if only.is_some() => bail!("{user} has no account"),
                         // It was deleted meanwhile.
@@ -399,14 +407,15 @@ impl<'a, 'o> Export<'a, 'o> {
     }
 
     /// Writes the profile: the data that the account's quotas keep small.
-    fn begin_user(&mut self, user: &BareJid, standing: &AccountStatus) -> anyhow::Result<Stage> {
+    fn begin_user(&mut self, user: &BareJid, status: &AccountStatus) -> anyhow::Result<Stage> {
         self.out.start("user", PIE, &[("name", user.node().map_or("", |node| node.as_str()))])?;
         if !self.is_personal {
-            credentials(&standing.account.credentials).try_for_each(|keys| self.out.element(&keys))?;
+            credentials(&status.account.credentials).try_for_each(|keys| self.out.element(&keys))?;
         }
+
         let mut account = Element::bare("account", EXTENSION);
-        account.set(name!("created"), standing.account.created.to_xep0082());
-        if let Some(since) = standing.disabled {
+        account.set(name!("created"), status.account.created.to_xep0082());
+        if let Some(since) = status.disabled {
             account.set(name!("disabled"), "true");
             account.set(name!("disabled-since"), since.to_xep0082());
         }
@@ -426,6 +435,7 @@ impl<'a, 'o> Export<'a, 'o> {
             account.append_child(json_element("provisioned", serde_json::to_string(&provisioned)?));
         }
         self.out.element(&account)?;
+
         self.roster(user)?;
         if let Some(vcard) =
             self.store.ask(LoadDocument { user: user.clone(), document: ns::VCARD.to_owned() })?
@@ -439,6 +449,7 @@ impl<'a, 'o> Export<'a, 'o> {
         }
         self.out.end_if_open("query")?;
         self.privacy_lists(user)?;
+
         let nodes = self.store.list(ListPubsubNodes::of(user))?;
         self.nodes(user, &nodes)?;
         for plugin in self.store.plugins()?.to_vec() {
@@ -463,7 +474,7 @@ impl<'a, 'o> Export<'a, 'o> {
                     .attr(name!("encoding").to_owned(), (!is_plain).then_some("base64"));
                 self.out.element(&element.append(json).build())?;
             }
-            list.after = page.rows.last().filter(|_| page.more).map(|(key, _)| key.clone());
+            list.after = if page.more { page.rows.last().map(|(key, _)| key.clone()) } else { None };
             if list.after.is_none() {
                 return Ok(());
             }
@@ -495,6 +506,7 @@ impl<'a, 'o> Export<'a, 'o> {
         if self.is_personal {
             return Ok(listed.map(item_element).collect());
         }
+
         let ungrouped = self.store.ask(LoadUngroupedRoster { owner: user.clone() })?;
         for contact in &ungrouped.unsubscribed {
             if !self.includes(contact.domain().as_str()) {
@@ -504,6 +516,7 @@ impl<'a, 'o> Export<'a, 'o> {
                 Element::builder("presence-withdrawn", EXTENSION).set(name!("jid"), contact.as_str());
             self.out.element(&withdrawal.build())?;
         }
+
         let mut elements = Vec::new();
         for item in listed {
             let own = ungrouped.items.get(&item.jid).filter(|own| own.listed);
@@ -600,6 +613,7 @@ impl<'a, 'o> Export<'a, 'o> {
         let plain = |field: Field| Field { label: None, options: Vec::new(), ..field };
         let form = Form { fields: form.fields.into_iter().map(plain).collect(), ..Form::submit() };
         self.out.element(&of_node("configure").append(form.to_element()).build())?;
+
         let mut affiliations = node.affiliations.clone();
         affiliations.sort_by(|(one, _), (other, _)| one.cmp(other));
         if !affiliations.is_empty() {
@@ -608,6 +622,7 @@ impl<'a, 'o> Export<'a, 'o> {
             });
             self.out.element(&of_node("affiliations").append_all(all).build())?;
         }
+
         if node.subscriptions > 0 {
             let all = self.store.list(ListSubscriptions::of(user, name))?;
             let all = all.iter().map(|(jid, state)| {

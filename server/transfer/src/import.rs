@@ -19,7 +19,7 @@ pub fn import(
     mut reading: Options,
     options: &ImportOptions,
 ) -> anyhow::Result<Finished> {
-    let only_domain = store.settings.domains.first().filter(|_| store.settings.domains.len() == 1);
+    let only_domain = if store.settings.domains.len() == 1 { store.settings.domains.first() } else { None };
     reading.domain = reading.domain.as_ref().or(only_domain).map(|domain| domain.to_lowercase());
     let mut source = match open_source(path, &reading, &mut store) {
         Ok(source) => source,

@@ -329,9 +329,11 @@ impl<'a> Loader<'a> {
         if self.restoration.is_some() && !self.adapt_restored(origin, &mut record)? {
             return Ok(());
         }
+
         match record {
             Record::User { name, host } => self.begin_owner(origin, &name, &host, None),
             Record::Room { name, host, config } => self.begin_owner(origin, &name, &host, Some(config)),
+
             Record::Group { name, members } => {
                 self.end_owner()?;
                 self.flush()?;
@@ -351,6 +353,7 @@ impl<'a> Loader<'a> {
                 self.is_group_visible = false;
                 taken
             }
+
             Record::Domain(domain) => self.end_owner().and_then(|()| self.add_domain(domain)),
             Record::OwnSettings { domain, values } => self.add_own_settings(&domain, &values),
             Record::ServiceNode { service, creator } => {
@@ -358,6 +361,7 @@ impl<'a> Loader<'a> {
                 self.begin_service_node(origin, &service, creator.as_deref());
                 Ok(())
             }
+
             Record::EmbeddedFile(file) => {
                 self.end_owner()?;
                 self.flush()?;
@@ -369,6 +373,7 @@ impl<'a> Loader<'a> {
                 self.flush()?;
                 self.add_file(origin, &file)
             }
+
             record if self.service_node.is_some() => self.add_to_service_node(origin, record),
             record => self.add_to_owner(origin, record),
         }
@@ -387,6 +392,7 @@ impl<'a> Loader<'a> {
         if self.damage != Damage::All {
             self.damage = Damage::None;
         }
+
         let Some(jid) = parse_owner(name, host) else {
             self.report.broken(origin, &format!("{:?} is not a valid address", format!("{name}@{host}")));
             return Ok(());
@@ -396,16 +402,18 @@ impl<'a> Loader<'a> {
         if !is_named && !self.args.only.is_empty() {
             return Ok(());
         }
+
         let domain = BareJid::from_parts(None, jid.domain());
         self.found.extend(self.args.only.iter().filter(|only| **only == jid || **only == domain).cloned());
         self.report.owner = Some(jid.clone());
-        // The second could be another person, whose password and data would replace those of the first.
+        // A second spelling of the address could be another person, whose password and data would replace the first one's.
         let spelling = import_digest(&[name.as_bytes(), b"@", host.as_bytes()]);
         let owners = if is_room { &mut self.rooms } else { &mut self.accounts };
         if *owners.entry(digest_of(&jid)).or_insert(spelling) != spelling {
             self.report.skip(origin, &SkipReason::OtherSpelling(format!("{name}@{host}")).to_string());
             return Ok(());
         }
+
         let state = match self.select(&jid, is_room, is_named)? {
             Ok(state) => state,
             Err(reason @ SkipReason::Deleted) => {
@@ -417,6 +425,7 @@ impl<'a> Loader<'a> {
                 return Ok(());
             }
         };
+
         let now = clock::now();
         let exists = matches!(state, ImportState::Imported | ImportState::Other);
         let earlier = match state {
@@ -443,6 +452,7 @@ impl<'a> Loader<'a> {
             }
             None => Draft::Account(Box::new(Account::new(jid.clone(), now))),
         };
+
         if state == ImportState::Deleted && !is_room {
             self.returning.insert(jid.clone(), origin.clone());
         }
@@ -500,11 +510,13 @@ impl<'a> Loader<'a> {
                 false => SkipReason::Domain(host.to_owned()),
             }));
         }
+
         if is_room {
             self.wait_for_destruction(jid)?;
         } else {
             self.store.wait_for_deletion(jid)?;
         }
+
         Ok(match self.store.ask(GetImportState { owner: jid.clone(), is_room })? {
             ImportState::Other if is_room => Err(SkipReason::RoomExists),
             ImportState::Deleted if !is_named => Err(SkipReason::Deleted),
@@ -513,7 +525,8 @@ impl<'a> Loader<'a> {
     }
 
     fn add_to_owner(&mut self, origin: &Origin, mut record: Record) -> anyhow::Result<()> {
-        let (Some(mut owner), now) = (self.owner.take(), clock::now()) else { return Ok(()) };
+        let Some(mut owner) = self.owner.take() else { return Ok(()) };
+        let now = clock::now();
         match record {
             Record::Identity(identity) if owner.undecided.is_some() => {
                 let is_imported = self.begin_account(&mut owner, identity)?;
@@ -534,10 +547,12 @@ impl<'a> Loader<'a> {
             _ if self.begin_account(&mut owner, Some(ImportedIdentity::default()))? => {}
             _ => return Ok(()),
         }
+
         if self.note_withdrawal(origin, &owner.jid, &record) {
             self.owner = Some(owner);
             return Ok(());
         }
+
         let is_archived = matches!(record, Record::Archived { .. });
         if let Record::Archived { stamp, .. } = &mut record {
             // A message from the future would never expire.
@@ -550,12 +565,14 @@ impl<'a> Loader<'a> {
                 return Ok(());
             }
         }
+
         if let (Record::RoomAffiliation { jid, .. }, Draft::Room(room)) = (&record, &mut owner.draft)
             && let Ok(user) = address(jid, "the affiliated").map(|jid| jid.into_bare())
             && self.is_deleted(&user)?
         {
             room.rows.leave_out(user);
         }
+
         let context = &mut Context { settings: &self.store.settings, now, origin, report: &mut self.report };
         let added = match &mut owner.draft {
             Draft::Account(account) => account.add(record, context),
@@ -604,6 +621,7 @@ impl<'a> Loader<'a> {
             self.first_expiry = Some(self.first_expiry.map_or(expiry, |first| first.min(expiry)));
             return Ok(true);
         }
+
         let problem = format!("the message is older than archive.retention_days = {days}");
         let choice =
             "To keep such messages, set it to 0 and reload the server. To leave them out, use --skip-expired";
@@ -660,12 +678,14 @@ impl<'a> Loader<'a> {
         let origin = owner.origin.clone();
         let mut account = std::mem::replace(&mut **account, Account::new(owner.jid.clone(), now));
         account.is_linked = owner.link.is_some() || owner.bindings.is_some();
+
         let had_password = owner.earlier.own(&ImportPlace::Keys).is_some_and(|mark| mark.is_stored);
         if had_password && !account.has_password() && self.coverage.has_all_accounts && !owner.is_damaged {
             // The old server has deleted the account, but not all of its data.
             self.report.warn("the account has lost its password in the source, and is disabled");
             account.disable();
         }
+
         let stored = match account.has_plain_password() && owner.earlier.has(&ImportPlace::Keys) {
             true => {
                 self.store.ask(GetAccount { user: owner.jid.clone() })?.map(|account| account.credentials)
@@ -681,6 +701,7 @@ impl<'a> Loader<'a> {
         let node_options = account.added_node_options();
         let data =
             account.finish(&mut Context { settings, now, origin: &origin, report: &mut self.report }, derive);
+
         let mut is_held_back = false;
         let gone = if self.coverage.has_whole_accounts { owner.earlier.gone(&data) } else { Vec::new() };
         for place in gone {
@@ -698,6 +719,7 @@ impl<'a> Loader<'a> {
         if is_held_back {
             self.report.warn(DAMAGED);
         }
+
         let node_options = pubsub_options::changes(&owner.jid, None, &data, node_options);
         data.into_iter().try_for_each(|data| self.put(owner, &origin, data))?;
         self.import_node_options(&origin, node_options)?;
@@ -716,11 +738,13 @@ impl<'a> Loader<'a> {
                 if !earlier.own(&ImportPlace::Keys).is_some_and(|mark| mark.is_stored) {
                     continue;
                 }
+
                 if !self.coverage.has_all_accounts || self.damage == Damage::All {
                     let warning = "the account is no longer in the source: if it was deleted there, use `althing user delete`";
                     self.report.warn_of(Some(user), warning);
                     continue;
                 }
+
                 let warning = "the account is no longer in the source, and is disabled: `althing user delete` deletes it";
                 self.report.warn_of(Some(user), warning);
                 let standing = ImportData::Standing { created: None, disabled: Some(clock::now()) };
@@ -800,6 +824,7 @@ impl<'a> Loader<'a> {
         if updates.is_empty() {
             return Ok(());
         }
+
         let outcomes = self.store.import(UpdateImport { source: self.source, updates: updates.clone() })?;
         let mut outdated = BTreeSet::new();
         for ((ImportUpdate { owner, action }, note), outcome) in updates.into_iter().zip(notes).zip(outcomes)
@@ -819,6 +844,7 @@ impl<'a> Loader<'a> {
                 (Some(kind), Imported::Known) => self.report.count(kind, Effect::Known),
                 (None, _) => {}
             }
+
             match action {
                 _ if outcome != Imported::Added => {}
                 ImportAction::Put(ImportData::Keys(keys)) => {
@@ -835,6 +861,7 @@ impl<'a> Loader<'a> {
                 _ => {}
             }
         }
+
         outdated.iter().try_for_each(|user| self.store.end_sessions(user))
     }
 
@@ -916,7 +943,8 @@ impl Sink for Loader<'_> {
 
     fn broken(&mut self, origin: &Origin, problem: &str) {
         if let Some(owner) = &mut self.owner {
-            (owner.is_damaged, owner.archive) = (true, None);
+            owner.is_damaged = true;
+            owner.archive = None;
         }
         self.damage = match self.damage {
             Damage::NotYet | Damage::All => Damage::All,

@@ -201,6 +201,7 @@ fn add(
         };
         other.clone_into(&mut reason);
     }
+
     let found = list.entry(reason).or_default();
     found.count += count;
     found.is_left_behind |= is_left_behind;
@@ -283,7 +284,9 @@ impl Report {
     /// The same for another owner.
     pub(super) fn warn_of(&mut self, owner: Option<&BareJid>, warning: &str) {
         let owner = owner.map(BareJid::to_string);
-        if let Some(owner) = owner.as_ref().filter(|_| self.is_verbose) {
+        if self.is_verbose
+            && let Some(owner) = &owner
+        {
             (self.observer.on_note)(format!("warning: {owner}: {warning}"));
         }
         add(&mut self.warnings, warning, 1, owner, false);
@@ -327,10 +330,12 @@ impl Report {
             let _ =
                 writeln!(text, "Broken: {}, listed above. Repair them and import again.", self.broken.count);
         }
+
         let skipped = |is_left_behind| {
             self.skipped.iter().filter(move |(_, found)| found.is_left_behind == is_left_behind)
         };
         write_list(&mut text, &format!("Left behind ({})", self.left_behind), skipped(true));
+
         text.push_str(match (self.has_owners(), self.dry_run) {
             (false, _) => "Nothing was imported.\n",
             (true, true) => "Nothing was changed. To be imported:\n",
@@ -346,6 +351,7 @@ impl Report {
             let others = if others.is_empty() { others } else { format!(" ({others})") };
             let _ = writeln!(text, "  {:<22}{new:>9}{others}", kind.name());
         }
+
         write_list(&mut text, "Skipped", skipped(false));
         write_list(&mut text, "Warnings", self.warnings.iter());
         text

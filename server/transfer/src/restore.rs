@@ -76,12 +76,14 @@ pub fn restore(
         .permissions(Permissions::from_mode(0o700))
         .tempdir_in(parent)
         .with_context(failed)?;
+
     let config = Config::default();
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let reserve_bytes = args.reserve_bytes.saturating_add(MARGIN_BYTES);
     let options = EmbeddedOptions { reserve_bytes, ..EmbeddedOptions::default() };
     let storage =
         runtime.block_on(async { Storage::open_embedded(folder.path(), options) }).with_context(failed)?;
+
     let unpacked = unpack(file, &args.targets, &storage, &runtime, observer).with_context(failed);
     let finished = unpacked.and_then(|()| {
         let settings = ImportSettings::of(&config);
@@ -98,6 +100,7 @@ pub fn restore(
         }
         Ok(())
     });
+
     let closed = runtime.block_on(storage.close()).map_err(anyhow::Error::from);
     finished.and(closed)
 }
@@ -110,16 +113,18 @@ fn unpack(
     runtime: &Runtime,
     observer: Observer,
 ) -> anyhow::Result<()> {
-    let Backup { head, rows: all, .. } = *file;
+    let Backup { head, rows: total_rows, .. } = *file;
     let step = LADDER
         .find(head.format)
         .with_context(|| format!("release {} made it, and this one cannot read its rows", head.release))?;
     let owners =
         targets.iter().map(|(RestoreTarget::User(owner) | RestoreTarget::Room(owner))| owner.clone());
     let mut filter = ArchiveFilter::new(&Vec::from_iter(owners));
+
     let id = 1;
     runtime.block_on(storage.run(BeginRestore { id }))?;
     runtime.block_on(storage.engine.raise_format(step))?;
+
     let mut progress = (observer.on_step)();
     let time = TimeLeft::begin();
     read_ahead(
@@ -136,10 +141,11 @@ fn unpack(
             if let Some(rows) = rows {
                 runtime.block_on(storage.run(RestoreRows { id, rows }))?;
             }
-            progress(&|| format!("unpacking: {read} of {all} rows{}", time.suffix(read, all)));
+            progress(&|| format!("unpacking: {read} of {total_rows} rows{}", time.suffix(read, total_rows)));
             Ok(())
         },
     )?;
+
     runtime.block_on(storage.run(FinishRestore { id }))?;
     Ok(())
 }
@@ -165,17 +171,20 @@ fn transfer(
             (None, vec![room.clone()])
         }
     };
+
     write_for_restore(backup, &mut File::create(export)?, user, &rooms)?;
     let mut records = readers::open(export, &Options::default(), &mut |_, _| {})?;
     let only = user.into_iter().cloned().chain(rooms).collect();
     let options = ImportOptions { only, skip_expired: true, ..ImportOptions::default() };
+
     let origin = Origin { file: file.path.into(), position: Position::Whole };
     let restoration = Restoration { backup, origin, erased: HashMap::new() };
     let mut loader = Loader::new(server, &options, records.coverage()).restoring(restoration, source);
     let is_complete = records.read(&mut loader).is_ok();
-    if let Some(user) = user.filter(|_| is_complete) {
+    if is_complete && let Some(user) = user {
         loader.complete_user(user, args.rejoin_rooms, (!args.no_files).then_some(file));
     }
+
     let (report, outcome) = loader.finish(is_complete);
     let outcome = outcome.context("the restore is not complete: run the same command again to resume it");
     Ok(Finished { report, outcome })
@@ -192,11 +201,13 @@ struct Comparison<'a> {
 impl Comparison<'_> {
     fn check_user(&mut self, user: &BareJid, undoes_erasure: bool) -> anyhow::Result<()> {
         let is_deleted = self.backup.ask(ListDeletions)?.contains(user);
-        let Some(earlier) = self.backup.holder(user)?.filter(|_| !is_deleted) else {
-            bail!(
+        let earlier = match self.backup.holder(user)? {
+            Some(earlier) if !is_deleted => earlier,
+            _ => bail!(
                 "the backup has no account {user}: use one that was made before the deletion, or --at for continuous backups"
-            );
+            ),
         };
+
         self.server.wait_for_deletion(user)?;
         if let Some(current) = self.server.holder(user)? {
             if current.id == earlier.id && self.is_resumable(user, false)? {
@@ -209,6 +220,7 @@ impl Comparison<'_> {
             );
             bail!("{user} exists. To replace the account with its state in the backup, delete it first");
         }
+
         let bindings = self.backup.ask(GetBindings { user: user.clone() })?;
         if let Some(other) = self.server.other_account(user, &bindings)? {
             bail!("the person behind {user} now has the account {other}: delete that one first");

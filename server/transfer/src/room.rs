@@ -81,6 +81,7 @@ impl Room {
                 let id = message.id(&self.jid, stamp, self.same_time.count(stamp));
                 // The times in the archive of a room never decrease.
                 self.last_stamp = self.last_stamp.max(stamp);
+
                 if self.messages == context.settings.room_messages {
                     context.report.warn(
                         "the room will lose its oldest messages when the next one is posted: raise \
@@ -92,6 +93,7 @@ impl Room {
                         "the room's archive is off: turn it on before the next message, or only the history stays",
                     );
                 }
+
                 self.messages += 1;
                 return Ok(Some(ImportData::Room(self.rows.message(
                     &message.stanza,
@@ -100,6 +102,7 @@ impl Room {
                     author,
                 ))));
             }
+
             _ if self.is_begun => return Err("this data of a room comes after its messages".into()),
             Record::RoomAffiliation { .. } if self.affiliated.len() >= MAX_AFFILIATIONS => {
                 return Err(Unusable::Skipped(format!(
@@ -116,6 +119,7 @@ impl Room {
                     self.rows.affiliate(user, affiliation, nick.as_deref())?;
                 }
             }
+
             Record::Subject { text, nick, stamp } => {
                 self.rows.set_subject(text, nick.as_deref(), stamp.unwrap_or(context.now))?;
             }

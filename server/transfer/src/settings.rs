@@ -85,6 +85,7 @@ impl ImportSettings {
         let domains = config.xmpp.domains.clone();
         let room_domains: Vec<_> = domains.iter().filter_map(|domain| config.rooms_service(domain)).collect();
         let retention = |domain: &String| (domain.clone(), config.retention_days(domain));
+
         ImportSettings {
             retention_by_domain: domains.iter().chain(&room_domains).map(retention).collect(),
             hosts: domains.iter().map(|name| (name.clone(), HostSettings::of(config, name))).collect(),

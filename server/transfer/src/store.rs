@@ -154,7 +154,7 @@ impl Store {
     ) -> anyhow::Result<Vec<(UploadId, Upload)>> {
         let mut page = self.ask(ListUploadsOf { user: user.clone(), after: *after })?;
         let now = clock::now();
-        *after = page.rows.last().filter(|_| page.more).map(|(id, _)| *id);
+        *after = if page.more { page.rows.last().map(|(id, _)| *id) } else { None };
         page.rows.retain(|(_, upload)| upload.size > 0 && upload.expires.is_none_or(|expires| expires > now));
         Ok(page.rows)
     }

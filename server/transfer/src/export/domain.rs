@@ -29,6 +29,7 @@ impl Export<'_, '_> {
             .attr(name!("isolated").to_owned(), host.is_isolated.then_some("true"))
             .append_all(host.admins.iter().map(admin));
         self.out.element(&settings.build())?;
+
         let own = self.store.server.own_settings(domain)?;
         if !own.is_empty() {
             let values = own.iter().map(|(name, value)| {
@@ -40,6 +41,7 @@ impl Export<'_, '_> {
             let element = Element::builder("domain-settings", EXTENSION).set(name!("domain"), domain);
             self.out.element(&element.append_all(values).build())?;
         }
+
         self.accounts(None)?;
         match &host.rooms {
             Some(service) => self.all_rooms(Some(service))?,
@@ -50,6 +52,7 @@ impl Export<'_, '_> {
             None => self.store.note("not exported: pubsub nodes, because their service is turned off"),
         }
         self.groups()?;
+
         self.store.note(format_args!("not exported: {NEVER_EXPORTED}"));
         if !host.is_isolated {
             self.store.note(format_args!(
@@ -119,6 +122,7 @@ impl Export<'_, '_> {
         ];
         attributes.extend(expires.as_deref().map(|time| ("expires", time)));
         attributes.extend(upload.is_lasting.then_some(("lasting", "true")));
+
         self.store.read_file(id, upload, &mut |bytes| {
             if !self.out.open.contains(&("upload", EXTENSION)) {
                 self.out.start("upload", EXTENSION, &attributes)?;

@@ -99,10 +99,12 @@ pub(crate) fn write_page(
     let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), b"export cursors 2");
     let key = UnboundKey::new(&CHACHA20_POLY1305, key.as_ref()).map_err(anyhow::Error::msg)?;
     let key = LessSafeKey::new(key);
+
     let began = Instant::now();
     let mut xml = Vec::new();
     let unknown = || StorageError::UnknownUser { user: user.clone() };
     let holder = store.holder(user)?.ok_or_else(unknown)?;
+
     let mut export = Export { is_personal: true, ..Export::new(store, &mut xml) };
     let mut stage = if let Some(text) = after {
         let cursor = Cursor::open(text, &key).filter(|it| it.user == *user && it.holder == holder);
@@ -110,19 +112,22 @@ pub(crate) fn write_page(
         export.out.open = open_elements(&stage, depth);
         export.continue_user(user, stage)?
     } else {
-        let standing = export.store.ask(GetAccountStatus { user: user.clone() })?.ok_or_else(unknown)?;
+        let status = export.store.ask(GetAccountStatus { user: user.clone() })?.ok_or_else(unknown)?;
         export.out.begin_document()?;
         export.out.start("host", PIE, &[("jid", user.domain().as_str())])?;
-        export.begin_user(user, &standing)?
+        export.begin_user(user, &status)?
     };
+
     while !matches!(stage, Stage::Done) && export.out.bytes < PAGE_BYTES && began.elapsed() < time {
         stage = export.continue_user(user, stage)?;
     }
+
     // A deletion has removed data meanwhile, so the document must not look complete.
     if export.store.ask(ListDeletions)?.contains(user) || export.store.holder(user)?.as_ref() != Some(&holder)
     {
         return Err(unknown().into());
     }
+
     let depth = export.out.open.len();
     let next = if matches!(stage, Stage::Done) {
         (0..depth).try_for_each(|_| export.out.end())?;

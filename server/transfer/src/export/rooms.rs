@@ -81,6 +81,7 @@ impl Export<'_, '_> {
             self.store.note(format_args!("not exported: the temporary room {room}"));
             return Ok(true);
         }
+
         self.out.start("room", EXTENSION, &[("jid", room.as_str())])?;
         settings.elements.iter().try_for_each(|element| self.out.element(element))?;
         if is_moved {
@@ -94,6 +95,7 @@ impl Export<'_, '_> {
             // The row has the request by which an owner has set the vCard.
             stored(&row.value)?.children().try_for_each(|vcard| self.out.element(vcard))?;
         }
+
         for Membership { user, affiliation, nick, reason, hats, subscription } in
             self.store.room_members(room)?
         {
@@ -113,6 +115,7 @@ impl Export<'_, '_> {
             self.out.child_of("query", ns::MUC_ADMIN, &item.build())?;
         }
         self.out.end_if_open("query")?;
+
         let mut after = None;
         while let Some(last) = self.room_archive(room, None, after)? {
             after = Some(last);
@@ -169,6 +172,7 @@ impl Export<'_, '_> {
                 directories.entry(key).or_default().push(domain.clone());
             }
         }
+
         for group in self.store.list(ListGroups { after: None, limit: u64::MAX })? {
             let label = GroupName::from_key(&group.name);
             if label.domain.is_some_and(|domain| !self.includes(domain)) {
@@ -183,12 +187,14 @@ impl Export<'_, '_> {
             if self.domain.is_some() && label.domain.is_none() && own.is_empty() {
                 continue;
             }
+
             if !others.is_empty() {
                 self.store.note(format_args!(
                     "not exported: the members of the group {label} in other domains ({})",
                     others.len()
                 ));
             }
+
             let mut attributes = vec![("name", label.name)];
             attributes.extend(label.domain.map(|domain| ("domain", domain)));
             attributes.extend(self.store.is_group_visible(&group.name)?.then_some(("visible", "true")));

@@ -47,6 +47,7 @@ impl Loader<'_> {
         if other_side.is_some_and(|subscription| subscription != Subscription::None) {
             return Ok(());
         }
+
         let is_restore = self.restoration.is_some();
         let is_requested = self.args.only.contains(user);
         // A customer's file must not obtain the presence of users in other domains.
@@ -68,6 +69,7 @@ impl Loader<'_> {
             }
             return Ok(());
         };
+
         // In a migration, the contact's own data may come with a later import.
         if is_restore || (is_requested && self.is_in_use(contact)?) {
             match self.store.server.perform(set(Subscription::None, true)) {

@@ -31,6 +31,7 @@ impl Loader<'_> {
         let jid = BareJid::new(&name).with_context(|| format!("{name:?} is not a domain"))?;
         let name = jid.domain().as_str();
         let is_new = !self.store.settings.hosts.contains_key(name);
+
         match self.store.settings.hosts.get(name) {
             Some(here) => {
                 ensure!(
@@ -56,6 +57,7 @@ impl Loader<'_> {
                 self.report.count(Kind::Domains, Effect::New);
             }
         }
+
         self.found.extend(self.is_named(&jid).then(|| jid.clone()));
         self.moved_domain = Some(name.to_owned());
         self.is_domain_new = is_new;
@@ -68,15 +70,18 @@ impl Loader<'_> {
             // The domain is not selected.
             return Ok(());
         }
+
         let failed = || format!("cannot import the settings of {name}");
         for (setting, text) in values {
             EffectiveSettings::check(setting, text).map_err(anyhow::Error::msg).with_context(failed)?;
         }
+
         let here =
             if self.is_domain_new { OwnSettings::new() } else { self.store.server.own_settings(name)? };
         let missing = values.iter().filter(|(setting, value)| here.get(*setting) != Some(*value));
         let missing =
             missing.map(|(setting, value)| format!("{setting}={value}")).collect::<Vec<_>>().join(" ");
+
         if self.is_domain_new {
             self.report.warn(&format!("{name} gets these settings: {missing}"));
             if !self.args.dry_run {

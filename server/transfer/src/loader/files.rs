@@ -111,6 +111,7 @@ impl Loader<'_> {
                 return Ok(None);
             }
         };
+
         if !self.is_selected(&owner) {
             return Ok(None);
         }
@@ -118,6 +119,7 @@ impl Loader<'_> {
             self.report.count(Kind::Files, Effect::Known);
             return Ok(None);
         }
+
         let is_served = self.store.settings.domains.iter().any(|domain| domain == owner.domain().as_str());
         let refusal = match self.store.ask(GetImportState { owner: owner.clone(), is_room: false })? {
             ImportState::Deleted if !(self.args.dry_run && self.is_named(&owner)) => {
@@ -137,6 +139,7 @@ impl Loader<'_> {
             ImportState::Other if self.args.dry_run && self.args.merge => None,
             _ => Some("the owner of the uploaded file has no imported account"),
         };
+
         if let Some(reason) = refusal {
             self.report.skip_of(Some(&owner), place, 1, reason);
             return Ok(None);

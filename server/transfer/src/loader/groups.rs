@@ -100,6 +100,7 @@ impl Loader<'_> {
                 Err(unusable) => self.report_unusable(origin, unusable),
             }
         }
+
         if let Some(domain) = wanted.domain
             && !self.store.settings.hosts.contains_key(domain)
         {
@@ -109,11 +110,13 @@ impl Loader<'_> {
         let Some(key) = self.choose_key(origin, wanted, &users, directories.unwrap_or_default())? else {
             return Ok(());
         };
+
         self.groups.insert(key.clone());
         let name = key.as_str();
         if let Some(directories) = directories {
             self.prepare_exported_group(origin, name, &users, directories)?;
         }
+
         let mut is_new = users.is_empty() && directories.is_some() && self.args.only.is_empty();
         let mut is_known = false;
         for user in users {
@@ -140,6 +143,7 @@ impl Loader<'_> {
                 Some(_) => Some("this member of a group has no imported account".to_owned()),
                 None => self.store.add_to_group(name, &user)?,
             };
+
             match refusal {
                 Some(reason) => self.report.skip_of(Some(&user), origin, 1, &reason),
                 None => {
@@ -152,6 +156,7 @@ impl Loader<'_> {
                 }
             }
         }
+
         if is_new || is_known {
             self.import_visibility(origin, name, is_known)?;
         }
@@ -200,6 +205,7 @@ impl Loader<'_> {
                 self.store.server.perform(Action::CreateGroup(key))?;
             }
         }
+
         for domain in directories {
             if self.store.settings.domains.contains(domain)
                 && let Some(user) =
@@ -234,12 +240,14 @@ impl Loader<'_> {
                 return Ok(Some(key));
             }
         }
+
         let moved = self.moved_domain.clone();
         let mut domain = wanted.domain;
         // Even an empty group may be that of another customer.
         if domain.is_none() && moved.is_some() && self.other_group_size(&wanted.key(), users)?.is_some() {
             domain = moved.as_deref();
         }
+
         let mut name = wanted.name.to_owned();
         for number in 2..=u32::MAX {
             if let Err(error) = check_name(&name) {
@@ -254,6 +262,7 @@ impl Loader<'_> {
             }
             name = format!("{} ({number})", wanted.name);
         }
+
         let chosen = GroupName { domain, name: &name };
         if chosen.key() != wanted.key() {
             self.report.warn(&format!(
@@ -293,6 +302,7 @@ impl Loader<'_> {
                     .warn_of(Some(&user), if self.store.server.has_node() { DAMAGED } else { NO_NODE });
                 continue;
             }
+
             if !self.args.dry_run
                 && let Err(error) = self.store.server.perform(Action::SetMember {
                     group: &group,
@@ -304,6 +314,7 @@ impl Loader<'_> {
                     .warn_of(Some(&user), &format!("the member stays in a group that it has left: {error}"));
                 continue;
             }
+
             self.record_membership(ImportUpdate {
                 owner: user,
                 action: ImportAction::Remove(ImportPlace::GroupMember(group)),

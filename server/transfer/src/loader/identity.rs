@@ -23,6 +23,7 @@ impl Loader<'_> {
         let Some(mut identity) = identity else {
             return Ok(self.skip_account(owner, &SkipReason::UnreadableIdentity));
         };
+
         let here = match owner.exists {
             true => self.store.ask(GetEntryLink { user: owner.jid.clone() })?,
             false => None,
@@ -37,6 +38,7 @@ impl Loader<'_> {
                 return Ok(self.skip_account(owner, &SkipReason::OtherEntry));
             }
         }
+
         match self.compare_people(owner)? {
             Ok(is_same) => merges |= is_same,
             Err(reason) => return Ok(self.skip_account(owner, &reason)),
@@ -46,6 +48,7 @@ impl Loader<'_> {
             self.report.skip(&owner.origin, &SkipReason::AccountExists.to_string());
             return Ok(false);
         }
+
         owner.overwrites = is_unused;
         owner.link = match (identity.link.take(), here) {
             // The next synchronization copies the directory's values into the imported profile.
@@ -57,10 +60,12 @@ impl Loader<'_> {
             }
             (link, _) => link,
         };
+
         if state == ImportState::Imported {
             self.continue_account(owner);
             return self.bind_account(owner);
         }
+
         // Rooms recognize authors by this id. An account that is in use keeps its own.
         if !owner.exists || is_unused {
             identity.id.get_or_insert_default();
@@ -70,6 +75,7 @@ impl Loader<'_> {
             );
         }
         identity.link.clone_from(&owner.link);
+
         let now = clock::now();
         let merges = merges || is_unused;
         let recreates = self.is_named(&owner.jid);

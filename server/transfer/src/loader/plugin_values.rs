@@ -21,6 +21,7 @@ impl Loader<'_> {
             return Ok(());
         }
         let user = Some(self.owner.insert(account).jid.clone());
+
         let id = self.store.plugins()?.iter().find(|head| head.name == plugin).map(|head| head.id);
         // Removing a plug-in deletes its values, also if another one gets its name.
         if let Some(restoration) = &mut self.restoration
@@ -34,6 +35,7 @@ impl Loader<'_> {
                 .skip(origin, &format!("the plug-in {plugin} is not installed: add it, and import again"));
             return Ok(());
         };
+
         let owner = ValueOwner { plugin: id, user };
         let key = format!("{PLUGIN_KEY_PREFIX}{key}");
         let read = GetPluginValue { owner: owner.clone(), key: key.clone() };
@@ -43,6 +45,7 @@ impl Loader<'_> {
             self.report.skip(origin, &format!("a value of the plug-in {plugin} cannot be stored: {error}"));
             return Ok(());
         }
+
         match self.store.ask(read)? {
             None => {
                 if !self.args.dry_run {

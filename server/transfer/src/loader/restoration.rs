@@ -101,6 +101,7 @@ impl<'a> Loader<'a> {
             Record::Waiting { message, .. } => self.check_sender(message.attr("from"))?,
             _ => None,
         };
+
         if let Some(reason) = omission {
             self.report.omit(origin, reason);
         }
@@ -235,11 +236,13 @@ impl<'a> Loader<'a> {
         let current = self.store.room_members(room)?;
         let member = earlier.iter().find(|it| it.user == *user && it.affiliation >= Affiliation::Member);
         let (Some(member), Some(settings)) = (member, backup.room_settings(room)?) else { return Ok(false) };
+
         let affiliation = affiliation_of(&current, user);
         let domain = BareJid::from_parts(None, user.domain());
         let is_banned = affiliation == Affiliation::Outcast
             || (affiliation_of(&current, &domain) == Affiliation::Outcast
                 && affiliation_of(&earlier, &domain) != Affiliation::Outcast);
+
         let refusal = match self.store.room_settings(room)? {
             None => "this room does not exist: `althing restore --room` brings it back",
             Some(here) if here.secret != settings.secret => "another room has this address now",
@@ -284,7 +287,8 @@ impl<'a> Loader<'a> {
             Update { affiliations: [(user.clone(), affiliation)].into(), reason, ..Update::default() };
         let server = &mut self.store.server;
         // A subscription reserves the nickname itself.
-        let nick = nick.filter(|_| subscriber.is_none());
+        let nick = if subscriber.is_none() { nick } else { None };
+
         // A membership that comes only from subscribing has to end with the subscription again.
         let owns_membership = subscription.is_some_and(|it| it.owns_membership);
         let added = match subscriber.take_if(|_| owns_membership) {
@@ -297,6 +301,7 @@ impl<'a> Loader<'a> {
             self.report.skip_of(Some(room), origin, 1, &format!("a membership was not restored: {error}"));
             return;
         }
+
         let mut errors = Vec::new();
         if let Some(subscriber) = subscriber {
             errors.extend(server.subscribe(room, subscriber).err());
@@ -306,6 +311,7 @@ impl<'a> Loader<'a> {
         for change in nick.into_iter().chain(hats) {
             errors.extend(server.perform(Action::ChangeRoom { room, change }).err());
         }
+
         for error in errors {
             self.report
                 .warn_of(Some(room), &format!("a nickname, subscription or hat was not restored: {error}"));
@@ -323,11 +329,13 @@ impl<'a> Loader<'a> {
         let uploads = backup.uploads_of(user)?.into_iter();
         let (in_bucket, mut wanted): (BTreeMap<_, _>, BTreeMap<_, _>) =
             uploads.partition(|(_, upload)| upload.node == IN_BUCKET);
+
         let mut reader = file.reader()?;
         let has_work = reader.has_files() && !wanted.is_empty();
         while has_work && reader.next_rows()?.is_some() {
             self.store.keep_alive()?;
         }
+
         while has_work
             && !wanted.is_empty()
             && let Some(piece) = reader.next_piece()?
@@ -355,6 +363,7 @@ impl<'a> Loader<'a> {
             }
         }
         self.file = None;
+
         for (count, reason) in [
             (in_bucket.len(), "backups do not contain uploaded files that are stored in a bucket"),
             (wanted.len(), "the backup does not contain the uploaded file"),

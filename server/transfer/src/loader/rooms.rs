@@ -47,6 +47,7 @@ impl Loader<'_> {
             }
             (Ok(_), Draft::Account(_)) => Err("a room subscription does not belong to an account".into()),
         };
+
         if let Err(unusable) = added {
             self.report_unusable(origin, unusable);
         }

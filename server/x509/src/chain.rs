@@ -133,6 +133,7 @@ pub(super) fn check_dates(certificate: &X509Certificate<'_>, now: UnixTime) -> R
 /// Checks that a certificate of the chain is valid at `now` and for `purpose`, and has no unknown critical extension.
 fn check_use(certificate: &X509Certificate<'_>, purpose: Purpose, now: UnixTime) -> Result<(), Error> {
     check_dates(certificate, now)?;
+
     let limits = [
         OID_X509_EXT_BASIC_CONSTRAINTS,
         OID_X509_EXT_CERT_TYPE,
@@ -151,6 +152,7 @@ fn check_use(certificate: &X509Certificate<'_>, purpose: Purpose, now: UnixTime)
             {
                 return Err(CertificateError::BadEncoding.into());
             }
+
             // OpenSSL also accepts these as critical, and by default evaluates neither policies nor revocation lists.
             ParsedExtension::BasicConstraints(_)
             | ParsedExtension::CertificatePolicies(_)

@@ -32,6 +32,7 @@ pub(super) fn verify_issuer(
     if trusted.iter().any(|trusted| trusted.as_ref() == leaf.as_ref()) {
         return check_chain(&chain, None, purpose, now);
     }
+
     let mut roots = Vec::<X509Certificate<'_>>::new();
     let mut others = Vec::<X509Certificate<'_>>::new();
     for (der, is_subordinate) in trusted.iter().zip(are_subordinate) {
@@ -39,9 +40,12 @@ pub(super) fn verify_issuer(
     }
     others.extend(intermediates.iter().take(MAX_INTERMEDIATES).filter_map(|der| parse(der)));
     others.sort_by_key(|other| check_dates(other, now).is_err());
-    while let Some(last) = chain.last().filter(|_| !roots.is_empty()) {
+
+    while !roots.is_empty()
+        && let Some(last) = chain.last()
+    {
         let check = |root: &X509Certificate<'_>| check_chain(&chain, Some(root), purpose, now);
-        // A renewed authority has the name and the key of the expired one.
+        // A renewed CA certificate has the same name and key as the expired one.
         if let Some(verdict) =
             roots.iter().filter(|root| has_issued(root, last)).map(check).reduce(Result::or)
         {
@@ -65,31 +69,34 @@ pub(super) fn verify_issuer(
 pub fn verify_private_host(leaf: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), Error> {
     let leaf = parse(leaf).ok_or(CertificateError::BadEncoding)?;
     let alternatives = leaf.subject_alternative_name().map_err(|_| CertificateError::BadEncoding)?;
+
     let is_address = matches!(host, ServerName::IpAddress(_));
     let mut presented = Vec::new();
-    let mut has_own_kind = false;
+    let mut has_name_of_host_type = false;
     for name in alternatives.iter().flat_map(|names| &names.value.general_names) {
         match name {
             GeneralName::DNSName(name) => {
-                has_own_kind |= !is_address;
+                has_name_of_host_type |= !is_address;
                 presented.push((*name).to_owned());
             }
             GeneralName::IPAddress(bytes) => {
-                has_own_kind |= is_address;
-                let short = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
-                let address = short.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
+                has_name_of_host_type |= is_address;
+                let ipv4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+                let address = ipv4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
                 presented.extend(address.ok().map(|address| address.to_string()));
             }
             // An XmppAddr or an SRV-ID.
-            GeneralName::OtherName(..) => has_own_kind = true,
+            GeneralName::OtherName(..) => has_name_of_host_type = true,
             _ => {}
         }
     }
+
     // RFC 6125 §6.4.4. As in libpq, an address does not keep the common name from being a DNS name, nor the reverse.
-    if !has_own_kind {
+    if !has_name_of_host_type {
         let common = leaf.subject().iter_common_name().next();
         presented.extend(common.and_then(|name| name.as_str().ok()).map(str::to_owned));
     }
+
     match presented.iter().any(|name| is_name_of(name, host)) {
         true => Ok(()),
         false => {

@@ -139,12 +139,14 @@ impl Authorities {
         now: UnixTime,
     ) -> Result<TrustedPath, PathError> {
         let leaf = EndEntityCert::try_from(leaf).map_err(PathError::NoChain)?;
+
         let mut candidates = Vec::new();
         for (der, _) in self.certificates().filter(|(_, is_subordinate)| *is_subordinate) {
             candidates.push(CertificateDer::from(&der[..]));
         }
         candidates.extend(intermediates.iter().map(|der| CertificateDer::from(&der[..])));
         let roots = self.issuers(now);
+
         let verdict = Cell::new(None);
         // After an error, the library tries its other paths.
         let check = |path: &VerifiedPath<'_>| -> Result<(), webpki::Error> {
@@ -157,10 +159,12 @@ impl Authorities {
             leaf.verify_for_usage(algorithms().all, &roots.roots, &candidates, now, usage, None, Some(&check))
                 .err()
         };
+
         let failure = search(KeyUsage::server_auth());
         if failure.is_some() && purpose == Purpose::ServerOrClient {
             search(KeyUsage::client_auth());
         }
+
         match verdict.take() {
             Some(result) => result.map_err(PathError::Limit),
             None => Err(PathError::NoChain(failure.unwrap_or(webpki::Error::UnknownIssuer))),
@@ -218,9 +222,11 @@ impl Authorities {
             host.map_or(Ok(()), |host| verify_server_name(&parsed, host))
         });
         let Err(refusal) = strict else { return Ok(()) };
+
         let Err(flaw) = self.verify_private(leaf, intermediates, Purpose::Server, now) else {
             return host.map_or(Ok(()), |host| verify_private_host(leaf, host));
         };
+
         Err(match &refusal {
             // rustls has accepted the chain.
             Error::InvalidCertificate(NotValidForNameContext { presented, .. }) => match presented.is_empty()

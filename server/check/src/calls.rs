@@ -85,7 +85,7 @@ impl<'a> Service<'a> {
 
 /// Asks the node for its services as a user does, and tests each.
 pub(super) async fn check(checklist: &Checklist, domain: &DomainSetup) -> Vec<Finding> {
-    let none = || {
+    let no_servers = || {
         vec![Verdict::Off.of(
             "TURN",
             "services.external has no STUN or TURN server, so calls between networks can fail; \
@@ -93,8 +93,9 @@ pub(super) async fn check(checklist: &Checklist, domain: &DomainSetup) -> Vec<Fi
         )]
     };
     if !checklist.setup.has_services {
-        return none();
+        return no_servers();
     }
+
     let mut session = match Box::pin(open_session(checklist, domain)).await {
         Ok(session) => session,
         Err(finding) => return vec![Finding { step: "TURN", ..finding }],
@@ -102,6 +103,7 @@ pub(super) async fn check(checklist: &Checklist, domain: &DomainSetup) -> Vec<Fi
     let answer = limited(session.client.ask_server("services", ns::EXTERNAL_SERVICES)).await;
     // The deletion of the account ends the session anyway.
     let _closed = limited(session.client.close()).await;
+
     let list = match answer {
         Ok(list) => list,
         Err(error) => {
@@ -110,8 +112,9 @@ pub(super) async fn check(checklist: &Checklist, domain: &DomainSetup) -> Vec<Fi
     };
     let services: Vec<Service<'_>> = list.children().filter_map(Service::read).collect();
     if services.is_empty() {
-        return none();
+        return no_servers();
     }
+
     let mut findings =
         join_all(services.iter().map(|service| Box::pin(test(checklist, service)))).await.concat();
     if !services.iter().any(Service::is_turn) {
@@ -130,6 +133,7 @@ async fn test(checklist: &Checklist, service: &Service<'_>) -> Vec<Finding> {
         let finding = Verdict::Warning.of(step, format!("{host} needs DTLS, which clients do not support"));
         return vec![finding.with_cure("Set transport = \"tcp\" in services.external.")];
     }
+
     let addresses: Vec<SocketAddr> = match timeout(TIMEOUT, lookup_host((&*host, service.port))).await {
         Ok(Ok(addresses)) => addresses.take(MAX_ADDRESSES).collect(),
         Ok(Err(_)) | Err(_) => Vec::new(),
@@ -140,6 +144,7 @@ async fn test(checklist: &Checklist, service: &Service<'_>) -> Vec<Finding> {
             "Correct the host in services.external, or add to DNS:\n  {host}. A (its address)"
         ))];
     }
+
     let visits = addresses.into_iter().map(|address| async move {
         let port = service.port;
         let transport = service.transport();
@@ -190,10 +195,12 @@ async fn allocate(link: &mut Link, service: &Service<'_>, address: SocketAddr) -
             "For coturn, set use-auth-secret and static-auth-secret, and check that it can read its file.",
         ));
     }
+
     let (Some(username), Some(password)) = (service.username, service.password) else {
         let finding = Verdict::Failed.of("TURN", "needs credentials, but users get none");
         return Ok(finding.with_cure("Set secret_file in its services.external entry."));
     };
+
     let mut has_realm = true;
     for expected in [UNAUTHENTICATED, STALE_NONCE] {
         if response.refusal.as_ref().is_none_or(|refusal| refusal.code != expected) {
@@ -210,6 +217,7 @@ async fn allocate(link: &mut Link, service: &Service<'_>, address: SocketAddr) -
             let _released = link.ask(Request::Release, Some(&credentials)).await;
         }
     }
+
     Ok(judge(&response, address.ip(), has_realm))
 }
 
@@ -229,6 +237,7 @@ fn judge(response: &Response, server: IpAddr, has_realm: bool) -> Finding {
         };
         return Verdict::Failed.of("TURN", format!("refuses a relay with {code} {reason}")).with_cure(cure);
     }
+
     let Some(relayed) = response.relayed else {
         return Verdict::Failed.of("TURN", "the response has no address");
     };
@@ -244,6 +253,7 @@ fn judge(response: &Response, server: IpAddr, has_realm: bool) -> Finding {
         let finding = Verdict::Warning.of("TURN", "has no realm, which some clients require");
         return finding.with_cure("Set realm in coturn to your domain.");
     }
+
     Verdict::Ok.of("TURN", format!("accepts the credentials, and relays at {relayed}"))
 }
 
@@ -300,11 +310,13 @@ impl Link {
             Link::Stream(stream) => {
                 stream.write_all(message).await?;
                 stream.flush().await?;
+
                 let mut header = [0; HEADER_BYTES];
                 stream.read_exact(&mut header).await.context("the connection is closed")?;
                 let mut bytes = header.to_vec();
                 bytes.resize(HEADER_BYTES + stun::body_length(&header)?, 0);
                 stream.read_exact(&mut bytes[HEADER_BYTES..]).await.context("the connection is closed")?;
+
                 let response = Response::parse(&bytes)?;
                 ensure!(response.id == *id, "the response belongs to another request");
                 Ok(response)

@@ -45,6 +45,7 @@ async fn served(
     let ports: Vec<Port> =
         protocols.iter().flat_map(|protocol| Port::of_node(checklist, *protocol)).collect();
     let probes = join_all(ports.iter().map(|port| Box::pin(port.probe(&checklist.setup, name)))).await;
+
     let mut findings = Vec::new();
     let mut chains: Vec<(Vec<CertificateDer<'static>>, Vec<String>)> = Vec::new();
     for (port, probe) in ports.iter().zip(probes) {
@@ -63,6 +64,7 @@ async fn served(
             }
         }
     }
+
     for (chain, numbers) in chains {
         let mut finding = judge(checklist, step, name, &chain, protocols == [Protocol::Server]);
         finding.text = format!("{name} on port {}: {}", numbers.join(", "), finding.text);
@@ -86,17 +88,20 @@ fn judge(
         Ok(parsed) => parsed,
         Err(error) => return Verdict::Failed.of(step, error.to_string()),
     };
+
     let is_ordered = checklist.certificates.as_ref().is_some_and(|report| report.directory.is_some());
     let renewal = match is_ordered {
         true => "`althing cert status` shows the order, and `althing cert renew` retries it.",
         false => "Put a new certificate into the files named in [tls], or set acme.enabled = true.",
     };
+
     let is_named = uncovered(&parsed, &[name.to_owned()]).is_empty()
         || is_for_servers && has_xmpp_server_name(&parsed, name);
     if !is_named {
         return Verdict::Failed.of(step, "the certificate does not cover this name").with_cure(renewal);
     }
-    let ((from, until), now) = (validity(&parsed), clock::now());
+    let (from, until) = validity(&parsed);
+    let now = clock::now();
     if now > until {
         return Verdict::Failed.of(step, format!("expired on {}", until.to_date())).with_cure(renewal);
     }
@@ -104,12 +109,14 @@ fn judge(
         let finding = Verdict::Failed.of(step, format!("not valid before {}", from.to_xep0082()));
         return finding.with_cure("Check this machine's clock.");
     }
+
     let issuer = parsed.issuer().iter_common_name().find_map(|name| name.as_str().ok());
     let issuer = issuer.map_or_else(|| parsed.issuer().to_string(), str::to_owned);
     let expiry = format!("valid until {}, issued by {issuer}", until.to_date());
     if expires_soon(from, until, now) {
         return Verdict::Warning.of(step, format!("expires soon: {expiry}")).with_cure(renewal);
     }
+
     // Only a warning: the clients may trust an authority that this machine does not know.
     let Err(error) = verify_chain(checklist.http.authorities(), leaf, intermediates, UnixTime::now()) else {
         return Verdict::Ok.of(step, expiry);
@@ -117,6 +124,7 @@ fn judge(
     if parsed.issuer().as_raw() == parsed.subject().as_raw() {
         return Verdict::Warning.of(step, "self-signed, so clients warn or refuse").with_cure(renewal);
     }
+
     let cure = match (checklist.http.has_authorities(), intermediates.is_empty()) {
         (false, _) => "This machine trusts no CA: install the package ca-certificates, or use --ca FILE.",
         (true, true) => {
@@ -138,6 +146,7 @@ fn orders(checklist: &Checklist, domain: &DomainSetup) -> Vec<Finding> {
     if let Some(problem) = &report.problem {
         return vec![Verdict::Warning.of("ACME", format!("the order status is unknown: {problem}"))];
     }
+
     let domains = &checklist.setup.domains;
     let is_own = |name: &&NameReport| {
         let has_name = |other: &&DomainSetup| {
@@ -145,6 +154,7 @@ fn orders(checklist: &Checklist, domain: &DomainSetup) -> Vec<Finding> {
         };
         domains.iter().find(has_name).or(domains.first()) == Some(domain)
     };
+
     let order = |name: &NameReport| {
         let is_needed = !name.valid && a_label(&domain.name) == name.name.as_str();
         let verdict = if is_needed { Verdict::Failed } else { Verdict::Warning };
@@ -168,5 +178,6 @@ fn orders(checklist: &Checklist, domain: &DomainSetup) -> Vec<Finding> {
             (None, None) => return None,
         })
     };
+
     report.names.iter().filter(is_own).filter_map(order).collect()
 }

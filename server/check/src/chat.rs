@@ -60,7 +60,8 @@ impl<'a> Chat<'a> {
         report: &'a mut dyn FnMut(Finding) -> anyhow::Result<()>,
     ) -> LocalBoxFuture<'a, anyhow::Result<()>> {
         Box::pin(async move {
-            let (listen, Account { user, domain, password, .. }) = (&self.config.listen, &self.account);
+            let listen = &self.config.listen;
+            let Account { user, domain, password, .. } = &self.account;
             let first = listen.c2s.iter().chain(&listen.c2s_tls).next();
             let address = address.or(first.map(|bound| reachable(bound, host).to_string()));
             let address = address.context("[listen] has no port for clients: use --connect")?;
@@ -74,6 +75,7 @@ impl<'a> Chat<'a> {
             let domain = domain.clone();
             let tls = self.tls.clone();
             let target = Target { address, domain, content: ns::CLIENT, tls, is_direct_tls };
+
             let mut open_session = async || {
                 let connected = limited(Client::connect(&target, listen)).await;
                 let mut client =
@@ -83,7 +85,9 @@ impl<'a> Chat<'a> {
                 report(Verdict::Ok.of("login", "accepted"))?;
                 anyhow::Ok((client, jid))
             };
-            let ((sender, _), (receiver, to)) = (open_session().await?, open_session().await?);
+
+            let (sender, _) = open_session().await?;
+            let (receiver, to) = open_session().await?;
             let time = Box::pin(exchange(sender, receiver, &to)).await?;
             report(Verdict::Ok.of("message", format!("arrived after {} ms", time.as_millis())))
         })
@@ -92,14 +96,17 @@ impl<'a> Chat<'a> {
 
 /// A connector that accepts only `tls.certificate`, if that is set. Fails if clients would refuse its dates or names.
 fn connector(config: &Config, domain: &str) -> anyhow::Result<Option<TlsConnector>> {
-    let Some(path) = config.tls.certificate.as_ref().filter(|_| !config.acme.enabled) else {
+    if config.acme.enabled {
         return Ok(None);
-    };
+    }
+    let Some(path) = &config.tls.certificate else { return Ok(None) };
+
     let leaf = read_chain(path)
         .context("tls.certificate")?
         .into_iter()
         .next()
         .context("tls.certificate is empty")?;
+
     let parsed = parse(&leaf)?;
     let (from, until) = validity(&parsed);
     ensure!(
@@ -110,6 +117,7 @@ fn connector(config: &Config, domain: &str) -> anyhow::Result<Option<TlsConnecto
     );
     let missing = uncovered(&parsed, &[domain.to_owned()]);
     ensure!(missing.is_empty(), uncovered_text(&missing));
+
     Ok(Some(Arc::new(Trust::Configured(leaf.clone()).into_client()?.with_no_client_auth()).into()))
 }
 

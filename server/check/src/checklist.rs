@@ -123,6 +123,7 @@ async fn section(checklist: &Checklist, domain: &DomainSetup, part: Part) -> Sec
         Part::Calls => Box::pin(calls::check(checklist, domain)).await,
         Part::Servers => Box::pin(records::for_servers(checklist, domain)).await,
     };
+
     for finding in findings.iter_mut().filter(|finding| finding.verdict == Verdict::Unconfirmed) {
         // An operator who asks for one part wants to see it work.
         finding.verdict = if checklist.parts.len() == 1 { Verdict::Failed } else { Verdict::Warning };

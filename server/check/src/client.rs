@@ -119,6 +119,7 @@ impl Client {
             let features = self.open_stream().await?;
             let offered = features.get_child("mechanisms", ns::SASL).into_iter().flat_map(Element::children);
             let offered: Vec<String> = offered.map(Element::text).collect();
+
             let mut known = offered.iter().filter_map(|name| Mechanism::from_name(name));
             if let Some(scram) = known.find(|mechanism| mechanism.hash().is_some() && !mechanism.is_plus()) {
                 let binding = ClientBinding::Unsupported;
@@ -139,6 +140,7 @@ impl Client {
                 self.send_auth("PLAIN", format!("\0{user}\0{}", password.expose()).as_bytes()).await?;
                 self.expect("success").await?;
             }
+
             self.open_stream().await?;
             self.send(&format!("<iq type='set' id='bind'><bind xmlns='{}'/></iq>", ns::BIND)).await?;
             let result = self.expect("iq").await?;

@@ -16,6 +16,7 @@ pub fn database_findings(report: &DatabaseReport) -> Vec<Finding> {
     let servers = report.hosts.iter().filter_map(|host| host.answer.as_ref().ok());
     let answers = servers.clone().count();
     let primaries = servers.filter(|server| server.is_primary).count();
+
     let mut findings = Vec::new();
     for Host { address, answer } in &report.hosts {
         match answer {
@@ -38,6 +39,7 @@ pub fn database_findings(report: &DatabaseReport) -> Vec<Finding> {
             }
         }
     }
+
     if primaries == 0 && answers > 0 {
         let cure = "Promote a standby, or add the primary to storage.url. A primary is read-only with default_transaction_read_only = on, \
                     which managed databases set when their disk is full.";
@@ -49,6 +51,7 @@ pub fn database_findings(report: &DatabaseReport) -> Vec<Finding> {
     if !has_failure(&findings) {
         findings.extend(report.problem.iter().map(|problem| Verdict::Failed.of("node", problem.clone())));
     }
+
     findings
 }
 

@@ -73,6 +73,7 @@ pub(super) async fn open_session(checklist: &Checklist, domain: &DomainSetup) ->
         let finding = Verdict::Failed.of(STEP, format!("no temporary account can be created: {problem}"));
         return Err(finding.with_cure("See `althing cluster status` and the log."));
     }
+
     let session = async {
         let trust = domain.sha256.clone().map(Trust::Reported);
         let mut client = port.connect(&checklist.setup, &domain.name, trust).await?;

@@ -67,9 +67,14 @@ impl Port {
             is_direct_tls,
         };
         let listeners = protocol.listeners(&checklist.setup);
-        let starttls =
-            listeners.plain.iter().filter(|_| protocol != Protocol::Web).map(|bound| port(bound, false));
-        starttls.chain(listeners.direct_tls.iter().map(|bound| port(bound, true))).collect()
+
+        let mut ports = Vec::new();
+        // HTTP has no STARTTLS.
+        if protocol != Protocol::Web {
+            ports.extend(listeners.plain.iter().map(|bound| port(bound, false)));
+        }
+        ports.extend(listeners.direct_tls.iter().map(|bound| port(bound, true)));
+        ports
     }
 
     pub(super) fn method(self) -> &'static str {

@@ -212,6 +212,7 @@ impl Search<'_> {
         if let Some(off) = self.off() {
             return vec![off];
         }
+
         let step = self.step();
         let name = self.name;
         let records = match Box::pin(self.records()).await {
@@ -224,6 +225,7 @@ impl Search<'_> {
             let record = Service { priority: 0, weight: 0, host, port, is_direct_tls: false };
             return alternatives(Box::pin(self.follow(&record, false)).await);
         }
+
         let records = order(records, || 0);
         if records.is_empty() {
             let finding =
@@ -231,8 +233,9 @@ impl Search<'_> {
             let records = self.service_records(self.parent_host.unwrap_or(name));
             return vec![finding.with_cure(format!("Replace them with:{records}"))];
         }
-        let ways = join_all(records.iter().map(|record| Box::pin(self.follow(record, true)))).await;
-        alternatives(ways.concat())
+
+        let by_record = join_all(records.iter().map(|record| Box::pin(self.follow(record, true)))).await;
+        alternatives(by_record.concat())
     }
 
     /// Tests each address of the host of `record`, which is from DNS if `is_srv`, or else the fallback.
@@ -241,6 +244,7 @@ impl Search<'_> {
         let host = record.host.as_str();
         let owner = self.owner(record.is_direct_tls);
         let own_host = self.parent_host.unwrap_or(self.name);
+
         if is_srv && host.parse::<IpAddr>().is_ok() {
             // RFC 2782: the target is a name.
             let finding =
@@ -250,23 +254,25 @@ impl Search<'_> {
                     .with_cure(format!("The records for this node are:{}", self.service_records(own_host))),
             ]];
         }
+
         let (found, is_alias) =
             tokio::join!(addresses(self.checklist, step, host), self.checklist.dns.is_alias(host));
         let found = match found {
             Ok(found) => found,
             Err(finding) => return vec![vec![self.with_better_cure(finding, record, is_srv)]],
         };
-        let mut ways = join_all(found.iter().map(|ip| Box::pin(self.visit(record, *ip, is_srv)))).await;
+
+        let mut by_address = join_all(found.iter().map(|ip| Box::pin(self.visit(record, *ip, is_srv)))).await;
         if is_srv && is_alias {
             let text = format!("{owner} points to {host}, which is a CNAME; RFC 2782 forbids that");
             let finding = Verdict::Warning
                 .of(step, text)
                 .with_cure("Point the SRV record at the host that has the address.");
-            if let Some(way) = ways.first_mut() {
-                way.push(finding);
+            if let Some(findings) = by_address.first_mut() {
+                findings.push(finding);
             }
         }
-        ways
+        by_address
     }
 
     /// Knows more about a host without an address than [`addresses`] does.
@@ -275,6 +281,7 @@ impl Search<'_> {
         let name = self.name;
         let zone = a_label(&self.domain.name);
         let meant = host.strip_suffix(&*zone).and_then(|rest| rest.strip_suffix('.'));
+
         match (meant.filter(|meant| is_srv && meant.ends_with(&*zone)), self.parent_host) {
             (Some(meant), _) => {
                 let records = self.service_records(meant);
@@ -309,6 +316,7 @@ impl Search<'_> {
             true => format!("{} points to {host} at {address}", self.owner(record.is_direct_tls)),
             false => format!("{host} has no SRV records and is at {address}"),
         };
+
         let chain = match Box::pin(port.probe(setup, self.name)).await {
             Ok(chain) => chain,
             Err(error) => {
@@ -318,10 +326,12 @@ impl Search<'_> {
                 return vec![finding.with_cure(self.cure_for_port(record, ip, verdict))];
             }
         };
+
         let mut findings = vec![Verdict::Ok.of(step, place)];
         if self.parent_host.is_some() {
             return findings;
         }
+
         if chain.first().map(|leaf| fingerprint(leaf)) != self.domain.sha256 {
             let finding =
                 Verdict::Warning.of(step, format!("{ip} has a different certificate than this node"));
@@ -352,6 +362,7 @@ impl Search<'_> {
                 self.service_records(host)
             );
         }
+
         let is_own = setup.addresses.contains(&ip);
         let mut cure = match (verdict, is_own) {
             (Verdict::Failed, _) => {

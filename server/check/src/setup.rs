@@ -136,6 +136,7 @@ pub fn describe(node: &NodeContext) -> Setup {
             sha256: leaf.map(|leaf| fingerprint(leaf)),
         }
     };
+
     let listeners = |plain: &[SocketAddr], tls: &[SocketAddr]| Listeners {
         plain: plain.to_vec(),
         direct_tls: tls.to_vec(),
@@ -144,6 +145,7 @@ pub fn describe(node: &NodeContext) -> Setup {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     let is_unbound =
         |name: &String| name == "PLAIN" || (name.starts_with("SCRAM-") && !name.ends_with("-PLUS"));
+
     Setup {
         domains: config.xmpp.domains.iter().map(domain).collect(),
         clients: listeners(&config.listen.c2s, &config.listen.c2s_tls),

@@ -127,6 +127,7 @@ fn refused(url: &str, error: &anyhow::Error, is_configured: bool) -> Finding {
         Some(HttpError::Status(_)) => (Verdict::Failed, UPGRADE_CURE),
         _ => (Verdict::Failed, "Correct web.websocket_url."),
     };
+
     let verdict = if is_configured { verdict } else { Verdict::Unconfirmed };
     verdict.of("WebSocket", format!("{url}: {error}")).with_cure(cure)
 }
@@ -202,6 +203,7 @@ async fn host_meta(checklist: &Checklist, domain: &str, url: &str) -> Finding {
     if needs_no_record(domain) || (setup.web.is_loopback() && !setup.has_websocket_url) {
         return Verdict::Off.of(STEP, "clients request it on port 443 of a public domain");
     }
+
     let address = format!("https://{}/.well-known/host-meta", a_label(domain));
     let cure = "Without it, users have to enter the WebSocket URL. Use port 443 in listen.web_tls, or let the\n\
                 domain's web server forward /.well-known/host-meta and host-meta.json to the node.";
@@ -212,6 +214,7 @@ async fn host_meta(checklist: &Checklist, domain: &str, url: &str) -> Finding {
             return Verdict::Warning.of(STEP, format!("{address}: {}", reason(&error))).with_cure(cure);
         }
     };
+
     let forms = [url.to_owned(), url.replacen(":443/", "/", 1)];
     if !forms
         .iter()
@@ -226,6 +229,7 @@ async fn host_meta(checklist: &Checklist, domain: &str, url: &str) -> Finding {
             "It needs the header `Access-Control-Allow-Origin: *` exactly once. The node sends it.",
         );
     }
+
     Verdict::Ok.of(STEP, address)
 }
 

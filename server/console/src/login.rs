@@ -161,10 +161,12 @@ async fn by_password(
     let throttled = || Error::new(ErrorKind::TooManyRequests, "too many failed logins: try again later");
     let user = BareJid::new(fields.get("user").trim()).ok().filter(|user| user.node().is_some());
     let user = user.filter(|user| node.serves(user.domain().as_str())).ok_or_else(wrong)?;
+
     let attempt = Attempt::new(node, &user, client, LOGIN_TIMEOUT);
     if !attempt.admit().await {
         return Err(throttled());
     }
+
     let check = check_password(node, &user, Secret::new(fields.get("password").to_owned())).await;
     if check.verdict == PasswordVerdict::Unavailable {
         return Err(Error::unavailable("the password cannot be checked now"));
@@ -174,10 +176,15 @@ async fn by_password(
     if !attempt.release(!is_right).await {
         return Err(throttled());
     }
-    let Some(grant) = check.grant.filter(|_| is_right) else { return Err(wrong()) };
+
+    if !is_right {
+        return Err(wrong());
+    }
+    let grant = check.grant.ok_or_else(wrong)?;
     if sign_on::forbids_new_password(node, &user).await? {
         return Err(Error::new(ErrorKind::Forbidden, "this account must log in with single sign-on"));
     }
+
     record_login(node, &user, client);
     let login = ConsoleLogin { stamp: grant.without_source_stamp().stamp, ..login_of(node, &user) };
     Ok((login, with_identity(&new_secret(node)?, grant.identity)))

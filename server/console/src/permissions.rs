@@ -16,18 +16,21 @@ pub(crate) fn of_form(path: &str, task: &str) -> &'static str {
         ("user", "revoke") => "revoke_devices",
         ("user", "remove-push") => "remove_push",
         ("user", "test-push") => "test_push",
+
         ("rooms", "create") | ("room", "options") => "put_room",
         ("room", "destroy") => "destroy_room",
         ("room", "kick") => "kick_occupant",
         ("room", "affiliate") => "ban_from_room",
         ("room", "remove") => "remove_room_member",
         ("room", "purge") => "purge_room_messages",
+
         ("invitations", "create") => "create_invitation",
         ("invitations", "revoke") => "revoke_invitation",
         ("groups", "create") => "create_group",
         ("groups", "delete") => "delete_group",
         ("groups", "add") => "add_group_member",
         ("groups", "remove") => "remove_group_member",
+
         ("moderation", "close") => "close_report",
         ("moderation", "ban") => "add_ban",
         ("moderation", "unban") => "remove_ban",

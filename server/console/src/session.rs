@@ -122,8 +122,9 @@ impl KnownSessions {
     ) -> Result<Option<Session>, Error> {
         let Some(secret) = secret(headers) else { return Ok(None) };
         let hash = hash_of(secret);
-        let known = self.0.lock().get(&hash).filter(|_| !is_change).cloned();
+        let known = if is_change { None } else { self.0.lock().get(&hash).cloned() };
         let limit = if known.is_some() { KNOWN_TIMEOUT } else { STORE_TIMEOUT };
+
         let login = match timeout(limit, Box::pin(read(node, hash, secret))).await {
             Ok(Ok(login)) => {
                 self.note(hash, login.clone());
@@ -133,6 +134,7 @@ impl KnownSessions {
             Ok(Err(error)) => return Err(Error::unavailable(error)),
             Err(_) => return Err(Error::unavailable("the store is not responding")),
         };
+
         let Some(stored) = login.filter(|stored| stored.login.expires > node.now()) else { return Ok(None) };
         Ok(stored.roles(node).map(|roles| Session { secret: secret.to_owned(), login: stored.login, roles }))
     }
@@ -172,11 +174,13 @@ async fn read(node: &NodeContext, hash: [u8; 32], secret: &str) -> Result<Option
     let Some(login) = node.storage.ask(GetConsoleLogin { hash }).await?.filter(|login| !login.is_link) else {
         return Ok(None);
     };
+
     let mut stored = Stored { login, groups: None };
     if let Some(id) = stored.login.key {
         let key = node.storage.ask(GetApiKey { id }).await?;
         return Ok(key.is_some_and(|key| key.expires.is_none_or(|end| end > node.now())).then_some(stored));
     }
+
     let Some(user) = stored.login.user.clone() else { return Ok(Some(stored)) };
     // The provider supplies the second factor, so a binding ends the sessions that began with a password.
     stored.groups = match (sign_on::state_of(node, &user).await?, secret.split('.').nth(3)) {
@@ -190,6 +194,7 @@ async fn read(node: &NodeContext, hash: [u8; 32], secret: &str) -> Result<Option
         }
         _ => return Ok(None),
     };
+
     let grant = AccessGrant { identity: identity_in(secret), stamp: stored.login.stamp };
     let is_valid =
         node.storage.ask(GetAccess { user }).await?.is_some_and(|access| access.check(&grant).is_ok());

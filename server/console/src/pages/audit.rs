@@ -57,9 +57,11 @@ async fn show(visit: Visit) -> Answer {
     let visit = &visit;
     let kinds = visit.read(ListEventKinds {}).await?.items;
     let is_on = kinds.iter().any(|kind| kind.enabled && kind.name == EventKind::Audit.name());
+
     let bounds = events::bounds(&visit.node, EventKind::Audit.into()).await?;
     let end = visit.number("end")?.unwrap_or(u64::MAX).min(bounds.last.number);
     let (records, end) = read_before(visit, bounds, end).await?;
+
     let rows = records.iter().map(|event| {
         let text = |name: &str| event.data.get(name).and_then(Value::as_str).unwrap_or_default();
         let targets = event.data.get("targets").and_then(Value::as_array).into_iter().flatten();
@@ -74,6 +76,7 @@ async fn show(visit: Visit) -> Answer {
     });
     let older = (end > bounds.first.number).then(|| end.to_string());
     let enable = post_form("/console/audit", "enable", "Turn on").command("althing events enable audit");
+
     Ok(Reply::page(
         SECTION.title,
         html! {

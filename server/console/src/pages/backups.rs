@@ -30,6 +30,7 @@ async fn show(visit: Visit) -> Answer {
         visit.read(ListDeletedBackups::default()),
         visit.read(GetHealth {})
     );
+
     // The schedule's card shows the error if the store is unavailable.
     let deleted = deleted.map(|deleted| deleted.backups).unwrap_or_default();
     let problems = health::card(&visit, "Health", &report?, |found| found.is(Topic::Backup));
@@ -40,6 +41,7 @@ async fn show(visit: Visit) -> Answer {
         (Ok(backups), Ok(_)) => (describe(backups, repository, job.as_ref()), backups.schedule.as_ref()),
         (Err(error), _) | (_, Err(error)) => (ui::notice(Tone::Warning, &error.detail), None),
     };
+
     let restore = if job.is_some() {
         "To restore everything, install the chart on empty volumes with `--set restore.from=NAME`. See k8s/README.md in the manual."
     } else {
@@ -50,6 +52,7 @@ async fn show(visit: Visit) -> Answer {
                     LOCATION` or `althing restore --room ROOM LOCATION`. See docs/operators/undelete.md.";
     let earlier = "LOCATION is the destination above. Both commands take the newest point; add `--at TIME` for an \
                    earlier one. For the Helm chart, see k8s/README.md.";
+
     let body = html! {
         div id="problems" data-live { (problems) }
         div id="backups" data-live { (details) (deleted_card(&deleted)) }
@@ -99,6 +102,7 @@ fn continuous_card(repository: &BackupRepository, schedule: &BackupSchedule) -> 
     if repository.pending_files > 0 {
         facts.push(("Files not backed up yet", html! { (repository.pending_files) }));
     }
+
     let points = match repository.has_minute_points {
         true => "every minute with changes".to_owned(),
         false => format!("every {} h", schedule.interval_hours),
@@ -108,6 +112,7 @@ fn continuous_card(repository: &BackupRepository, schedule: &BackupSchedule) -> 
         48.. => format!("at least {} days", kept_hours / 24),
         _ => format!("at least {kept_hours} h"),
     };
+
     facts.extend([
         ("Destination", html! { (repository.destination) }),
         ("New points", html! { (points) }),

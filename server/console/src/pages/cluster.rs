@@ -102,6 +102,7 @@ fn node(visit: &Visit, status: &ClusterStatus, copies: &[StoreCopy], member: &Me
         Some(Role::Spare) => "spare",
         Some(Role::BeingRemoved) => "being removed",
     };
+
     let name = &member.name;
     let form = |action, label: &str| Form::new(action, label).hidden("id", &member.id).hidden("name", name);
     let drain = form("/console/cluster/drain", "Drain").command("althing drain  # on {name}").confirm(format!(
@@ -111,6 +112,7 @@ fn node(visit: &Visit, status: &ClusterStatus, copies: &[StoreCopy], member: &Me
     let remove = form("/console/cluster/remove", "Remove")
         .command("althing cluster remove {name}")
         .confirm(format!("Remove {name} from the cluster? Its copy of the store can never be used again."));
+
     html! {
         section class={ "card node " (tone.class()) } {
             h2 { (name) @if member.id == status.node.id { span.muted { " (this node)" } } }

@@ -22,6 +22,7 @@ async fn show(visit: Visit) -> Answer {
     let own = values(&visit.node.config())?;
     let defaults = values(&Config::default())?;
     let wanted = visit.optional("key").map(|key| key.to_lowercase());
+
     let mut rows = Vec::new();
     for section in SECTIONS {
         for key in section.keys {
@@ -39,6 +40,7 @@ async fn show(visit: Visit) -> Answer {
             }
         }
     }
+
     let title = if wanted.is_some() { "Matching keys" } else { "Keys that differ from their defaults" };
     let empty = ui::empty("No such key", "Search for part of a key name, such as `limits`.");
     let body = html! {

@@ -40,6 +40,7 @@ async fn show(visit: Visit) -> Answer {
             td { @if domain.state == DomainState::Added { (isolation_form(domain).dialog(visit)) } }
         }
     });
+
     let add = post_form(PATH, "add", "Add domain")
         .fields(html! {
             (ui::required("Domain", "domain", "text")) (hint("It needs DNS records and a certificate."))
@@ -47,6 +48,7 @@ async fn show(visit: Visit) -> Answer {
         })
         .command("althing domain add {domain}")
         .options(&["{isolated}"]);
+
     let body = html! {
         (ui::card("All domains", html! {
             (listing(&["Domain", "State", "Isolated", "Administrators", ""], rows, "There are no more domains."))

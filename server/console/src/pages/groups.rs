@@ -35,14 +35,19 @@ async fn show(visit: Visit) -> Answer {
     if let Some(group) = visit.optional("group") {
         return show_group(visit, &group).await;
     }
+
     // Server-wide groups need a role for all domains. Other visitors see one domain at a time.
     let readable = visit.domains("list_groups");
     let total = visit.node.config().xmpp.domains.len();
-    let shown =
-        visit.optional("domain").or_else(|| readable.first().cloned()).filter(|_| readable.len() < total);
+    let shown = if readable.len() < total {
+        visit.optional("domain").or_else(|| readable.first().cloned())
+    } else {
+        None
+    };
     let groups = visit
         .read(ListGroups { domain: shown.clone(), after: visit.optional("after"), limit: Limit(50) })
         .await?;
+
     let rows = groups.items.iter().map(|it| {
         html! {
             td { a href=(group_url(&it.group, it.domain.as_deref())) { (it.group) } }
@@ -50,6 +55,7 @@ async fn show(visit: Visit) -> Answer {
             td { (it.domain.as_deref().unwrap_or("server-wide")) }
         }
     });
+
     let served = visit.domains("create_group");
     let mut domains = Vec::from_iter((served.len() == total).then_some(("", "Server-wide")));
     domains.extend(served.iter().map(|domain| (domain.as_str(), domain.as_str())));
@@ -60,6 +66,7 @@ async fn show(visit: Visit) -> Answer {
         })
         .command("althing group create {group}")
         .options(&["--domain {domain}"]);
+
     Ok(Reply::page(
         SECTION.title,
         html! {
@@ -85,6 +92,7 @@ async fn show_group(visit: &Visit, group: &str) -> Answer {
         other => other?,
     };
     let group = GroupName { domain: found.domain.as_deref(), name: group };
+
     let names = Names::read(visit, found.members.iter().map(|member| member.user.as_str()).collect()).await;
     let rows = found.members.iter().map(|member| {
         let remove = form(group, "remove", "Remove").hidden("user", &member.user).confirm(format!(
@@ -98,6 +106,7 @@ async fn show_group(visit: &Visit, group: &str) -> Answer {
             td { (remove.command("althing group remove {group} {user}").dialog(visit)) }
         }
     });
+
     let add = form(group, "add", "Add member")
         .fields(html! {
             (ui::required("User", "user", "text"))
@@ -106,6 +115,7 @@ async fn show_group(visit: &Visit, group: &str) -> Answer {
     let delete = form(group, "delete", "Delete group")
         .confirm(format!("Delete {group}? Its members will lose the contacts they gained through it."))
         .command("althing group delete {group}");
+
     Ok(Reply::page(
         group.to_string(),
         html! {
@@ -124,6 +134,7 @@ async fn act(visit: Visit) -> Answer {
     let user = visit.field("user");
     let domain = visit.optional("domain");
     let here = group_url(&group, domain.as_deref());
+
     let notice = match visit.field("task").as_str() {
         "create" => match visit.run(CreateGroup { group, domain }).await?.changed {
             true => "Group created.",
@@ -145,5 +156,6 @@ async fn act(visit: Visit) -> Answer {
         },
         _ => return Err(unknown_action()),
     };
+
     Ok(Reply::done(here, notice))
 }

@@ -33,6 +33,7 @@ async fn show(visit: Visit) -> Answer {
     let visit = &visit;
     let list = ListInvitations { domain: None, after: visit.optional("after"), limit: Limit(50) };
     let invitations = visit.read(list).await?;
+
     let durations = [("", "Default"), ("3600", "1 hour"), ("86400", "1 day"), ("2592000", "30 days")];
     let create = post_form("/console/invitations", "create", "Create invitation")
         .fields(html! {
@@ -48,6 +49,7 @@ async fn show(visit: Visit) -> Answer {
         })
         .command("althing invite --domain {domain}")
         .options(&["--user {user}", "--contact {contact}", "--group {group}", "--room {rooms}", "--max-uses {max_uses}", "--valid-for {valid_s}s"]);
+
     let rows = invitations.items.iter().map(|invitation| row(visit, invitation));
     Ok(Reply::page(
         SECTION.title,
@@ -65,17 +67,19 @@ async fn show(visit: Visit) -> Answer {
 fn row(visit: &Visit, invitation: &Invitation) -> Html {
     let Invitation { max_uses, uses, rooms, .. } = invitation;
     let is_open = invitation.state == "open";
+    let only_user = if *max_uses == 1 { invitation.used_by.as_ref() } else { None };
     let revoke = post_form("/console/invitations", "revoke", "Revoke")
         .hidden("id", &invitation.id)
         .hidden("domain", &invitation.domain)
         .confirm("Revoke this invitation? Its link will stop working.")
         .command("althing invite revoke {id}");
+
     html! {
         td { code { (invitation.id) } }
         td { (ui::badge(if is_open { Tone::Good } else { Tone::Plain }, &invitation.state)) }
         td { (uses) " of " (max_uses) }
         td {
-            @if let Some(user) = invitation.used_by.as_ref().filter(|_| *max_uses == 1) { (user_link(visit, user)) }
+            @if let Some(user) = only_user { (user_link(visit, user)) }
             @else if let Some(user) = &invitation.user { (user) }
             @else if invitation.creates_account { "any name at " (invitation.domain) }
             @else { "none, only a contact" }
@@ -93,12 +97,11 @@ async fn act(visit: Visit) -> Answer {
     match visit.field("task").as_str() {
         "create" => {
             let user = visit.optional("user");
+            let is_full_address = user.as_ref().is_some_and(|user| user.contains('@'));
             let rooms = visit.field("rooms");
             let rooms = rooms.split([',', ' ']).filter(|room| !room.is_empty()).map(str::to_owned).collect();
             let create = CreateInvitation {
-                domain: visit
-                    .optional("domain")
-                    .filter(|_| !user.as_ref().is_some_and(|user| user.contains('@'))),
+                domain: if is_full_address { None } else { visit.optional("domain") },
                 user,
                 contact: visit.optional("contact"),
                 groups: Vec::from_iter(visit.optional("group")),
@@ -107,6 +110,7 @@ async fn act(visit: Visit) -> Answer {
                 max_uses: visit.number("max_uses")?,
                 valid_s: visit.number("valid_s")?,
             };
+
             let new = visit.run(create).await?;
             let about = html! {
                 @if new.invitation.max_uses == 1 { "Send this link, or let the invitee scan the code. It works once" }

@@ -33,6 +33,7 @@ async fn show(visit: Visit) -> Answer {
             td { (revoke.dialog(visit)) }
         }
     });
+
     let durations =
         [("", "Until revoked"), ("86400", "1 day"), ("2592000", "30 days"), ("31536000", "365 days")];
     let create = post_form("/console/keys", "create", "Create key")
@@ -47,6 +48,7 @@ async fn show(visit: Visit) -> Answer {
         })
         .command("althing api-key create {name} --scope {scope}")
         .options(&["--domain {domains}", "--for {valid_s}s"]);
+
     Ok(Reply::page(
         SECTION.title,
         html! {
@@ -63,6 +65,7 @@ async fn act(visit: Visit) -> Answer {
     let visit = &visit;
     let name = visit.field("name");
     let here = url("/console/keys", &[]);
+
     match visit.field("task").as_str() {
         "create" => {
             let valid_s: Option<u32> = visit.number("valid_s")?;

@@ -31,10 +31,12 @@ async fn show(visit: Visit) -> Answer {
             (more(visit, "/console/moderation", &[], "reports", reports.next.as_deref()))
         },
     );
+
     // Bans and filter rules concern all domains.
     if !visit.may("list_bans") {
         return Ok(Reply::page(SECTION.title, reports));
     }
+
     let (bans, filters) = tokio::try_join!(
         visit.read(ListBans { after: visit.optional("bans"), limit: LIMIT }),
         filters(visit).map(Ok),
@@ -51,6 +53,7 @@ async fn show(visit: Visit) -> Answer {
             td { (lift.command("althing ban remove {network}").dialog(visit)) }
         }
     });
+
     let durations = [("3600", "1 hour"), ("86400", "1 day"), ("604800", "7 days"), ("", "Until lifted")];
     let ban = post_form("/console/moderation", "ban", "Ban a network")
         .fields(html! {
@@ -61,6 +64,7 @@ async fn show(visit: Visit) -> Answer {
         .confirm("Ban this address or network? All its sessions will be closed.")
         .command("althing ban add {network}")
         .options(&["--for {duration_s}s", "--reason {reason}"]);
+
     Ok(Reply::page(
         SECTION.title,
         html! {

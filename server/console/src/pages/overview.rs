@@ -38,11 +38,13 @@ async fn show(visit: Visit) -> Answer {
     );
     let report = report?;
     let copies = visit.read(ListCopies {}).await?.items;
+
     let problems =
         health::card(&visit, "Needs attention", &report, |found| found.severity > Severity::Notice);
     let notices = health::card(&visit, "Notices", &report, |found| found.severity == Severity::Notice);
     let members = status.members.iter().map(|member| member.name.as_str());
     let missing: Vec<&str> = members.filter(|name| nodes.iter().all(|usage| usage.name != *name)).collect();
+
     let body = html! {
         div id="problems" data-live { (problems) (coverage(&report)) }
         div.tiles id="health" data-live {

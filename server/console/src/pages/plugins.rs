@@ -45,6 +45,7 @@ fn describe(visit: &Visit, plugin: &PluginStatus) -> Html {
             .hidden("name", name)
             .command(format!("althing plugin {action} {{name}}"))
     };
+
     let state = match (plugin.enabled, plugin.refusing) {
         (true, _) => ui::badge(Tone::Good, "enabled"),
         (false, true) => ui::badge(Tone::Bad, "secrets missing"),
@@ -56,6 +57,7 @@ fn describe(visit: &Visit, plugin: &PluginStatus) -> Html {
     };
     let domains = if plugin.domains.is_empty() { "all".to_owned() } else { plugin.domains.join(", ") };
     let nodes = plugin.nodes.iter().map(|node| node_row(plugin, node));
+
     html! {
         @if let Some(description) = &plugin.description { p { (description) } }
         (ui::facts(vec![

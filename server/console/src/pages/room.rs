@@ -31,6 +31,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
     )?;
     let names = Names::read(visit, members.items.iter().map(|member| member.user.as_str()).collect()).await;
     let records = Box::pin(why::card(visit, room)).await;
+
     let destroy = form(room, "destroy", "Destroy")
         .confirm(format!(
             "Destroy {room} with its members ({}) and messages ({})? You would need a backup to undo this.",
@@ -58,6 +59,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
     let configure = form(room, "options", "Save options")
         .fields(room_options::fields(options))
         .command("althing room set {room} OPTION=VALUE");
+
     Ok(Reply::page(
         room,
         html! {
@@ -196,6 +198,7 @@ pub(super) async fn act(visit: Visit) -> Answer {
     let user = visit.field("user");
     let here = url("/console/room", &[("room", &room)]);
     let reason = visit.optional("reason");
+
     let notice = match visit.field("task").as_str() {
         "destroy" => {
             visit.run(DestroyRoom { room, reason }).await?;
@@ -212,6 +215,7 @@ pub(super) async fn act(visit: Visit) -> Answer {
             if let Some(question) = review_affiliation(visit, Some(affiliation), &here).await? {
                 return Ok(question);
             }
+
             let old = affiliation_of(visit, &room, &user).await?;
             // A member who is promoted knows the room already.
             let invite = matches!(old, None | Some(RoomAffiliation::Outcast));
@@ -225,6 +229,7 @@ pub(super) async fn act(visit: Visit) -> Answer {
             if let Some(question) = review_affiliation(visit, None, &here).await? {
                 return Ok(question);
             }
+
             let old = affiliation_of(visit, &room, &user).await?;
             visit.run(RemoveRoomMember { room, user, reason }).await?;
             if old.is_some_and(|old| old != RoomAffiliation::Outcast) {
@@ -241,6 +246,7 @@ pub(super) async fn act(visit: Visit) -> Answer {
             if let Some(question) = confirmation::ask(visit, &room, &consequences, &here) {
                 return Ok(question);
             }
+
             visit
                 .run(PutRoom {
                     room,
@@ -259,6 +265,7 @@ pub(super) async fn act(visit: Visit) -> Answer {
                 PurgeRoomMessages { room: room.clone(), user: user.clone(), reason: reason.clone(), after };
             let purged = visit.run(purge).await?;
             let Some(next) = purged.next else { return Ok(Reply::done(here, "Messages removed.")) };
+
             let rest = form(&room, "purge", "Continue")
                 .hidden("user", &user)
                 .hidden("reason", reason.unwrap_or_default())
@@ -271,5 +278,6 @@ pub(super) async fn act(visit: Visit) -> Answer {
         }
         _ => return Err(unknown_action()),
     };
+
     Ok(Reply::done(here, notice))
 }

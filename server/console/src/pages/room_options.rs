@@ -72,6 +72,7 @@ pub(super) fn edits(visit: &Visit) -> Result<RoomOptionChanges, Error> {
 pub(super) fn consequences(room: &Room, edits: &RoomOptionChanges, history: usize) -> Vec<Consequence> {
     let stored = format!("Stored messages: {}.", room.messages);
     let mut found = Vec::new();
+
     if edits.archived == Some(false) {
         let kept = room.options.max_history.map_or(history, |own| own.min(history));
         let text = format!(
@@ -85,6 +86,7 @@ pub(super) fn consequences(room: &Room, edits: &RoomOptionChanges, history: usiz
         );
         found.push(Consequence::new("temporary", text));
     }
+
     if edits.members_only == Some(false) {
         let readers = if room.options.has_password { "Anyone with the password" } else { "Anyone" };
         let text = format!("{readers} will be able to join and read the earlier messages. {stored}");
@@ -98,6 +100,7 @@ pub(super) fn consequences(room: &Room, edits: &RoomOptionChanges, history: usiz
     if edits.shows_addresses == Some(true) {
         found.push(Consequence::new("addresses", "All occupants will see each other's real addresses."));
     }
+
     found
 }
 

@@ -44,6 +44,7 @@ async fn show(visit: Visit) -> Answer {
         let options = Box::pin(room.options(&visit.node)).await?;
         described.extend(options.map(|options| (room, describe_access(&options))));
     }
+
     let rows = described.iter().map(|(room, access)| {
         html! {
             td { (room_link(&room.room)) }
@@ -61,6 +62,7 @@ async fn show(visit: Visit) -> Answer {
         (listing(&["Room", "Name", "Kind", "Occupants", "Messages"], rows, "There are no rooms yet. Users create them in their apps, or you can create one below."))
         (more(visit, "/console/rooms", &[], "after", rooms.next.as_deref()))
     };
+
     let service = visit.domains("put_room").iter().find_map(|host| visit.node.config().rooms_service(host));
     let example = format!("Such as team@{}", service.unwrap_or_default());
     let create = post_form("/console/rooms", "create", "Create room")
@@ -72,6 +74,7 @@ async fn show(visit: Visit) -> Answer {
         })
         .command("althing room create {room} --owner {owner} {kind}")
         .options(&["roomname={name}"]);
+
     Ok(Reply::page(SECTION.title, html! { (ui::card("All rooms", list)) (create.card(visit, "New room")) }))
 }
 

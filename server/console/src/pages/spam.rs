@@ -24,6 +24,7 @@ async fn show(visit: Visit) -> Answer {
         visit.read(ListSpamSources { limit: LIMIT }),
         visit.read(ListBlockedServers { after: visit.optional("blocked"), limit: LIMIT }),
     )?;
+
     let block = block_form("Block a server", "this server").fields(ui::required("Domain", "domain", "text"));
     let purge = post_form(PATH, "purge", "Remove spam")
         .fields(html! {
@@ -32,6 +33,7 @@ async fn show(visit: Visit) -> Answer {
         })
         .confirm("Remove all pending and archived messages, room messages and subscription requests of this sender? This includes conversations with contacts, and cannot be undone.")
         .command("althing spam purge {sender}");
+
     let head = ["Domain", "Messages", "Room messages", "Subscription requests", ""];
     let source_rows = sources.domains.iter().map(|source| source_row(visit, source));
     let blocked_rows = blocked.items.iter().map(|server| blocked_row(visit, server));

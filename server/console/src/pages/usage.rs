@@ -92,6 +92,7 @@ pub(super) fn disks(visit: &Visit, nodes: &[Usage], report: &HealthReport) -> Ht
     }
     // Rounded, so that the rows of similar replicas do not swap places at each refresh.
     disks.sort_by_key(|(name, disk)| (disk.free_bytes >> 30, *name));
+
     let rows = disks.into_iter().map(|(name, disk)| {
         // Conditions with a subject are not about the free space in this table.
         let mut problems = report.conditions.iter().filter(|found| found.is(Topic::Disk) && found.subject.is_none());
@@ -108,6 +109,7 @@ pub(super) fn disks(visit: &Visit, nodes: &[Usage], report: &HealthReport) -> Ht
             td { (size(disk.store_bytes)) }
         }
     });
+
     let store = if visit.node.config().storage.backend == Backend::Postgres { "Database" } else { "Store" };
     ui::card("Disk use", ui::table(&["Node", "Used", "Free", store], rows, Html::default()))
 }

@@ -51,6 +51,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
             .is_protected(&visit.session.caller("disable_user"), &account.user)
             .await;
     let visit = &Visit { hides_forms, ..visit };
+
     let user = || account.user.clone();
     let after = |name| visit.optional(name);
     // Sessions and devices are described by their nodes. The rest of the page does not depend on those.
@@ -68,6 +69,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
     )?;
     let user = account.user.as_str();
     let names = Names::read(visit, vec![user]).await;
+
     let next = |list, next: &Option<String>| more(visit, "/console/user", &["user"], list, next.as_deref());
     let device_rows = devices.iter().flat_map(|devices| &devices.items).map(|device| {
         let needed = if device.device_password { "a new device password" } else { "to log in again" };
@@ -96,6 +98,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
     let block_rows = blocks.items.iter().map(|block| html! { td { (block.address) } });
     let session_rows =
         sessions.iter().flat_map(|sessions| &sessions.items).map(|session| session_row(visit, session));
+
     Ok(Reply::page(
         user,
         html! {
@@ -163,6 +166,7 @@ fn summary(visit: &Visit, account: &User, name: Html) -> Html {
         @if account.groups.is_empty() { "none" }
         @for group in &account.groups { a href=(url("/console/groups", &[("group", group), ("domain", domain)])) { (group) } " " }
     };
+
     let has_own_password =
         BareJid::new(user).is_ok_and(|user| policy::allows(&visit.node, &user, Ability::OwnPassword));
     let needs_administrator =
@@ -170,6 +174,7 @@ fn summary(visit: &Visit, account: &User, name: Html) -> Html {
     let delete = form(user, "delete", "Delete")
         .confirm(format!("Delete {user} with their contacts, archive, pending messages, uploaded files and memberships? You would need a backup to undo this. Recipients keep this user's messages unless you run althing user erase."))
         .command("althing user delete {user}");
+
     html! {
         (ui::facts(vec![
             ("Name", name),
@@ -219,6 +224,7 @@ fn push(visit: &Visit, user: &str, delivery: &UserDelivery) -> Html {
     if !delivery.push_enabled {
         return hint("Push notifications are off. Set `push.enabled` to wake sleeping phones.");
     }
+
     let rows = delivery.push.iter().map(|push| {
         let remove = form(user, "remove-push", "Remove")
             .hidden("id", &push.id)
@@ -238,6 +244,7 @@ fn push(visit: &Visit, user: &str, delivery: &UserDelivery) -> Html {
             td { (remove.dialog(visit)) }
         }
     });
+
     let hint = "No app has registered for push. The user can enable it in the app.";
     let test = form(user, "test-push", "Send a test notification").command("althing push test {user}");
     html! {
@@ -330,6 +337,7 @@ pub(super) async fn act(visit: Visit) -> Answer {
     let user = visit.field("user");
     let here = url("/console/user", &[("user", &user)]);
     let silent = || Error::unavailable("a node is not responding, so a session may still be open: try again");
+
     let notice = match visit.field("task").as_str() {
         "reset" => return reset_link(visit, user).await,
         task @ ("delete" | "delete-owner") => {
@@ -376,5 +384,6 @@ pub(super) async fn act(visit: Visit) -> Answer {
         }
         _ => return Err(unknown_action()),
     };
+
     Ok(Reply::done(here, notice))
 }

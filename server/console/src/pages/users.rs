@@ -61,8 +61,10 @@ async fn show(visit: Visit) -> Answer {
     }
     let filters = ["search", "disabled", "suspended", "unlinked"];
     let is_filtered = filters.iter().any(|name| visit.flag(name));
+
     let users = find(visit, search).await?;
     let names = Names::read(visit, users.items.iter().map(|listed| listed.user.as_str()).collect()).await;
+
     let has_links = users.items.iter().any(|user| user.link.is_some());
     let rows = users.items.iter().map(|account| {
         html! {
@@ -76,6 +78,7 @@ async fn show(visit: Visit) -> Answer {
     let mut columns = vec!["User", "Name", "State"];
     columns.extend(has_links.then_some("Single sign-on"));
     columns.push("Sessions");
+
     let has_provider = !visit.node.config().sources.oidc.is_empty();
     let checkbox = |label, name| ui::checkbox(label, name, "on", visit.flag(name));
     let checkboxes = html! {
@@ -90,6 +93,7 @@ async fn show(visit: Visit) -> Answer {
         @else { (hint("There are no users yet. Create one below, or send an invitation.")) }
         (more(visit, "/console/users", &filters, "after", users.next.as_deref()))
     };
+
     let create = post_form("/console/users", "create", "Create user")
         .fields(html! {
             (ui::required("Name", "name", "text"))
@@ -97,6 +101,7 @@ async fn show(visit: Visit) -> Answer {
             (ui::new_password("Password (optional)", "password")) (hint("Leave empty to get a link that lets the user choose one."))
         })
         .command("althing user add {name}@{domain}");
+
     Ok(Reply::page(SECTION.title, html! { (ui::card("Accounts", list)) (create.card(visit, "New user")) }))
 }
 

@@ -44,6 +44,7 @@ fn describe(visit: &Visit, webhook: &WebhookStatus) -> Html {
             .hidden("name", name)
             .command(format!("althing webhook {action} {{name}}"))
     };
+
     let state = html! {
         @if webhook.failing_since.is_some() { (ui::badge(Tone::Bad, "failing")) " since " (time(webhook.failing_since)) }
         @else if webhook.oldest.is_some() { (ui::badge(Tone::Warning, "catching up")) }
@@ -55,6 +56,7 @@ fn describe(visit: &Visit, webhook: &WebhookStatus) -> Html {
     };
     let lag =
         html! { (webhook.lag) " events" @if webhook.oldest.is_some() { ", since " (time(webhook.oldest)) } };
+
     html! {
         (ui::facts(vec![
             ("State", state),
@@ -83,6 +85,7 @@ async fn act(visit: Visit) -> Answer {
         let about = html! { "The endpoint for " (new.name) " checks signatures with this secret." };
         shown_once("Webhook secret", &secret(&about, &new.secret), &here)
     };
+
     let notice = match visit.field("task").as_str() {
         "add" => {
             let url = visit.field("url");
@@ -113,5 +116,6 @@ async fn act(visit: Visit) -> Answer {
         }
         _ => return Err(unknown_action()),
     };
+
     Ok(Reply::done(here, notice))
 }

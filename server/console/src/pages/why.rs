@@ -35,6 +35,7 @@ fn timeline(explanation: &Explanation) -> Html {
             td { (record.explanation) div.muted { (record.fix) } }
         }
     });
+
     html! {
         (listing(&["Time", "Event", "Reason"], rows, "Nothing was recorded. Refused and dropped messages, failed logins and disconnects appear here."))
         @if explanation.truncated || explanation.records.len() > MAX_ROWS {

@@ -140,6 +140,7 @@ impl Exchange {
             }
             found => found.copied().unwrap_or(Transport::Exposed),
         };
+
         let authority = request.uri().authority().map(|it| it.as_str()).or(text(request.headers(), "host"));
         let domain = domain_of(&node.config(), request).unwrap_or_default().to_owned();
         let accepted = request.headers().get_all(header::ACCEPT_LANGUAGE);
@@ -147,6 +148,7 @@ impl Exchange {
             true => Language::ENGLISH,
             false => Language::preferred(accepted.iter().filter_map(|line| line.to_str().ok())),
         };
+
         Exchange {
             language,
             authority: authority.unwrap_or_default().to_owned(),

@@ -33,6 +33,7 @@ pub(super) async fn verify(exchange: &Exchange, user: &BareJid) -> Result<Access
     if !allows(node, user, Ability::LogIn) {
         return Err(wrong());
     }
+
     let attempt = Attempt::new(node, user, *client, MAX_DELAY);
     if !attempt.admit().await {
         return Err(throttled());
@@ -41,6 +42,7 @@ pub(super) async fn verify(exchange: &Exchange, user: &BareJid) -> Result<Access
     if !attempt.release(check.verdict == PasswordVerdict::Wrong).await {
         return Err(throttled());
     }
+
     match (check.verdict, check.grant) {
         (PasswordVerdict::Right, Some(grant)) => {
             record_login(node, user, *client);

@@ -110,8 +110,10 @@ pub(super) async fn begin(exchange: &mut Exchange) -> Answer {
     let config = exchange.node.config();
     let domain = exchange.domain.clone();
     let check = exchange.fields.get("check").to_owned();
-    let is_valid =
-        check.len() <= MAX_CHECK_ID_BYTES && ["", &domain].contains(&exchange.fields.get("domain"));
+    let invalid = || Error::not_found("This login link is not valid.");
+    if check.len() > MAX_CHECK_ID_BYTES || !["", &domain].contains(&exchange.fields.get("domain")) {
+        return Err(invalid());
+    }
     let target = match exchange.fields.get("to") {
         "" if exchange.is_console => Some(Target::Console),
         _ if exchange.is_console => None,
@@ -119,10 +121,10 @@ pub(super) async fn begin(exchange: &mut Exchange) -> Answer {
         "" | "account" => Some(Target::Account),
         _ => None,
     };
-    let target =
-        target.filter(|_| is_valid).ok_or_else(|| Error::not_found("This login link is not valid."))?;
+    let target = target.ok_or_else(invalid)?;
     exchange.back = target.page(&domain);
     let provider = provider(exchange)?;
+
     let (scheme, origins) = match exchange.transport {
         Transport::Tls if exchange.is_console => ("https", Vec::from_iter(console_origin())),
         Transport::Tls => ("https", public_origins(&config, &domain)),
@@ -140,11 +142,13 @@ pub(super) async fn begin(exchange: &mut Exchange) -> Answer {
         (None, None) => format!("{scheme}://{}", exchange.authority),
     };
     let redirect_uri = format!("{origin}{}{}", exchange.prefix(), callback_path(&config, &domain));
+
     let begun = provider.begin(redirect_uri).await;
     let (location, attempt) = begun.map_err(|step| refuse(exchange, &step))?;
     let pending = PendingLogin { domain, target, check: (!check.is_empty()).then_some(check), attempt };
     exchange.cookies.keep_newest(ATTEMPT_COOKIES, MAX_ATTEMPTS - 1);
     exchange.cookies.set(&attempt_cookie(&pending.attempt.state), &pending, LOGIN_LIFETIME)?;
+
     Ok(redirect(&match target {
         Target::Account => url(&location, &[("max_age", &MAX_AUTHENTICATION_AGE.as_secs().to_string())]),
         Target::Chat | Target::Console => location,
@@ -159,16 +163,19 @@ pub(super) async fn finish(exchange: &mut Exchange, path: &str) -> Answer {
     exchange.cookies.remove(&cookie);
     exchange.back = target.page(&domain);
     exchange.domain = domain;
+
     if path != callback_path(&exchange.node.config(), &exchange.domain)
         || matches!(target, Target::Console) != exchange.is_console
     {
         let cure = "register only the redirect URIs that `althing check sso` prints";
         return Err(refuse(exchange, &Step::refused("callback", "it came to the wrong redirect URI", cure)));
     }
+
     let [state, code, iss, error, error_description] =
         ["state", "code", "iss", "error", "error_description"].map(|name| exchange.fields.get(name));
     let callback = Callback { state, code, iss, error, error_description };
     let mut steps = Vec::new();
+
     // Anyone can send made-up codes. An address gets an eighth of the shares: enough to keep the provider busy, but not to fill its queue.
     let at_once = exchange.node.config().sources.logins_at_once;
     let shares = exchange.console.portal.callbacks.get_or_init(|| Shares::new(8 * at_once));
@@ -176,6 +183,7 @@ pub(super) async fn finish(exchange: &mut Exchange, path: &str) -> Answer {
     let share = shares.take(Holder { sender, group: None }).await;
     let verified = Box::pin(provider(exchange)?.finish(&attempt, callback, &mut steps)).await;
     drop(share);
+
     let verified = verified.and_then(|verified| match target {
         Target::Account => check_age(&verified, exchange.node.now()).map(|()| verified),
         Target::Chat | Target::Console => Ok(verified),
@@ -183,6 +191,7 @@ pub(super) async fn finish(exchange: &mut Exchange, path: &str) -> Answer {
     if let Some(id) = check {
         return Box::pin(report_trial(exchange, id, steps, verified)).await;
     }
+
     let verified = verified.map_err(|step| refuse(exchange, &step))?;
     let admission =
         Box::pin(sign_on::admit(&exchange.node, &exchange.domain, &verified, exchange.client)).await;

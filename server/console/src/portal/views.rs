@@ -180,6 +180,7 @@ pub(super) fn account(exchange: &Exchange, session: &Session, list: &DeviceList)
             }
         }
     };
+
     let new_password = html! {
         p { (exchange.text("Chat apps cannot use single sign-on, so each device gets its own password.")) }
         @if session.is_fresh(exchange.node.now()) {
@@ -192,11 +193,13 @@ pub(super) fn account(exchange: &Exchange, session: &Session, list: &DeviceList)
             p { a href=(Target::Account.login_url(session.user.domain().as_str())) { (exchange.text("Log in with single sign-on to create one.")) } }
         }
     };
+
     let data = html! {
         p { (exchange.text("Download your profile, contacts, messages and the list of your files as an XML file.")) }
         // The script leaves a `bare` form to the browser, which saves the response.
         form.bare method="post" action="/account/export" { (token) button.quiet type="submit" { (exchange.text("Download my data")) } }
     };
+
     let body = html! {
         main.own {
             p.brand { (logo()) (exchange.label_with("Chat on {domain}", "domain", session.user.domain().as_str())) }

@@ -55,6 +55,7 @@ async fn run(node: Arc<NodeContext>, plugin: Arc<Plugin>, position: usize, name:
     let account = is_local_user(&node.config(), &sender).then(|| sender.to_bare());
     let entrance = if account.is_some() { Entrance::Client } else { Entrance::Peer };
     let permit = plugin.limits.commands.take(entrance.holder(&sender, &node.seen_keys));
+
     let text = match timeout(PERMIT_TIMEOUT, permit).await {
         Ok(_permit) => {
             let input = json!({
@@ -72,6 +73,7 @@ async fn run(node: Arc<NodeContext>, plugin: Arc<Plugin>, position: usize, name:
             format!("/{name} did not run, because too many commands are running. Try again later.")
         }
     };
+
     if let Err(error) = command_reply::send(&node, &plugin, Reply { room, only_to: Some(sender), text }).await
     {
         debug!(plugin = plugin.head.name, error = error.message, "cannot tell a user that a command failed");

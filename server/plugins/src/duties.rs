@@ -162,6 +162,7 @@ async fn serve(node: &Arc<NodeContext>, plugin: &Arc<Plugin>) {
         while is_current(node, plugin) && changes.changed().await.is_ok() {}
         drop(handling.lock().await);
     };
+
     let events = async {
         if !plugin.description.event_kinds().is_empty() {
             let mut consumer = Consumer {
@@ -178,12 +179,14 @@ async fn serve(node: &Arc<NodeContext>, plugin: &Arc<Plugin>) {
                 .await;
         }
     };
+
     let timers = join_all(plugin.handlers().map(async |(position, handler)| {
         if let Handler::Timer { seconds } = handler {
             let round = async || tick(node, plugin, position, Duration::from_secs(*seconds)).await;
             Job::new("plugin_timers", TIMER_CHECK_INTERVAL, Scope::OneNode).run(node, round).await;
         }
     }));
+
     let work = async {
         tokio::join!(events, timers);
         std::future::pending::<()>().await;
@@ -241,14 +244,16 @@ async fn resolve_slots(
             _ => None,
         })
     };
+
     let progress = Progress { node, plugin: plugin.head.id, key: TIMERS_KEY };
     let stored = progress.read::<String>().await?;
     let before: Vec<u64> = serde_json::from_str(stored.as_deref().unwrap_or("[]"))?;
     let slots = assign_slots(before.clone(), intervals(usize::MAX).collect());
     if slots != before {
-        // If this is too late, another timer of the plug-in has stored the same.
+        // If the swap fails, another timer of the plug-in has already stored the same slots.
         progress.swap(stored, serde_json::to_string(&slots)?).await?;
     }
+
     let earlier = intervals(position).filter(|other| *other == seconds).count();
     let find = |skipped: usize| {
         let mut equal = slots.iter().enumerate().filter(|(_, other)| **other == seconds);
@@ -269,6 +274,7 @@ pub(crate) async fn tick(
     let progress = Progress { node, plugin: plugin.head.id, key: &timer_key(slots.own) };
     let run = Run { plugin: plugin.head.id, revision: plugin.head.revision, slot: slots.own, seconds };
     let runs = &node.state::<Plugins>().timer_runs;
+
     loop {
         let stored = progress.read::<u64>().await?;
         let now = crate::fixture::now(node);
@@ -280,6 +286,7 @@ pub(crate) async fn tick(
             progress.swap(stored, start).await?;
             break;
         };
+
         let remaining = last.after(interval).since(now);
         if !remaining.is_zero() {
             return Ok(Next::After(remaining.min(TIMER_CHECK_INTERVAL)));
@@ -288,6 +295,7 @@ pub(crate) async fn tick(
             runs.until_free(run).await;
             continue;
         };
+
         if progress.swap(stored, now.as_millis()).await? {
             let node = Arc::clone(node);
             let plugin = Arc::clone(plugin);
@@ -332,10 +340,12 @@ impl Consumer<'_> {
             self.next_inbox_check = Instant::now() + POLL_TIME;
             self.check_inbox().await?;
         }
-        // Each time, because the operator can skip events.
+
+        // The cursor is read again in each round, because the operator can skip events.
         let stored = read_cursor(node, plugin.head.id).await?;
         let wait = if self.attempts > 0 { Duration::ZERO } else { POLL_TIME };
         let read = events::read(node, &filter, stored.unwrap_or_default(), BATCH_EVENTS, wait).await;
+
         let _handling = self.handling.lock().await;
         let (reached, failure) = match read {
             Ok(batch) => self.handle_batch(batch).await?,
@@ -344,6 +354,7 @@ impl Consumer<'_> {
             }
             Err(ReadError::Storage(error)) => return Err(error.into()),
         };
+
         if let Some(reached) = reached {
             self.attempts = 0;
             plugin.diagnostics.clear_stall();
@@ -351,6 +362,7 @@ impl Consumer<'_> {
                 move_cursor(node, plugin.head.id, stored, reached).await?;
             }
         }
+
         let Some(problem) = failure else { return Ok(Next::After(Duration::ZERO)) };
         self.attempts += 1;
         if self.attempts >= MAX_QUIET_ATTEMPTS {
@@ -368,6 +380,7 @@ impl Consumer<'_> {
         // It is stored, because a full inbox causes no more events.
         let progress = Progress { node, plugin: self.plugin.head.id, key: UNREAD_KEY };
         let known = progress.read::<BareJid>().await?;
+
         for account in known.clone().into_iter().chain(self.sender.take()) {
             let users = vec![account.clone()];
             let (inbox, summaries) = node
@@ -376,6 +389,7 @@ impl Consumer<'_> {
                 .await?;
             let has_reader = summaries.iter().flatten().any(|summary| summary.last_login.is_some())
                 || !node.routes.locate_account(&account).is_empty();
+
             if inbox.messages > limit && !has_reader {
                 if known.as_ref() != Some(&account) {
                     progress.swap(known, account.clone()).await?;
@@ -384,6 +398,7 @@ impl Consumer<'_> {
                 return Ok(());
             }
         }
+
         self.plugin.diagnostics.withdraw(|problem| matches!(problem, Problem::Unread { .. }));
         Ok(())
     }
@@ -436,6 +451,7 @@ impl Consumer<'_> {
         if cause == Some(plugin.head.name.as_str()) && kind == Some(EventKind::MessageStored) {
             self.sender = self.account_in(event, "from").or(self.sender.take());
         }
+
         let handlers = plugin
             .handlers()
             .filter(|(_, handler)| kind.is_some_and(|kind| handler.event_kinds().contains(kind)));
@@ -446,6 +462,7 @@ impl Consumer<'_> {
                 event: Some(Arc::clone(&call)),
                 ..Invocation::default()
             };
+
             if let Err(failure) = plugin.call(node, position, invocation, accept_any).await {
                 let is_refused =
                     matches!(failure, Failure::Threw(_)) && call.is_refused.load(Ordering::Relaxed);
@@ -458,6 +475,7 @@ impl Consumer<'_> {
                 );
                 plugin.diagnostics.log(false, &text);
             }
+
             if is_chained && call.has_changes.load(Ordering::Relaxed) {
                 let delay = self.chain.take(CHAIN_RATE, 1, node.uptime.elapsed());
                 if !delay.is_zero() {

@@ -167,12 +167,14 @@ impl Fixture {
         let body = String::from_utf8_lossy(request.body());
         let request =
             json!({ "method": request.method().as_str(), "url": url, "headers": headers, "body": body });
+
         let failed = |error: &dyn std::fmt::Display| RequestError::new("network", format!("fetch: {error}"));
         let response = self.choose(&url, request).map_err(|error| failed(&error))?;
         self.sleep(Duration::from_millis(response.delay)).await;
         if let Some(error) = response.error {
             return Err(failed(&error));
         }
+
         let fixture = Arc::clone(self);
         let frames = stream::iter(response.stream).filter_map(move |piece| {
             let fixture = Arc::clone(&fixture);
@@ -185,6 +187,7 @@ impl Fixture {
                 None
             }
         });
+
         let head = Response::builder().status(response.status);
         let head = response.headers.iter().fold(head, |head, (name, value)| head.header(name, value));
         head.body(BodyExt::boxed(StreamBody::new(frames))).map_err(|error| failed(&error))

@@ -136,7 +136,9 @@ impl Handler {
     pub(crate) fn parse(json: &str, catalog: &Catalog) -> Result<Self, String> {
         let call: Registration =
             serde_json::from_str(json).map_err(|error| format!("invalid arguments: {error}"))?;
-        let (name, [.., (iq, iq_types)]) = (call.name.as_str(), STANZAS);
+        let name = call.name.as_str();
+        let [.., (iq, iq_types)] = STANZAS;
+
         match call.method.as_str() {
             "before" => {
                 if let Some((_, types)) = STANZAS.iter().find(|(stanza, _)| *stanza == name) {

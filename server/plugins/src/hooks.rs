@@ -125,6 +125,7 @@ impl Question {
             sender: hasher.hash_one(network(address)),
             group: Some(hasher.hash_one("register")),
         };
+
         let (veto, user, holder, input) = match action {
             Action::Register { user, address, is_invited } => {
                 let input = json!({ "user": user.as_str(), "address": address.to_canonical(), "invited": is_invited });
@@ -142,6 +143,7 @@ impl Question {
                 (Veto::Upload, user, None, input)
             }
         };
+
         let subject = Jid::from(user);
         let holder = holder.unwrap_or_else(|| Entrance::Client.holder(&subject, hasher));
         Question { veto, subject, input, holder, account: None, stanza: None }
@@ -168,6 +170,7 @@ impl PluginSet {
             Verdict::Disable => Err("only a register hook can return plugin.startDisabled()".to_owned()),
             Verdict::Drop => Err("only a stanza can be dropped: return plugin.refuse()".to_owned()),
         };
+
         let mut decision = Decision::Allow;
         for plugin in &self.0 {
             if !plugin.head.is_enabled || !plugin.covers(&node.config(), &subject) {
@@ -177,6 +180,7 @@ impl PluginSet {
                 if *handler != Handler::Veto(veto) {
                     continue;
                 }
+
                 let invocation = Invocation {
                     input: input.to_string(),
                     holder: Some(holder),
@@ -184,6 +188,7 @@ impl PluginSet {
                     ..Invocation::default()
                 };
                 let result = plugin.call(node, position, invocation, interpret).await;
+
                 let reason = if result.is_ok() { Reason::PluginRefused } else { Reason::PluginFailed };
                 match result.unwrap_or_else(|failure| {
                     plugin.error_after(&failure).map_or(Decision::Allow, Decision::Refuse)
@@ -223,11 +228,13 @@ impl PluginSet {
             if !plugin.head.is_enabled || !is_visible() {
                 continue;
             }
+
             for (position, handler) in plugin.handlers() {
                 let current: &Stanza = rewritten.as_ref().unwrap_or(stanza);
                 if !matches!(handler, Handler::Stanza(interest) if interest.matches(current.element())) {
                     continue;
                 }
+
                 let interpret = |returned: Returned| match (returned.verdict, &returned.xml) {
                     (Verdict::Pass, None) => Ok((FilterVerdict::Pass, "ok")),
                     (Verdict::Pass, Some(xml)) => {
@@ -243,6 +250,7 @@ impl PluginSet {
                         Err("only a register hook can return plugin.startDisabled()".to_owned())
                     }
                 };
+
                 let invocation =
                     Invocation { holder: Some(holder), ..Invocation::of_stanza(&config, current, from) };
                 let result = plugin.call(node, position, invocation, interpret).await;
@@ -251,6 +259,7 @@ impl PluginSet {
                     Ok(_) => Reason::PluginRefused,
                     Err(_) => Reason::PluginFailed,
                 };
+
                 match result.unwrap_or_else(|failure| {
                     plugin.error_after(&failure).map_or(FilterVerdict::Pass, FilterVerdict::Refuse)
                 }) {
@@ -263,6 +272,7 @@ impl PluginSet {
                 }
             }
         }
+
         rewritten.map_or(FilterVerdict::Pass, FilterVerdict::Rewrite)
     }
 
@@ -278,6 +288,7 @@ impl PluginSet {
         let purpose = Purpose::of(&config, stanza.element())?;
         let user = from.to_bare();
         let is_local = is_local_user(&config, from);
+
         let question = |veto, subject: &Jid, input| Question {
             veto,
             subject: subject.clone(),
@@ -286,6 +297,7 @@ impl PluginSet {
             account: is_local.then(|| user.clone()),
             stanza: Some(stanza.clone()),
         };
+
         let mut questions = Vec::new();
         if purpose == Purpose::Upload {
             let service = stanza.to().filter(|to| config.upload_host(to.domain().as_str()).is_some())?;
@@ -297,8 +309,12 @@ impl PluginSet {
             // Users may upload to the service of another domain.
             questions.push(question(Veto::Upload, if is_local { from } else { service }, input));
         }
-        let subscription =
-            stanza.element().get_child("subscribe", MUCSUB).filter(|_| purpose == Purpose::Subscribe);
+
+        let subscription = if purpose == Purpose::Subscribe {
+            stanza.element().get_child("subscribe", MUCSUB)
+        } else {
+            None
+        };
         // A multicast can join several rooms (XEP-0033).
         let targets = match purpose {
             Purpose::Join => recipients(&config, stanza),
@@ -307,6 +323,7 @@ impl PluginSet {
             }
             Purpose::Upload => Vec::new(),
         };
+
         for to in targets.iter().filter(|to| is_room(node, to)) {
             let room = to.to_bare();
             let (label, nick) = match purpose {
@@ -330,6 +347,7 @@ impl PluginSet {
             let input = json!({ "user": user.as_str(), "room": room.as_str(), "local": is_local, "nick": nick, "purpose": label });
             questions.push(question(Veto::RoomJoin, to, input));
         }
+
         for question in questions {
             if let Decision::Refuse(error) = self.ask(node, question).await {
                 return Some(error);

@@ -48,6 +48,7 @@ pub async fn inspect(node: &Arc<NodeContext>, candidate: Candidate<'_>) -> Resul
             MAX_SOURCE_BYTES >> 10
         ));
     }
+
     let catalog = (node.state::<Api>().catalog)();
     let diagnostics = Arc::new(Diagnostics::new(name));
     diagnostics.begin_version(secrets.values());
@@ -61,6 +62,7 @@ pub async fn inspect(node: &Arc<NodeContext>, candidate: Candidate<'_>) -> Resul
         expected: None,
         fixture: None,
     };
+
     let runtime = Runtime::start(
         program,
         Arc::clone(&diagnostics),
@@ -68,6 +70,7 @@ pub async fn inspect(node: &Arc<NodeContext>, candidate: Candidate<'_>) -> Resul
         WorkPriority::of(&node.config()),
     );
     let description = runtime.loaded(TIMEOUT).await.map_err(|error| diagnostics.clean(&error.to_string()))?;
+
     check_operations(source, description.scopes(), catalog)
         .map_err(|(line, text)| format!("{text} [at {name}.js:{line}]"))?;
     for handler in &description.handlers {
@@ -100,6 +103,7 @@ pub async fn inspect(node: &Arc<NodeContext>, candidate: Candidate<'_>) -> Resul
             _ => {}
         }
     }
+
     Ok(Arc::unwrap_or_clone(description))
 }
 

@@ -87,12 +87,14 @@ impl Manifest {
                 error.to_string(),
             )
         })?;
+
         if manifest.api != API_VERSION {
             return Err(wrong("api", format!("this server supports only api: {API_VERSION}")));
         }
         if let Some(scope) = manifest.scopes.iter().find(|scope| !catalog.scopes.contains(&scope.as_str())) {
             return Err(wrong(scope, unknown("scope", scope, catalog.scopes.iter().copied())));
         }
+
         let is_origin = |text: &str| {
             text.parse::<Uri>()
                 .is_ok_and(|url| origin_of(&url).is_some() && url.path() == "/" && url.query().is_none())

@@ -125,9 +125,11 @@ impl Plugin {
             Ok(description) => (description, None),
             Err(error) => (Description::default(), Some(Inactive::Unreadable(error.to_string()))),
         };
+
         let addresses = description.manifest.addresses(&settings);
         settings.extend(secrets);
         let origins = description.manifest.origins(&settings);
+
         let runtime = match (!head.is_enabled).then_some(Inactive::Disabled).or(inactive) {
             Some(inactive) => Err(inactive),
             None => {
@@ -145,6 +147,7 @@ impl Plugin {
                 ))
             }
         };
+
         Plugin {
             head,
             description,
@@ -213,7 +216,9 @@ impl Plugin {
         let (Some(handler), Ok(runtime)) = (self.description.handlers.get(position), &self.runtime) else {
             return Err(Failure::Load("it is not running".to_owned()));
         };
-        let (began, Invocation { input, tree, holder, account, event, chat }) = (Instant::now(), invocation);
+
+        let began = Instant::now();
+        let Invocation { input, tree, holder, account, event, chat } = invocation;
         let Finished { result, cpu } = match self.take_share(runtime, holder).await {
             Ok(share) => {
                 // The time limit begins now, so a flood only slows its sender.
@@ -226,16 +231,19 @@ impl Plugin {
             }
             Err(failure) => failure.into(),
         };
+
         let now = Instant::now();
         if let Some(account) = account {
             node.state::<AccountRates>().register(account, now).charge_work(cpu, node.state(), now);
         }
+
         let result = result.and_then(|json| {
             serde_json::from_str(&json)
                 .map_err(|error| error.to_string())
                 .and_then(interpret)
                 .map_err(Failure::Invalid)
         });
+
         let name = &self.head.name;
         let metrics = &node.metrics.plugins;
         metrics.count(name, handler.metric_label(), result.as_ref().map_or("failed", |(_, label)| label));
@@ -271,6 +279,7 @@ impl Plugin {
             true => (Severity::Critical, ", so everything that it hooks is refused"),
             false => (Severity::Warning, ""),
         };
+
         let failure = match &self.runtime {
             Ok(runtime) => runtime.problem(),
             Err(Inactive::Disabled) => return None,
@@ -289,6 +298,7 @@ impl Plugin {
             let what = format!("is not working{effect}: {}.", self.diagnostics.clean(&failure.to_string()));
             return Some(condition(severity, what, repair).on(node));
         }
+
         let (what, fix) = match self.diagnostics.problem()? {
             Problem::Stalled { event, error } => (
                 format!(

@@ -75,12 +75,14 @@ impl PluginServices for PluginSet {
             if !plugin.is_active() {
                 return Delivery::failed(format_args!("the plug-in {} is not running", plugin.head.name));
             }
+
             let input = match serde_json::to_string(&Push { user: account.as_str(), token, options, content })
             {
                 Ok(input) => input,
                 Err(error) => return Delivery::failed(error),
             };
             let holder = Some(Entrance::Client.holder(&account.clone().into(), &node.seen_keys));
+
             let clean = |text: &str| plugin.diagnostics.clean(text);
             let interpret = |returned: Returned| {
                 Ok(match returned {
@@ -96,6 +98,7 @@ impl PluginServices for PluginSet {
                     }
                 })
             };
+
             let result = plugin
                 .call(node, position, Invocation { input, holder, ..Invocation::default() }, interpret)
                 .await;

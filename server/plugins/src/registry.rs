@@ -107,6 +107,7 @@ async fn load(node: &Arc<NodeContext>) -> Result<(), StorageError> {
     if TABLE.is_known(node) && heads.iter().eq(before.0.iter().map(|plugin| &plugin.head)) {
         return Ok(());
     }
+
     let mut plugins = Vec::new();
     let mut started = Vec::new();
     for head in heads {
@@ -123,6 +124,7 @@ async fn load(node: &Arc<NodeContext>) -> Result<(), StorageError> {
         plugins.push(Arc::clone(&plugin));
         started.push(plugin);
     }
+
     join_all(started.iter().map(|plugin| plugin.wait_until_loaded())).await;
     put_in_force(node, PluginSet(plugins));
     for plugin in started.iter().filter(|plugin| plugin.is_active()) {

@@ -65,13 +65,14 @@ impl Module for Requests {
     }
 
     fn postprocess(&self, packet: &Packet, view: &View<'_>) -> Outcome {
-        let (Packet { stanza, pass }, node) = (packet, view.node);
+        let Packet { stanza, pass } = packet;
         let is_request = matches!(stanza.kind(), Kind::Iq(IqType::Get | IqType::Set));
-        let Some(from) =
-            stanza.from().filter(|_| is_request && matches!(pass, Pass::Server | Pass::Account(_)))
-        else {
+        if !is_request || !matches!(pass, Pass::Server | Pass::Account(_)) {
             return Outcome::Pass;
-        };
+        }
+        let Some(from) = stanza.from() else { return Outcome::Pass };
+
+        let node = view.node;
         let config = node.config();
         let plugins = registry::installed(node);
         for plugin in plugins.active().filter(|plugin| plugin.covers(&config, stanza.to().unwrap_or(from))) {
@@ -111,6 +112,7 @@ async fn respond(
     let entrance = if config.serves(from.domain().as_str()) { Entrance::Client } else { Entrance::Peer };
     let holder = Some(entrance.holder(&from, &node.seen_keys));
     let invocation = Invocation { holder, ..Invocation::of_stanza(&config, &request, &from) };
+
     let interpret = |returned: Returned| match returned.verdict {
         Verdict::Pass => {
             let payload = returned.xml.map(|xml| stanzas::parse(&config, &xml)).transpose()?;
@@ -122,6 +124,7 @@ async fn respond(
             Err("a request needs a response: return plugin.refuse()".to_owned())
         }
     };
+
     let response = plugin.call(&node, position, invocation, interpret).await.unwrap_or_else(|failure| {
         let is_bug = matches!(failure, Failure::Threw(_) | Failure::Invalid(_));
         let condition =

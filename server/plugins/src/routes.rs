@@ -125,9 +125,11 @@ pub async fn find(node: &NodeContext, method: &Method, path: &str) -> Result<Rou
     let plugins = registry::known_soon(node).await;
     let plugins =
         plugins.ok_or_else(|| failure(StatusCode::SERVICE_UNAVAILABLE, "the server is starting"))?;
+
     let rest = path.strip_prefix("/plugins/").unwrap_or_default();
     let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
     let path = format!("/{path}");
+
     let mut allowed = Vec::new();
     let wanted = if method == Method::HEAD { "GET" } else { method.as_str() };
     for plugin in plugins.enabled().filter(|plugin| plugin.head.name == name) {
@@ -148,6 +150,7 @@ pub async fn find(node: &NodeContext, method: &Method, path: &str) -> Result<Rou
             }
         }
     }
+
     let allowed = HeaderValue::try_from(allowed.join(", ")).ok().filter(|allowed| !allowed.is_empty());
     let allowed = allowed.ok_or_else(|| failure(StatusCode::NOT_FOUND, "no plug-in has this route"))?;
     let mut response = failure(StatusCode::METHOD_NOT_ALLOWED, "this route does not support the method");
@@ -180,10 +183,12 @@ impl Route {
             Ok(Err((status, text))) => return failure(status, text),
             Err(_) => return failure(StatusCode::REQUEST_TIMEOUT, "the request body did not arrive in time"),
         };
+
         head.headers.remove(header::COOKIE);
         if key.is_some() {
             head.headers.remove(header::AUTHORIZATION);
         }
+
         let fields = |text: &str| BTreeMap::from_iter(form_urlencoded::parse(text.as_bytes()).into_owned());
         let media_type = head.headers.get(header::CONTENT_TYPE);
         let is_form =
@@ -200,6 +205,7 @@ impl Route {
             "key": key,
         })
         .to_string();
+
         let holder = Holder {
             sender: node.seen_keys.hash_one(network(client)),
             group: Some(node.seen_keys.hash_one("web")),
@@ -226,8 +232,11 @@ async fn read_body(
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_| (StatusCode::BAD_REQUEST, "the request body cannot be read"))?;
         let Ok(data) = frame.into_data() else { continue };
-        let size = u32::try_from(data.len()).ok().filter(|_| content.len() + data.len() <= MAX_BODY_BYTES);
-        let size = size.ok_or((StatusCode::PAYLOAD_TOO_LARGE, "the request body exceeds 1 MiB"))?;
+        let size = match u32::try_from(data.len()) {
+            Ok(size) if content.len() + data.len() <= MAX_BODY_BYTES => size,
+            _ => return Err((StatusCode::PAYLOAD_TOO_LARGE, "the request body exceeds 1 MiB")),
+        };
+
         let mut permit = budget
             .try_acquire_many(size)
             .map_err(|_| (StatusCode::SERVICE_UNAVAILABLE, "the server is busy"))?;
@@ -237,6 +246,7 @@ async fn read_body(
         held = Some(permit);
         content.extend_from_slice(&data);
     }
+
     let text = String::from_utf8(content)
         .map_err(|_| (StatusCode::BAD_REQUEST, "the request body is not in UTF-8"))?;
     Ok((text, held))
@@ -246,13 +256,18 @@ fn response_of(
     Returned { status, headers, body }: Returned,
 ) -> Result<(Response<Bytes>, &'static str), String> {
     let mut response = Response::new(Bytes::from(body));
-    let code = StatusCode::from_u16(status).ok().filter(|_| (200..600).contains(&status));
-    *response.status_mut() = code.ok_or_else(|| format!("{status} is not a status from 200 to 599"))?;
+    *response.status_mut() = match StatusCode::from_u16(status) {
+        Ok(code) if (200..600).contains(&status) => code,
+        _ => return Err(format!("{status} is not a status from 200 to 599")),
+    };
+
     for (name, value) in headers {
+        let invalid = || format!("the response header {name:?} is invalid or reserved");
+        if RESERVED_HEADERS.contains(&name.as_str()) {
+            return Err(invalid());
+        }
         let field = HeaderName::try_from(&name).ok().zip(HeaderValue::try_from(value).ok());
-        let field = field.filter(|_| !RESERVED_HEADERS.contains(&name.as_str()));
-        let (name, value) =
-            field.ok_or_else(|| format!("the response header {name:?} is invalid or reserved"))?;
+        let (name, value) = field.ok_or_else(invalid)?;
         response.headers_mut().insert(name, value);
     }
     Ok((response, "ok"))

@@ -134,6 +134,7 @@ pub(crate) fn revise(config: &Config, original: &Stanza, edited: &Element) -> Re
     if matches!(original.kind(), Kind::Iq(_)) && payloads(before) != payloads(edited) {
         return Err("the payload of an IQ can be edited, but not replaced".to_owned());
     }
+
     let has_new_body = body_of(edited) != body_of(before);
     let first = edited.get_child("body", ns::CLIENT);
     let mut element = before.clone();
@@ -146,6 +147,7 @@ pub(crate) fn revise(config: &Config, original: &Stanza, edited: &Element) -> Re
     }
     let revised =
         Stanza::from_parts(original.kind(), original.from().cloned(), original.to().cloned(), element);
+
     let known = recipients(config, original);
     if let Some(other) =
         recipients(config, &revised).iter().find(|to| !known.contains(to) && Some(*to) != original.to())
@@ -156,6 +158,7 @@ pub(crate) fn revise(config: &Config, original: &Stanza, edited: &Element) -> Re
     if revised.to_standalone().len() > limit {
         return Err(format!("the changed stanza exceeds {limit} bytes"));
     }
+
     // A component may name itself.
     let component =
         original.from().map(|from| from.domain().as_str()).filter(|domain| !config.serves(domain));

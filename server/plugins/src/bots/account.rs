@@ -114,6 +114,7 @@ impl<'a> BotChange<'a> {
                 "{user} cannot be adopted, because the plug-in has no such bot"
             )));
         }
+
         for Declaration { user, .. } in &change.after {
             change.check_address(user, domains)?;
             match account_state(node, head.id, user).await? {
@@ -126,6 +127,7 @@ impl<'a> BotChange<'a> {
                 BotAccountState::Disabled | BotAccountState::Active => {}
             }
         }
+
         Ok(change)
     }
 

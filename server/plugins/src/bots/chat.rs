@@ -174,6 +174,7 @@ impl Chat {
                     detach(async move { chat.complete(&mut *chat.progress.lock().await, &text).await }).await
                 }
             };
+
             let Err(error) = result else { return Ok("null".to_owned()) };
             let Some(halt) = Halt::of(&error) else {
                 return Err(RequestError::new("conflict", format!("the reply was not sent: {error}")));
@@ -309,6 +310,7 @@ impl Chat {
         if self.node.storage.ask(question).await?.is_none() {
             return Err(SendError::NoAccount(self.question.conversation.sender.clone()));
         }
+
         let id = random_id(&self.node)
             .ok_or(SendError::Unavailable("the system's random number generator failed"))?;
         let Question { conversation, reply_to, .. } = &self.question;
@@ -319,6 +321,7 @@ impl Chat {
         let from = Some(self.bot.clone().into());
         let to = Some(reply_to.clone());
         let stanza = Stanza::from_parts(Kind::Message(kind), from, to, message);
+
         let submission =
             Submission { stanza, id, application: self.plugin.head.id, key, is_delivered: false };
         let sending: BoxFuture<'_, _> = Box::pin(submit(&self.node, submission));

@@ -91,6 +91,7 @@ async fn serve(node: &Arc<NodeContext>, bot: &Bot, stop: watch::Receiver<bool>) 
     let server = Server { node, bot, stop, queues: Mutex::default(), rooms: Mutex::default() };
     let mut turns = FuturesUnordered::new();
     let mut reading = Box::pin(server.next_page(None, true));
+
     loop {
         tokio::select! {
             biased;
@@ -106,10 +107,12 @@ async fn serve(node: &Arc<NodeContext>, bot: &Bot, stop: watch::Receiver<bool>) 
                 }
                 server.report_backlog();
                 // An idle bot starts over, since a restore can put messages before the last one.
-                reading.set(server.next_page(last.filter(|_| has_more || !turns.is_empty()), has_more));
+                let after = if has_more || !turns.is_empty() { last } else { None };
+                reading.set(server.next_page(after, has_more));
             }
         }
     }
+
     // Answered questions are still acknowledged, so that they do not run again.
     while turns.next().await.is_some() {}
 }
@@ -201,6 +204,7 @@ impl Server<'_> {
             storage.ask(ListInbox { user: user(), device: None, after, limit: PAGE_MESSAGES }).await?;
         let last = entries.last().map(|entry| entry.seq).or(after);
         let has_more = entries.len() == PAGE_MESSAGES as usize;
+
         let mut questions = Vec::new();
         let mut ignored = Vec::new();
         if !entries.is_empty() {
@@ -220,6 +224,7 @@ impl Server<'_> {
                 }
             }
         }
+
         if !ignored.is_empty() {
             self.acknowledge(&ignored).await?;
             self.count("ignored", ignored.len());
@@ -228,8 +233,10 @@ impl Server<'_> {
     }
 
     fn question_in(&self, entry: &InboxEntry, stanza: &Stanza) -> Option<Question> {
-        let is_wanted = allows(self.node, &entry.from, Ability::AskBots) && !is_room(self.node, &entry.from);
-        Question::parse(entry.id, &entry.from, stanza, rooms::nick(self.bot)).filter(|_| is_wanted)
+        if !allows(self.node, &entry.from, Ability::AskBots) || is_room(self.node, &entry.from) {
+            return None;
+        }
+        Question::parse(entry.id, &entry.from, stanza, rooms::nick(self.bot))
     }
 
     async fn acknowledge(&self, ids: &[StanzaId]) -> Result<u32, StorageError> {
@@ -254,19 +261,22 @@ impl Server<'_> {
 
     /// Runs the handler until it succeeds or has failed too often. Returns the result for the metrics.
     async fn answer(&self, conversation: &Conversation, entry: &InboxEntry) -> &'static str {
-        let (Server { node, bot, .. }, is_crowded) = (self, self.enter(conversation));
+        let Server { node, bot, .. } = self;
+        let is_crowded = self.enter(conversation);
         let mut failures = 0;
         let mut backoff = RERUN_BACKOFF;
         let mut first_run = None;
         self.set_due(conversation, Instant::now() + MAX_QUIET_WAIT);
+
         loop {
             let share = bot.plugin.conversations.take(self.holder(&conversation.sender)).await;
-            // Each time, because its sender can retract it.
+            // The message is read again for each attempt, because its sender can retract it.
             let read = || node.storage.ask(GetInboxMessage { user: bot.user.clone(), id: entry.id });
             let stanza = self.persist(read).await.and_then(|message| own_xml::read_stanza(&message.xml));
             let Some(question) = stanza.and_then(|stanza| self.question_in(entry, &stanza)) else {
                 return "ignored";
             };
+
             self.set_due(conversation, *first_run.get_or_insert_with(Instant::now) + MESSAGE_TIME_LIMIT);
             let chat = Chat::new(node, bot, question.clone(), &is_crowded);
             let ending = match &question.text {
@@ -287,12 +297,14 @@ impl Server<'_> {
                 Ok((Err(error), _)) => Halt::of(&error).or(Some(Halt::Undeliverable(error.to_string()))),
                 Err(halt) => halt,
             };
+
             chat.settle().await;
             drop(share);
             let log = |what, reason| {
                 let text = format!("a message from {} to {} {what}: {reason}", conversation.sender, bot.user);
                 bot.plugin.diagnostics.log(true, &text);
             };
+
             match halt {
                 None => {
                     failures += 1;
@@ -350,10 +362,12 @@ impl Server<'_> {
             "indirect": question.is_indirect.then_some(true),
             "room": room.as_ref().map(|room| room.as_str()),
         });
+
         let invocation =
             Invocation { input: message.to_string(), chat: Some(Arc::clone(chat)), ..Invocation::default() };
         let call =
             self.bot.plugin.call(self.node, self.bot.position, invocation, |_: IgnoredAny| Ok(((), "ok")));
+
         let mut halts = chat.halt.subscribe();
         tokio::select! {
             biased;

@@ -86,14 +86,15 @@ impl Entry {
         let names =
             [stanza.id().map(Name::of), name_in("origin-id", ns::STANZA_ID), Some(Name::of(&id.to_string()))];
         let nick = author.and(stanza.from()).and_then(|from| from.resource());
+
         Some(Entry {
             id,
             nick: nick.map(|nick| nick.as_str().to_owned()),
             names: names.into_iter().flatten().collect(),
-            body: readable_body(message).filter(|_| is_alert || replaces.is_some()),
+            body: if is_alert || replaces.is_some() { readable_body(message) } else { None },
             retracts: name_in("retract", ns::RETRACTION),
             replaces,
-            answers: stanza.id().filter(|_| sender == *bot).and_then(question_of),
+            answers: if sender == *bot { stanza.id().and_then(question_of) } else { None },
             is_alert,
             sender,
         })
@@ -120,11 +121,13 @@ pub(super) async fn read(
     {
         return Ok(vec![last]);
     }
+
     let page = |query| read_page(node, bot, &question.conversation, query);
     let query = ArchiveQuery { limit: PAGE_MESSAGES, ..ArchiveQuery::default() };
     // While the question was queued, the bot may have answered earlier ones.
     let (mut later, _) = page(ArchiveQuery { after: vec![question.id], ..query.clone() }).await?;
     later.retain(|entry| entry.retracts.is_some() || entry.replaces.is_some() || entry.answers.is_some());
+
     let mut earlier = Vec::new();
     let mut before = question.id;
     for _ in 0..MAX_PAGES {
@@ -139,6 +142,7 @@ pub(super) async fn read(
     }
     let mut lines = assemble(&earlier, &later);
     let mut bytes = last.body.len();
+
     let fitting = lines.iter().rev().take(count.saturating_sub(1)).take_while(|line| {
         bytes += line.body.len();
         bytes <= MAX_TEXT_BYTES
@@ -159,6 +163,7 @@ async fn is_readable(
         Err(RoomError::Storage(error)) => return Err(error),
         Ok(false) | Err(_) => return Ok(false),
     }
+
     let plugins = registry::installed(node);
     for &reader in readers {
         let payload = Element::bare("query", ns::MAM);
@@ -211,7 +216,8 @@ async fn read_page(
             (Vec::from_iter(entries), page.complete, page.looked)
         }
     };
-    let next = looked.or(entries.first().map(|entry| entry.id)).filter(|_| !is_complete);
+
+    let next = if is_complete { None } else { looked.or(entries.first().map(|entry| entry.id)) };
     Ok((entries, next))
 }
 

@@ -129,6 +129,7 @@ impl Host<'_> {
             has_ended.send_if_modified(|has_ended| bot.is_none() && !std::mem::replace(has_ended, true));
             bot
         };
+
         let moved = async {
             // A short suspension of the lease aborts nothing.
             while self.is_responsible() && node.lease.losses() == losses && current().is_some() {
@@ -148,6 +149,7 @@ impl Host<'_> {
             }
             has_ended.send_replace(true);
         };
+
         let presence = async {
             while let Some(profile) = current().map(session::Profile::of) {
                 let is_renamed = || self.bot().is_none_or(|now| now.name != profile.name);
@@ -157,6 +159,7 @@ impl Host<'_> {
                 }
             }
         };
+
         let talking = async {
             while let Some(bot) = current() {
                 let is_replaced = || self.bot().is_none_or(|now| !Arc::ptr_eq(&now.plugin, &bot.plugin));
@@ -172,6 +175,7 @@ impl Host<'_> {
                 }
             }
         };
+
         tokio::join!(watching, Box::pin(presence), Box::pin(talking));
     }
 
@@ -199,6 +203,7 @@ impl Host<'_> {
                 return None;
             }
         };
+
         let name = &head.name;
         let condition = |severity, what: &str, fix: String| {
             let summary = format!("The bot {user} of the plug-in {name} {what}.");
@@ -224,7 +229,8 @@ impl Host<'_> {
             ),
             BotAccountState::Active => None,
         };
-        self.report(problem.filter(|_| is_reported));
+
+        self.report(if is_reported { problem } else { None });
         Some(state == BotAccountState::Active)
     }
 

@@ -48,11 +48,15 @@ pub(super) struct Text {
 impl Text {
     /// `None` if the message has no words of its sender. `nick` is the bot's nickname, if the message is from a room.
     fn parse(message: &Element, nick: Option<&str>) -> Option<Self> {
-        let whole = readable_body(message).filter(|_| alerts::is_alert(message))?;
+        if !alerts::is_alert(message) {
+            return None;
+        }
+        let whole = readable_body(message)?;
         let parts = MessageText::of(message);
         if parts.body.trim().is_empty() {
             return None;
         }
+
         let unaddressed = |text: &str| nick.map_or(text, |nick| without_nick(text, nick)).to_owned();
         Some(Text { body: unaddressed(&parts.body), quote: parts.quote(), whole: unaddressed(&whole) })
     }
@@ -70,6 +74,7 @@ impl Question {
             let conversation = Conversation { sender, room };
             Some(Question { id, inbox_id, conversation, reply_to, nick, text, is_indirect })
         };
+
         match stanza.kind() {
             // A notice of a server.
             _ if from.node().is_none() => None,

@@ -47,17 +47,24 @@ struct Invitation {
 impl Invitation {
     /// PURE: reads a mediated invitation (XEP-0045 §7.8.2) or a direct one (XEP-0249).
     fn parse(stanza: &Stanza, is_from_room: bool) -> Option<Self> {
-        let is_message = matches!(stanza.kind(), Kind::Message(MessageType::Normal | MessageType::Chat));
-        let from = stanza.from().filter(|_| is_message)?;
+        if !matches!(stanza.kind(), Kind::Message(MessageType::Normal | MessageType::Chat)) {
+            return None;
+        }
+        let from = stanza.from()?;
         let message = stanza.element();
+
         let mediated = message.get_child("x", ns::MUC_USER);
         if let Some((x, invite)) = mediated.and_then(|x| Some((x, x.get_child("invite", ns::MUC_USER)?))) {
-            let inviter =
-                invite.attr("from").filter(|_| is_from_room).and_then(|inviter| Jid::new(inviter).ok());
+            let inviter = if is_from_room {
+                invite.attr("from").and_then(|inviter| Jid::new(inviter).ok())
+            } else {
+                None
+            };
             let password = x.get_child("password", ns::MUC_USER).map(Element::text);
             let inviter = inviter.unwrap_or_else(|| from.clone());
             return Some(Invitation { room: from.to_bare(), inviter, password, is_mediated: is_from_room });
         }
+
         let direct = message.get_child("x", ns::DIRECT_INVITATION)?;
         let room = BareJid::new(direct.attr("jid")?).ok()?;
         let password = direct.attr("password").map(str::to_owned);
@@ -113,9 +120,11 @@ pub(super) async fn accept_invitation(
             .log(true, &format!("{} has declined an invitation to {room}: {reason}", bot.user));
         Ok(true)
     };
+
     if room.node().is_none() || !is_room(node, &room) || !bot.plugin.covers(&node.config(), &room) {
         return decline("it is not a room of this server in one of the plug-in's domains");
     }
+
     let user = inviter.to_bare();
     let service = room.domain().as_str();
     let is_admin = node.is_admin_of(&user, service);
@@ -125,6 +134,7 @@ pub(super) async fn accept_invitation(
     let is_trusted = is_mediated || is_server || node.is_service_admin(&inviter, service);
     // A remote server can make up any number of users.
     let inviter = if node.is_remote(&inviter) { inviter.domain().to_string() } else { user.to_string() };
+
     let rooms = memberships(node, &bot.user).await?;
     if rooms.contains_key(&room) {
         // The room has not checked the password of a direct invitation, and a wrong one would lock the bot out.
@@ -137,6 +147,7 @@ pub(super) async fn accept_invitation(
     {
         return decline(&format!("{inviter} has already invited it to {MAX_ROOMS_PER_INVITER} rooms"));
     }
+
     if !is_trusted {
         match belongs_to(node, &room, &user).await {
             Ok(true) => {}
@@ -152,6 +163,7 @@ pub(super) async fn accept_invitation(
         }
         return decline("the group has recent encrypted messages");
     }
+
     let value = serde_json::to_vec(&Membership { inviter, password }).unwrap_or_default();
     let row =
         PutPrivate { user: bot.user.clone(), namespace: ROOMS.to_owned(), key: room.to_string(), value };
@@ -286,6 +298,7 @@ impl<'a> Occupancy<'a> {
         if refuses_nick && presence.from() != Jid::new(&occupant.address(self.bot, &room)).ok().as_ref() {
             return None;
         }
+
         occupant.has_joined = presence.kind() == Kind::Presence(PresenceType::Available);
         let is_destroyed = || {
             presence
@@ -313,6 +326,7 @@ impl<'a> Occupancy<'a> {
             }
             None => return None,
         };
+
         self.occupants.remove(&room);
         let user = &self.bot.user;
         self.bot

@@ -66,6 +66,7 @@ pub(super) async fn run(
         node.metrics.presence_waiting(),
     );
     let outbox = Rc::new(outbox);
+
     let client = bot.user.with_resource_str(RESOURCE).map_err(|_| Ended)?;
     let resource = client.resource().to_owned();
     let (session, _) = bind(node, &bot.user, &resource, &outbox, None, SessionFeatures::default())
@@ -74,12 +75,14 @@ pub(super) async fn run(
             debug!(jid = %client, ?error, "a bot's session cannot begin");
             Ended
         })?;
+
     let (received, queued) = mpsc::channel(MAX_QUEUED_STANZAS);
     let result = tokio::select! {
         () = stop => Ok(()),
         () = read(node, &outbox, received) => Err(Ended),
         () = react(node, bot, &session, queued) => Err(Ended),
     };
+
     outbox.hang_up();
     // A node without a lease ends its sessions itself.
     drop(timeout(END_TIMEOUT, session.end(EndReason::ClientGone)).await);
@@ -132,6 +135,7 @@ async fn react(
     let mut rooms = Occupancy::new(node, bot);
     let mut ticks = interval(JOIN_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         match session.advance(work).await {
             Ok(Progress::Done) => {}
@@ -142,6 +146,7 @@ async fn react(
             }
             Ok(Progress::Ended) | Err(_) => return,
         }
+
         let elements = tokio::select! {
             Some(stanza) = queued.recv() => match is_about_self(&stanza) && stanza.from().is_some_and(|from| is_room(node, from)) {
                 true => Vec::from_iter(rooms.update(&stanza).await),
@@ -159,6 +164,7 @@ fn response(bot: &Profile, stanza: &Stanza) -> Option<Element> {
     let asks = |name, namespace| {
         stanza.payload().is_some_and(|it| it.is(name, namespace) && it.attr("node").is_none())
     };
+
     let response = match stanza.kind() {
         Kind::Presence(_) => Stanza::presence(
             PresenceType::Subscribed,
@@ -182,5 +188,6 @@ fn response(bot: &Profile, stanza: &Stanza) -> Option<Element> {
             stanza.error(StanzaError::new(StanzaCondition::NotAcceptable, text))?
         }
     };
+
     Some(response.to_element())
 }

@@ -34,10 +34,12 @@ pub(crate) async fn send(
     text.retain(
         |c| !matches!(c, '\0'..='\u{8}' | '\u{b}' | '\u{c}' | '\u{e}'..='\u{1f}' | '\u{fffe}' | '\u{ffff}'),
     );
+
     let body = Element::builder("body", ns::CLIENT).append(text).build();
     let message = Stanza::message(MessageType::Groupchat, room.clone(), None, [body]);
     let request = AddedRequest::Reply { message: message.into(), only_to };
     let cause = format!("{KEY_PREFIX}{}", plugin.head.name);
+
     match with_cause(Some(cause), ask_added(node, &room, &request)).await {
         Ok(None) => Ok("null".to_owned()),
         Ok(Some(error)) => {

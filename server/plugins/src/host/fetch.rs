@@ -114,6 +114,7 @@ pub(super) async fn open(
     // Fetch Standard §5.1 ignores forbidden headers, and packages rely on that.
     request.headers.retain(|name, _| !RESERVED_HEADERS.contains(&name.as_str()));
     let Fetched { response, url, is_redirected } = follow_redirects(&host, request, body).await?;
+
     let (head, body) = response.into_parts();
     let (bytes, stream) = if body.size_hint().upper().is_some_and(|size| size <= SHORT_BODY_BYTES) {
         (Some(Bytes::from(read_all(body).await?)), None)
@@ -126,6 +127,7 @@ pub(super) async fn open(
         bodies.insert(*last_id, (body, Bytes::new()));
         (None, Some(*last_id))
     };
+
     let fields = head.headers.iter();
     let fields = fields.map(|(name, value)| (name.as_str(), String::from_utf8_lossy(value.as_bytes())));
     let response = json!({
@@ -183,8 +185,12 @@ async fn follow_redirects(
     let mut method = method.parse::<Method>().map_err(invalid)?;
     let mut first_origin = None;
     let bad_url = || invalid("the URL must be an encoded http or https URL without credentials");
+
     for hop in 0..=MAX_REDIRECTS {
-        let url = text.parse::<Uri>().ok().filter(|_| text.is_ascii()).ok_or_else(bad_url)?;
+        if !text.is_ascii() {
+            return Err(bad_url());
+        }
+        let url = text.parse::<Uri>().map_err(|_| bad_url())?;
         let origin = origin_of(&url).ok_or_else(bad_url)?;
         if !host.plugin.origins.contains(&origin) {
             return Err(RequestError::new(
@@ -196,22 +202,26 @@ async fn follow_redirects(
         if *first_origin.get_or_insert_with(|| origin.clone()) != origin {
             headers.retain(|name, _| !["authorization", "cookie"].contains(&name.as_str()));
         }
+
         let request =
             headers.iter().fold(Request::builder(), |request, (name, value)| request.header(name, value));
         let response =
             send(host, request.method(&method).uri(&url).body(body.clone()).map_err(invalid)?).await?;
+
         let status = response.status();
         let location = response.headers().get(LOCATION).and_then(|it| str::from_utf8(it.as_bytes()).ok());
-        let location = location.filter(|_| matches!(status.as_u16(), 301..=303 | 307 | 308));
+        let is_redirect = matches!(status.as_u16(), 301..=303 | 307 | 308);
         let location = match (location, redirect) {
-            (Some(location), Redirect::Follow) => location,
-            (Some(_), Redirect::Error) => return Err(network("the response is a redirect")),
+            (Some(location), Redirect::Follow) if is_redirect => location,
+            (Some(_), Redirect::Error) if is_redirect => return Err(network("the response is a redirect")),
             _ => return Ok(Fetched { response, url, is_redirected: hop > 0 }),
         };
+
         if (status == StatusCode::SEE_OTHER && method != Method::HEAD)
             || (status.as_u16() < 303 && method == Method::POST)
         {
-            (method, body) = (Method::GET, Bytes::new());
+            method = Method::GET;
+            body = Bytes::new();
             headers.remove("content-type");
         }
         text = Url::parse(&text).and_then(|base| base.join(location)).map_err(|_| bad_url())?.into();

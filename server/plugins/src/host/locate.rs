@@ -14,7 +14,7 @@ pub(super) fn run(host: &CallHost, text: &str) -> Result<String, RequestError> {
     let config = host.node.config();
     let name = address.domain().as_str();
     let has_node = address.node().is_some();
-    let domain = config.domain_of(name).filter(|_| host.plugin.covers(&config, &address));
+    let domain = if host.plugin.covers(&config, &address) { config.domain_of(name) } else { None };
     let kind = match domain {
         Some(domain) if domain == name && has_node => "user",
         Some(domain) if domain == name => "domain",

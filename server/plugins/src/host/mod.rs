@@ -175,6 +175,7 @@ impl CallHost {
     ) -> Result<Response, RequestError> {
         let Api { catalog, find_sent, perform } = *self.node.state::<Api>();
         let operation = catalog().find(&method).map_err(RequestError::invalid)?;
+
         let mut automatic_key = None;
         if let Some(event) = &self.event {
             event.has_changes.fetch_or(!operation.scope.ends_with(":read"), Ordering::Relaxed);
@@ -184,6 +185,7 @@ impl CallHost {
                 automatic_key = Some(key);
             }
         }
+
         let Plugin { head, description, domains, .. } = &*self.plugin;
         let call = ApiCall {
             key_id: head.id,
@@ -194,6 +196,7 @@ impl CallHost {
             operation: operation.id,
             input: input.into(),
         };
+
         Ok(Box::pin(async move {
             let permit = Arc::clone(&self.plugin.limits.operations).acquire_owned().await;
             // In a task, so that the deadline does not cancel a change between its commit and its notifications.

@@ -94,6 +94,7 @@ pub(super) fn prepare(
     let hash = host.node.seen_keys.hash_one((user.as_ref().map(|user| user.as_str()), &key));
     let owner = ValueOwner { plugin: host.plugin.head.id, user };
     let kind = kind.to_owned();
+
     let work = async move {
         let storage = &host.node.storage;
         Ok::<Value, RequestError>(match kind.as_str() {
@@ -119,5 +120,6 @@ pub(super) fn prepare(
             }
         })
     };
+
     Ok(work.map(|result| result.map(|value| value.to_string())).boxed())
 }

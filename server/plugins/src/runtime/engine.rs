@@ -115,11 +115,13 @@ impl Engine {
         runtime.set_max_stack_size(STACK_BYTES / 4);
         let budget = Rc::clone(budget);
         runtime.set_interrupt_handler(Some(Box::new(move || budget.interrupt_if_spent())));
+
         let refusal =
             "api, store, fetch() and locate() can only be used in a handler, not while the plug-in loads";
         let exchange = Exchange { allowance: Allowance { requests: 0, refusal }, ..Exchange::default() };
         let exchange = Rc::new(RefCell::new(exchange));
         let context = Context::full(&runtime).map_err(internal)?;
+
         let tracked = Rc::clone(&exchange);
         runtime.set_host_promise_rejection_tracker(Some(Box::new(
             move |ctx, promise, reason, is_handled| {
@@ -132,6 +134,7 @@ impl Engine {
                 }
             },
         )));
+
         let loaded = context.with(|ctx| {
             let loaded = evaluate(&ctx, program, &exchange, diagnostics).map_err(|error| match error {
                 LoadError::Script(Error::WouldBlock) => "it awaits a promise that never settles".to_owned(),
@@ -141,6 +144,7 @@ impl Engine {
             let unhandled = take_rejections(&ctx, &exchange).pop();
             loaded.and_then(|loaded| unhandled.map_or(Ok(loaded), |failure| Err(failure.to_string())))
         });
+
         let (manifest, [invoke, settle, end]) = loaded.map_err(Failure::Load)?;
         let handlers = std::mem::take(&mut exchange.borrow_mut().handlers);
         let description = Description { manifest, handlers, withheld_scopes: Vec::new() };

@@ -119,6 +119,7 @@ pub(super) fn run(
         drop(worker.engine());
         worker.serve(inputs);
     }));
+
     if served.is_err() {
         status
             .loaded
@@ -189,11 +190,13 @@ impl Worker<'_> {
                 self.is_spoiled = false;
             }
         }
+
         match (&self.current, &self.load_failure) {
             (Some(engine), _) => return Ok(Rc::clone(engine)),
             (None, Some((at, failure))) if at.elapsed() < LOAD_RETRY_DELAY => return Err(failure.clone()),
             (None, _) => self.budget.reset(),
         }
+
         let load = || Engine::load(self.program, &self.budget, self.diagnostics);
         let units = u32::try_from(self.program.source.len().div_ceil(LOAD_UNIT_BYTES)).unwrap_or(1);
         let loaded = match self.budget.run(LOAD_CPU_LIMIT * units.max(1), load) {
@@ -207,6 +210,7 @@ impl Worker<'_> {
             }
             (loaded, _) => loaded,
         };
+
         let description = loaded.as_ref().map(|(_, description)| Arc::new(description.clone()));
         self.status.loaded.send_replace(Some(description.map_err(Failure::clone)));
         self.load_failure = loaded.as_ref().err().map(|failure| (Instant::now(), failure.clone()));
@@ -354,11 +358,13 @@ impl OpenCall {
         let work = Arc::clone(host).request(&kind, &input);
         let inputs = self.inputs.clone();
         let deadline = self.deadline;
+
         // A timer cannot fail, so the sweep ends it.
         let is_timer = ["sleep", "timeout"].contains(&kind.as_str());
         // These may be waiting for a jump of the time, so the jump cannot wait for their end.
         let can_stall = is_timer || ["fetch", "open", "read", "lock"].contains(&kind.as_str());
         let busy = tracker.begin().filter(|_| !can_stall);
+
         let task = tasks.spawn(tracker.clone().while_awake(async move {
             let late = |_| Err(RequestError::new("outcome-unknown", Ending::Expired.text()));
             let result =
@@ -370,6 +376,7 @@ impl OpenCall {
                 busy.or_else(|| tracker.begin()),
             )));
         }));
+
         let task = task.abort_handle();
         let pending = match kind.as_str() {
             "sleep" => {

@@ -81,6 +81,7 @@ impl Callback {
         let request = self.request(user, password).map_err(failed)?;
         let body = web::fetch(&self.client, request, time_limit).await.map_err(failed)?;
         steps.push(Step::passed("request", "the service responded"));
+
         // The answer is not quoted, since an error page can repeat the password.
         let answer = serde_json::from_slice(&body).and_then(|object: serde_json::Map<_, _>| {
             serde_json::from_value::<Answer>(serde_json::Value::Object(object))
@@ -89,6 +90,7 @@ impl Callback {
             let cure = "The service must respond with {\"ok\": true} or {\"ok\": false}.";
             return Err(Step::unavailable("answer", "the response is not the expected JSON", cure));
         };
+
         if !answer.ok {
             let cure = "Check the user name and the password in the service.";
             return Err(Step::refused("password", "the service refused the login", cure));
@@ -101,6 +103,7 @@ impl Callback {
                 "Log in with the name exactly as the service spells it.",
             ));
         }
+
         steps.push(Step::passed("password", "the service accepts it"));
         Ok(())
     }

@@ -70,6 +70,7 @@ impl Verifier {
                 "Check that sources.jwt has the keys of the token's issuer.",
             ));
         };
+
         let mut claims = self.verify(token, &header, &keys)?;
         // Some issuers give a new key the id of the old one, or have no ids.
         if claims.is_none()
@@ -81,6 +82,7 @@ impl Verifier {
             let cure = "Check that sources.jwt has the keys of the token's issuer, and the `alg` of the key.";
             return Err(Step::refused("signature", format!("no key for {:?} verifies it", header.alg), cure));
         };
+
         let text = match self.issuer.is_empty() || self.audience.is_empty() {
             true => "the signature is valid",
             false => "signature, issuer and audience are valid",

@@ -248,17 +248,20 @@ impl KeySet {
         if let Some(keys) = before.matching(id, REFRESH_AGE) {
             return Ok(Some(keys));
         }
-        let _turn = match (self.reading.try_lock(), before.matching(id, MAX_AGE)) {
-            (Ok(turn), _) => turn,
+
+        let _guard = match (self.reading.try_lock(), before.matching(id, MAX_AGE)) {
+            (Ok(guard), _) => guard,
             // Only one login with a known key waits for a slow issuer.
             (Err(_), Some(keys)) => return Ok(Some(keys)),
             (Err(_), None) => self.reading.lock().await,
         };
+
         let now = self.cached();
         let mut failure = None;
         if !now.is_paused() && now.matching(id, REFRESH_AGE).is_none() {
             failure = self.refresh(id, time_limit).await;
         }
+
         let after = self.cached();
         match (after.matching(id, MAX_AGE), after.failure) {
             (Some(keys), _) => {

@@ -253,6 +253,7 @@ impl Directory {
             };
             return Err(Step::unavailable("search", format!("below {base}: {}", describe(&result)), cure));
         }
+
         // A bind with an empty name is anonymous (RFC 4513 §5.1.1).
         let entry = entries.into_iter().map(SearchEntry::construct).find(|entry| !entry.dn.is_empty());
         entry.ok_or_else(|| {

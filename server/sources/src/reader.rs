@@ -92,6 +92,7 @@ impl Reader {
             if size > 0 {
                 ldap.with_controls(PagedResults { size: size.into(), cookie: std::mem::take(&mut cookie) });
             }
+
             let request = async {
                 let found = ldap.search(base, Scope::Subtree, filter, attributes).await;
                 let SearchResult(entries, result) = found.map_err(interrupted)?;
@@ -105,12 +106,14 @@ impl Reader {
                     next_page(&result),
                 )))
             };
+
             let page = guarded(self.time_limit, Box::pin(request)).await;
             let Some((entries, next)) = page.map_err(|step| self.directory.pass_over(self.server, step))?
             else {
                 self.page_entries /= 2;
                 continue;
             };
+
             requested += usize::from(if entries.is_empty() { PAGE_ENTRIES } else { size });
             count += entries.len();
             if count > MAX_ENTRIES {
@@ -122,6 +125,7 @@ impl Reader {
             }
             cookie = next;
         }
+
         let text = format!("below {base}: there are more than {MAX_ENTRIES} entries or {MAX_REQUESTS} pages");
         Err(Step::unavailable("search", text, "Narrow the base or the filter in sources.ldap."))
     }

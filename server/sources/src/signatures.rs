@@ -53,6 +53,7 @@ impl Verifier<Vec<u8>> for RingVerifier {
             }
             DecodingKeyKind::SecretOrDer(_) => Err(Unspecified),
         };
+
         let result = match self.algorithm {
             HS256 => secret(hmac::HMAC_SHA256),
             HS384 => secret(hmac::HMAC_SHA384),

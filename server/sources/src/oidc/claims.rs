@@ -52,6 +52,7 @@ pub(super) fn check_id_token(
     if text(claims, "iss") != Some(&config.issuer) {
         return refuse("issuer", "iss", "It must equal issuer in sources.oidc.");
     }
+
     let has_other_audience =
         values(claims, "aud").is_none_or(|all| all.iter().any(|one| *one != config.client_id));
     if (has_other_audience || claims.contains_key("azp")) && text(claims, "azp") != Some(&config.client_id) {
@@ -61,6 +62,7 @@ pub(super) fn check_id_token(
             "The provider must name client_id as `azp`, or as the only audience.",
         );
     }
+
     if nonce.is_some() && text(claims, "nonce") != nonce {
         let cure = "Start the login again. The provider must copy the nonce into its ID token.";
         return Err(Step::refused("nonce", "the ID token belongs to another login", cure));
@@ -127,6 +129,7 @@ pub(super) fn check_required(
         let domain = listed.unwrap_or_else(|| main_mail_domain(config).to_ascii_lowercase());
         required.entry("hd".to_owned()).or_insert(domain);
     }
+
     for (claim, value) in &required {
         let text = match values(claims, claim) {
             Some(found) if !found.contains(value) => {
@@ -197,9 +200,10 @@ pub fn is_same_name(config: &OidcSource, one: &str, other: &str) -> bool {
 
 /// The account for a first login. `sub` precedes `preferred_username`, which users of Canaille can edit.
 pub(super) fn user(config: &OidcSource, claims: &Claims) -> Result<BareJid, Step> {
-    let unverified = text(claims, "email").filter(|_| is_email_unverified(claims));
+    let unverified = if is_email_unverified(claims) { text(claims, "email") } else { None };
     let candidates =
         config.user_claim.as_deref().map_or(vec!["email", "sub", "preferred_username"], |claim| vec![claim]);
+
     let account = |claim: &&str| {
         let name = claimed_name(claims, claim)?;
         let user = account_named(config, &name)?;
@@ -212,6 +216,7 @@ pub(super) fn user(config: &OidcSource, claims: &Claims) -> Result<BareJid, Step
         };
         is_usable.then_some(user)
     };
+
     candidates.iter().find_map(account).ok_or_else(|| {
         let shown = candidates.iter().copied().chain(unverified.map(|_| "email_verified"));
         let found: Vec<_> = shown.map(|claim| describe(claims, claim)).collect();

@@ -39,6 +39,7 @@ impl Metadata {
             };
             return Err(invalid(format!("the provider's issuer is \"{}\"", quote(named)), cure));
         }
+
         let endpoint = |name: &str| {
             let is_safe = |url: &&str| {
                 url.starts_with("https://") || (url.starts_with("http://") && issuer.starts_with("http://"))
@@ -48,6 +49,7 @@ impl Metadata {
                 invalid(format!("the provider's {name} is not an https:// URL"), cure)
             })
         };
+
         // Entra ID has other hosts in national clouds. Its userinfo needs Microsoft Graph, and adds nothing to the ID token.
         let is_entra = issuer.starts_with("https://login.microsoftonline.com/")
             || document.contains_key("cloud_instance_name");
@@ -122,6 +124,7 @@ impl Metadata {
             let cure = "Start the login again, and finish it in the same browser tab.";
             return Err(Step::refused("state", "the response belongs to another login", cure));
         }
+
         // RFC 9207 §2.4. An error without `iss` ends the login anyway, and is more useful to show.
         let sends_issuer =
             self.document.get("authorization_response_iss_parameter_supported") == Some(&Value::Bool(true));
@@ -134,6 +137,7 @@ impl Metadata {
                 "The provider must send the issuer from its metadata as `iss`.",
             ));
         }
+
         let cure = match callback.error {
             "" if !callback.code.is_empty() => return Ok(()),
             "access_denied" => {

@@ -216,6 +216,7 @@ impl Provider {
     ) -> Result<Verified, Step> {
         let metadata = self.metadata(METADATA_AGE).await?;
         metadata.check_callback(&self.config.issuer, attempt, &callback)?;
+
         let _permit = timeout(self.time_limit, self.logins.acquire()).await.map_err(|_| {
             let cure = "Check the load on the provider, and sources.logins_at_once.";
             Step::unavailable("queue", "too many logins are waiting for the provider", cure)
@@ -231,6 +232,7 @@ impl Provider {
             .await
             .map_err(|failure| self.record_login_failure(failure))?;
         steps.push(Step::passed("grant", "the provider accepts the client and the code"));
+
         let id_token = tokens.id.as_deref().ok_or_else(|| {
             Step::unavailable(
                 "token",
@@ -240,15 +242,19 @@ impl Provider {
         })?;
         let mut claims = self.check_id_token(id_token, Some(&attempt.nonce)).await?;
         steps.push(Step::passed("token", "signature, issuer, audience, nonce and expiry are valid"));
+
         let person = claims::person(&self.config, &claims, metadata.is_entra)?;
         self.doubts.lock().record_success(&person.id);
         let outage = self.add_userinfo(&metadata, &tokens, &mut claims).await?;
         steps.extend(outage.clone());
         claims::check_required(&self.config, &claims, None)?;
+
         let mut verified = self.describe(person, claims, &tokens, outage.is_none());
         // An account keeps its name, so an outage must not change which claim provides it.
         let first_choice = self.config.user_claim.as_deref().unwrap_or("email");
-        if let Some(outage) = outage.filter(|_| !verified.claims.contains_key(first_choice)) {
+        if let Some(outage) = outage
+            && !verified.claims.contains_key(first_choice)
+        {
             verified.user = Err(outage);
         }
         Ok(verified)
@@ -261,6 +267,7 @@ impl Provider {
             let step = Step::refused("issuer", "the refresh token is from another issuer", cure);
             return Refreshed::Unknown(step).into();
         }
+
         // A timeout or a proxy's 502 would cost the token, so a harmless request looks for an outage first.
         let metadata = match self.metadata(MIN_READ_INTERVAL).await {
             Ok(metadata) => metadata,
@@ -272,6 +279,7 @@ impl Provider {
             Err(failure) => return self.record_failure(person, failure),
         };
         self.doubts.lock().record_success(&person.id);
+
         let mut claims = match &tokens.id {
             None => Claims::from_iter([("sub".to_owned(), person.id.as_str().into())]),
             Some(id_token) => match self.check_id_token(id_token, None).await {
@@ -294,10 +302,12 @@ impl Provider {
                 }
             },
         };
+
         let has_userinfo = match self.add_userinfo(&metadata, &tokens, &mut claims).await {
             Ok(outage) => outage.is_none(),
             Err(step) => return Refreshed::Refused(step).into(),
         };
+
         self.refreshed_claims.lock().extend(claims::present(&self.config, &claims));
         let mut expected = if has_userinfo { self.refreshed_claims.lock().clone() } else { BTreeSet::new() };
         let is_complete =
@@ -306,6 +316,7 @@ impl Provider {
         if let Err(step) = claims::check_required(&self.config, &claims, Some(&expected)) {
             return Refreshed::Refused(step).into();
         }
+
         let is_checked = claims::check_required(&self.config, &claims, None).is_ok();
         let verified = self.describe(person.clone(), claims, &tokens, is_complete);
         let is_fresh = is_complete || verified.groups.is_some();

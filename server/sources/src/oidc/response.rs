@@ -116,9 +116,12 @@ impl From<HttpError> for Failure {
 pub(super) fn parse(status: StatusCode, body: &[u8], secrets: &[&str]) -> Result<Tokens, Failure> {
     let object: Claims = serde_json::from_slice(body).unwrap_or_default();
     let member = |name| text(&object, name).map(str::to_owned);
-    if let Some(access) = member("access_token").filter(|_| status == StatusCode::OK) {
+    if status == StatusCode::OK
+        && let Some(access) = member("access_token")
+    {
         return Ok(Tokens { access, id: member("id_token"), refresh: member("refresh_token") });
     }
+
     let error = member("error").unwrap_or_default();
     let cause = match (status.as_u16(), error.as_str()) {
         (300..=399 | 404 | 405 | 429 | 503, _) | (_, "temporarily_unavailable") => Cause::Outage,
@@ -135,6 +138,7 @@ pub(super) fn parse(status: StatusCode, body: &[u8], secrets: &[&str]) -> Result
         (400..=499, _) => Cause::Outage,
         _ => Cause::Unknown,
     };
+
     let details = format!("{error} {}", member("error_description").unwrap_or_default());
     let details = secrets.iter().fold(details, |details, secret| details.replace(secret, "[hidden]"));
     let text = format!("the provider sent no token ({status}): {}", quote(&details));

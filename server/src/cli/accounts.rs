@@ -34,6 +34,7 @@ impl Accounts {
             bail!("storage.backend is \"memory\": its accounts exist only in the running node");
         }
         ensure_alone(&config.node.data_dir)?;
+
         let options =
             EmbeddedOptions { cache_bytes: config.storage.cache_bytes(), ..EmbeddedOptions::default() };
         let dir = &config.node.data_dir;
@@ -55,12 +56,14 @@ impl Accounts {
             ),
             _ => error,
         })?;
+
         if let Some(database) = &database {
             let connected = Box::pin(database.connect_single()).await;
             connected.with_context(|| {
                 format!("the node is not running, and {} cannot be used", database.name())
             })?;
         }
+
         let (stored, isolated) = match althing_services::domains::read(&storage).await {
             // An interrupted restore can be retried. The store rejects all other requests.
             Err(StorageError::Restoring) => Default::default(),
@@ -72,6 +75,7 @@ impl Accounts {
         };
         let config =
             config.with_added(&stored).0.with_stored_isolation(isolated).with_stored_settings(settings);
+
         Ok(Accounts {
             admin: OfflineAdmin::new(&config, storage.clone())?,
             config,

@@ -18,10 +18,12 @@ pub(super) fn markdown() -> String {
     for scope in Scope::ALL {
         let _ = writeln!(page, "| `{}` | {} |", scope.name(), scope.about());
     }
+
     page += "\n## Errors\n\n| status | `type`, after `urn:althing:error:` | meaning |\n|---|---|---|\n";
     for kind in ErrorKind::ALL {
         let _ = writeln!(page, "| {} | `{}` | {} |", kind.status(), kind.name(), kind.title());
     }
+
     for subject in SUBJECTS {
         let _ = writeln!(page, "\n## Operations on {}", subject.name);
         for spec in subject.entries.iter().map(|entry| &entry.spec) {
@@ -32,6 +34,7 @@ pub(super) fn markdown() -> String {
             let method = spec.method.name();
             let path = spec.path;
             let _ = writeln!(page, "\n### {summary}\n\n    {method} {path}\n\n{about} Response: {answer}.");
+
             let mut rows = String::new();
             for parameter in operation["parameters"].as_array().into_iter().flatten() {
                 let place = format!("{} in the {}", kind(&parameter["schema"]), text(&parameter["in"]));
@@ -43,6 +46,7 @@ pub(super) fn markdown() -> String {
             }
         }
     }
+
     page += "\n## Objects\n";
     for (name, schema) in document["components"]["schemas"].as_object().into_iter().flatten() {
         let _ = writeln!(page, "\n### {name}\n\n{}", text(&schema["description"]));

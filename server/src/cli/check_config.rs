@@ -90,6 +90,7 @@ pub(super) fn check_as_node_user(file: &Path) -> anyhow::Result<()> {
 pub(super) fn check(file: &Path) -> anyhow::Result<Vec<String>> {
     let config = Config::load(file)?;
     let mut warnings: Vec<String> = config.warnings().iter().map(ToString::to_string).collect();
+
     althing_services::acme::check_files(&config)?;
     althing_services::sites::check(&config, Some(file))?;
     if let Some(context) = TlsContext::of(&config, std::sync::Arc::default())? {
@@ -106,6 +107,7 @@ pub(super) fn check(file: &Path) -> anyhow::Result<Vec<String>> {
         }
         warnings.extend(context.warnings(&config, althing_base::runtime::clock::now()));
     }
+
     Authorities::load(&config.federation)?;
     if config.cluster.enabled {
         cluster::check(&config)?;
@@ -113,6 +115,7 @@ pub(super) fn check(file: &Path) -> anyhow::Result<Vec<String>> {
     component_config(&config)?;
     AccountSources::load(&config)?;
     Rules::load(&config)?;
+
     // Without the file, credentials come from the server's environment, which this command may not share.
     if let (Some(destination), Some(file)) = (&config.backup.destination, &config.backup.credentials_file) {
         Destination::new(destination, Some(file.as_path())).context("backup.destination cannot be used")?;
@@ -125,5 +128,6 @@ pub(super) fn check(file: &Path) -> anyhow::Result<Vec<String>> {
         // A module reads its files here, and changes nothing until the result is applied.
         drop(module.reload(&config)?);
     }
+
     Ok(warnings)
 }

@@ -49,6 +49,7 @@ fn transfer_and_delete(
     if pass == Pass::Preview {
         ensure!(!access.details(std::slice::from_ref(jid))?.is_empty(), "{jid}: no such account");
     }
+
     match (&args.transfer_to, pass) {
         (Some(to), Pass::Real) => {
             let moved = access.run(&TransferOwnership { user: jid.clone(), to: to.clone() });
@@ -75,6 +76,7 @@ fn transfer_and_delete(
         }
         (None, _) => {}
     }
+
     list_account(access, jid, &transferred, pass, &mut losses);
     ensure!(pass == Pass::Preview || access.delete(jid)?, "{jid}: no such account");
     Ok(Outcome {
@@ -95,12 +97,14 @@ pub(super) fn list_account(
     // This comes first, because the other requests would create the account of a directory user.
     let details = losses.tolerate("the user's data", access.details(&[jid.to_owned()]));
     let Some(account) = details.and_then(|mut accounts| accounts.pop()) else { return };
+
     losses.add_name("accounts", account.jid);
     losses.add_count("sessions", account.sessions as u64);
     losses.add_count("contacts", u64::from(account.contacts));
     for group in account.groups {
         losses.add_name("group memberships", group);
     }
+
     let user = jid.to_owned();
     let limit = Limit(Limit::MAX);
     let rooms = access.list(&ListUserRooms { user: user.clone(), after: None, limit });
@@ -113,6 +117,7 @@ pub(super) fn list_account(
             add_owned(&item, pass, losses);
         }
     }
+
     let files = access.list(&ListFiles { owner: Some(user), url: None, min_size: None, after: None, limit });
     let files = losses.tolerate("the user's uploaded files", files).unwrap_or_default();
     losses.add_count("uploaded files", files.len() as u64);

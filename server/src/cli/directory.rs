@@ -89,6 +89,7 @@ fn status(StatusArgs { domain, common }: StatusArgs, force: Option<bool>) -> any
     let mut directories = node.run(&ListDirectories {})?.directories;
     directories.retain(|it| domain.as_ref().is_none_or(|domain| domain.eq_ignore_ascii_case(&it.domain)));
     ensure!(!directories.is_empty(), NO_DIRECTORY);
+
     let mut has_failed = false;
     for mut directory in directories {
         if let Some(force) = force {
@@ -101,6 +102,7 @@ fn status(StatusArgs { domain, common }: StatusArgs, force: Option<bool>) -> any
                 directory = found.ok_or_else(|| anyhow::anyhow!(NO_DIRECTORY))?;
             }
         }
+
         has_failed |= directory.last_round.as_ref().is_some_and(|round| round.failure.is_some());
         print_next(if common.format.json {
             serde_json::to_string(&directory)?
@@ -108,6 +110,7 @@ fn status(StatusArgs { domain, common }: StatusArgs, force: Option<bool>) -> any
             describe(&directory)
         })?;
     }
+
     ensure!(!has_failed, "the last synchronization failed");
     Ok(())
 }
@@ -202,6 +205,7 @@ fn change_each<'a>(
             }
         }
     }
+
     ensure!(failures == 0, "{failures} of {} accounts were not {verb}", users.len());
     Ok(())
 }

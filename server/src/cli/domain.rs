@@ -146,9 +146,11 @@ fn side_effects(node: &mut Connection, input: &PutDomain, pass: Pass) -> anyhow:
     if new_days.is_none() && !input.reset_retention && !isolates {
         return Ok(losses);
     }
+
     let Ok(name) = DomainPart::new(&input.domain) else { return Ok(losses) };
     let domains = node.list(&ListDomains { after: None, limit: Limit::default() })?;
     let Some(old) = domains.into_iter().find(|it| it.domain == name.as_str()) else { return Ok(losses) };
+
     // The node's `archive.retention_days` is not known here, so any change from or to it may shorten the retention.
     let max_age = match (old.retention_days, new_days) {
         (Some(old_days @ 1..), Some(days)) if days >= old_days => None,
@@ -160,6 +162,7 @@ fn side_effects(node: &mut Connection, input: &PutDomain, pass: Pass) -> anyhow:
         let note = format!("Archived messages that are older than {max_age} are deleted in the background.");
         losses.add_deferred(pass, Losses::of("domains' older archived messages", old.domain.clone()), note);
     }
+
     if isolates && !old.isolated {
         let note = "Isolation ends the subscriptions with users of other domains.".to_owned();
         losses.add_deferred(pass, Losses::of("domains' external subscriptions", old.domain), note);
@@ -178,9 +181,11 @@ fn store(
     if pass == Pass::Preview {
         return Ok(Outcome { fields: json!({"changed": false}), summary: String::new(), losses: predicted? });
     }
+
     let change = node.run(input)?;
     let name = &change.domain.domain;
     ensure!(change.created || !is_new, "{name} has already been added; `althing domain change` changes it");
+
     note_unanswered(change.unanswered);
     if !change.domain.has_certificate {
         note(format!(
@@ -191,6 +196,7 @@ fn store(
     if is_new {
         note(format!("{name} needs DNS records; `althing check` tests them and names the missing ones"));
     }
+
     let result = match change.changed {
         true if is_new => "added",
         true => "changed",
@@ -209,6 +215,7 @@ fn own_settings(args: OwnSettingsArgs) -> anyhow::Result<()> {
         let found = common.open()?.run(&GetDomainSettings { domain })?;
         return common.format.print(&found, || settings_table(&found.settings));
     }
+
     let mut values = OwnSettings::new();
     for pair in &pairs {
         let (name, value) = pair
@@ -220,8 +227,10 @@ fn own_settings(args: OwnSettingsArgs) -> anyhow::Result<()> {
         };
         ensure!(values.insert(name.to_owned(), value).is_none(), "{name} is given twice");
     }
+
     let input = PutDomainSettings::from_text(&domain, &values, reset)?;
     let change = common.open()?.run(&input)?;
+
     note_unanswered(change.unanswered);
     for DomainSetting { name, value, own_value, .. } in &change.settings {
         if own_value.as_ref().is_some_and(|own| own != value) {

@@ -88,6 +88,7 @@ fn erase_user(jid: &str, common: &CommonOptions, pass: Pass) -> anyhow::Result<O
     let mut node = common.open()?;
     let mut losses = Losses::default();
     list_account(&mut node, jid, &[], pass, &mut losses);
+
     let mut all = UserErasure::default();
     let mut progress = Progress::default();
     loop {
@@ -109,6 +110,7 @@ fn erase_user(jid: &str, common: &CommonOptions, pass: Pass) -> anyhow::Result<O
         let Some(stage) = &all.stage else { break };
         progress.report(|| format!("{stage}; so far {}", counted(&all)));
     }
+
     losses.add_count("messages to others", all.messages);
     losses.add_count("messages in rooms", all.room_messages);
     losses.add_count("pubsub items", all.items);

@@ -94,6 +94,7 @@ fn list(FileListArgs { owner, domain, url, min_size, common }: FileListArgs) -> 
     let is_listed = |file: &UploadedFile| {
         only.as_ref().is_none_or(|only| file.owner.rsplit('@').next() == Some(&only.domain))
     };
+
     let mut input = ListFiles { owner, url, min_size, after: None, limit: Limit(Limit::MAX) };
     let mut files = Vec::<UploadedFile>::new();
     let mut progress = Progress::default();
@@ -105,9 +106,11 @@ fn list(FileListArgs { owner, domain, url, min_size, common }: FileListArgs) -> 
         progress.report(|| format!("{} files so far", files.len()));
     }
     drop(progress);
+
     if input.url.is_some() && files.is_empty() {
         bail!(NO_FILE);
     }
+
     files.sort_by_key(|file| Reverse(file.size));
     if common.format.json {
         return files.iter().try_for_each(print_json);

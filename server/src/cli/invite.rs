@@ -120,6 +120,7 @@ fn describe(NewInvitation { url, uri, invitation }: &NewInvitation) -> String {
     let is_shared = *max_uses > 1;
     let recipients = if is_shared { "your team" } else { "one person" };
     let newcomer = if is_shared { "Each new user" } else { "The new user" };
+
     let mut text = qr_code(link).unwrap_or_default();
     text += &format!("\nSend this link to {recipients}, or let them scan the code:\n\n  {link}\n\n");
     text += &match &invitation.user {
@@ -128,6 +129,7 @@ fn describe(NewInvitation { url, uri, invitation }: &NewInvitation) -> String {
         None => format!("It creates one account on {}", invitation.domain),
     };
     text += &format!(", and is valid until {} UTC.\n", minute(&invitation.expires));
+
     if let Some(contact) = &invitation.contact {
         text += &format!("{newcomer} and {contact} become contacts.\n");
     }
@@ -137,6 +139,7 @@ fn describe(NewInvitation { url, uri, invitation }: &NewInvitation) -> String {
     } else if invitation.contact.is_none() {
         text += "To give a new user someone to talk to, invite them with --contact, --group or --room.\n";
     }
+
     if url.is_none() {
         text += "It opens only on a device with an XMPP client. For a web page, set invitations.url or listen.web_tls.\n";
     }
@@ -225,12 +228,14 @@ fn row(invitation: Invitation) -> Vec<String> {
     let Invitation { domain, user, creator, contact, groups, used_by, max_uses, uses, rooms, .. } =
         invitation;
     let anybody = if invitation.creates_account { format!("*@{domain}") } else { "a contact".to_owned() };
+    let only_user = if max_uses == 1 { used_by } else { None };
+
     vec![
         invitation.id,
         invitation.state,
         minute(&invitation.expires),
         creator.unwrap_or_else(|| "operator".to_owned()),
-        used_by.filter(|_| max_uses == 1).or(user).unwrap_or(anybody),
+        only_user.or(user).unwrap_or(anybody),
         contact.unwrap_or_else(|| "-".to_owned()),
         joined(groups),
         format!("{uses}/{max_uses}"),

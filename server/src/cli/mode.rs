@@ -52,6 +52,7 @@ pub(super) fn mode(ModeArgs { mode, safeguards, common }: &ModeArgs) -> anyhow::
     if is_team && !safeguards.yes {
         confirm_team_mode(common)?;
     }
+
     let mut node = common.open()?;
     let mut cleared_users = None;
     match mode {
@@ -69,6 +70,7 @@ pub(super) fn mode(ModeArgs { mode, safeguards, common }: &ModeArgs) -> anyhow::
         }
         Some(NewMode::Private) | None => {}
     }
+
     let modes = node.run(&GetModes {})?;
     let mut text = describe(&modes);
     if let Some(count) = cleared_users {

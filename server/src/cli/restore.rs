@@ -394,6 +394,7 @@ impl Verified {
         if size > 0 {
             input.rewind()?;
         }
+
         let mut progress = Progress::default();
         let time = TimeLeft::begin();
         let mut report = |read: u64| {
@@ -401,6 +402,7 @@ impl Verified {
             let size = size.max(read);
             progress.report(|| format!("checking: {}{}", share(read, size), time.suffix(read, size)));
         };
+
         let (header, totals) = {
             let mut reader = Reader::open(encryption::plaintext(&mut input, &keys)?)?;
             while let Some(parts) = reader.next_rows()? {
@@ -414,6 +416,7 @@ impl Verified {
             }
             (reader.header().clone(), reader.totals())
         };
+
         Ok(Verified {
             path: path.to_owned(),
             at: None,

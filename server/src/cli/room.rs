@@ -230,6 +230,7 @@ pub(super) fn room(command: RoomCommand) -> anyhow::Result<()> {
                 .run(common.config_file(), common.format, &action, &|pass| destroy(&target, &change, pass));
         }
     };
+
     apply(target, change)
 }
 
@@ -277,6 +278,7 @@ fn apply_guarded(target: &Target, change: &Change, safeguards: Safeguards) -> an
     let is_removal =
         matches!(change, Change::Affiliate { affiliation: Affiliation::None | Affiliation::Outcast, .. });
     let restricts_access = is_removal || new_flag(change, MEMBERS_ONLY) == Some(true);
+
     let perform = |pass: Pass| -> anyhow::Result<_> {
         let mut node = common.open()?;
         let mut losses = Losses::default();
@@ -300,6 +302,7 @@ fn apply_guarded(target: &Target, change: &Change, safeguards: Safeguards) -> an
         }
         Ok(outcome(room, change, pass, losses))
     };
+
     safeguards.run_change(common.config_file(), common.format, &format!("Change {room}"), &perform)
 }
 
@@ -330,10 +333,12 @@ fn side_effects(details: &RoomDetails, change: &Change, pass: Pass) -> Losses {
         _ => members().next().is_some(),
     };
     let was_inaccessible = was_on(MEMBERS_ONLY) && members().next().is_none();
+
     let becomes_temporary = was_on(PERSISTENT) && !is_on(PERSISTENT);
     if becomes_temporary && summary.occupants == 0 && !is_on(SUBSCRIPTIONS) {
         return contents(details);
     }
+
     let mut losses = Losses::default();
     if becomes_temporary {
         let note =
@@ -356,6 +361,7 @@ fn purge(
     pass: Pass,
 ) -> anyhow::Result<Outcome<PurgedRoomMessages>> {
     let mut node = common.open()?;
+
     let mut all = PurgedRoomMessages { removed: 0, next: None };
     loop {
         let after = all.next;
@@ -375,6 +381,7 @@ fn purge(
             break;
         }
     }
+
     let mut losses = Losses::default();
     losses.add_count("messages in rooms", all.removed);
     Ok(Outcome {
@@ -395,6 +402,7 @@ fn list(domain: Option<&str>, common: &CommonOptions) -> anyhow::Result<()> {
         .transpose()?;
     let is_listed =
         |room: &str| service.as_ref().is_none_or(|service| room.rsplit('@').next() == Some(service.as_str()));
+
     // The rooms are sorted by service, whose own address comes first.
     let mut after = service.clone();
     loop {

@@ -103,10 +103,12 @@ async fn serve(builder: NodeBuilder, exit_with_parent: bool) -> anyhow::Result<(
             std::future::pending::<()>().await;
         }
     };
+
     let node = builder.start().await.context("the node did not start")?;
     althing_console::serve(node.context());
     crate::web_files::serve(node.context());
     notify_systemd();
+
     let mut failure = None;
     let reload = async {
         // Several signals that arrive together cause one reload.
@@ -130,6 +132,7 @@ async fn serve(builder: NodeBuilder, exit_with_parent: bool) -> anyhow::Result<(
             "the node has failed"
         }
     };
+
     let Some(why) = failure else { return node.stop(reason).await };
     if !matches!(tokio::time::timeout(FAILED_STOP_TIMEOUT, node.stop(reason)).await, Ok(Ok(()))) {
         tracing::warn!("the failed node could not shut down cleanly");

@@ -107,6 +107,7 @@ fn purge(sender: &str, options: &CommonOptions, pass: Pass) -> anyhow::Result<Ou
     let mut node = options.open()?;
     let mut all = SpamPurge::default();
     let mut progress = Progress::default();
+
     loop {
         let step = match pass {
             Pass::Preview => node.run(&PreviewSpamPurge { sender: sender.to_owned(), after: all.next })?,
@@ -123,6 +124,7 @@ fn purge(sender: &str, options: &CommonOptions, pass: Pass) -> anyhow::Result<Ou
         let Some(stage) = &all.stage else { break };
         progress.report(|| format!("{stage}; so far {}", counted(&all)));
     }
+
     let mut losses = Losses::default();
     losses.add_count("messages to others", all.messages);
     losses.add_count("messages in rooms", all.room_messages);

@@ -264,16 +264,18 @@ fn print_details(access: &mut Connection, found: &[ListedUser], is_json: bool) -
     if has_sources {
         head.extend(["LINK", "HOLDS"]);
     }
+
     let mut table = Table::new(&head);
-    for some in found.chunks(USERS) {
-        let jids: Vec<_> = some.iter().map(|user| user.user.clone()).collect();
-        let by_address: HashMap<_, _> = jids.iter().zip(some).collect();
+    for chunk in found.chunks(USERS) {
+        let jids: Vec<_> = chunk.iter().map(|user| user.user.clone()).collect();
+        let by_address: HashMap<_, _> = jids.iter().zip(chunk).collect();
         let details = access.details(&jids)?;
         let users = details.iter().filter_map(|details| {
             let user = by_address.get(&details.jid)?;
             Some(ListedAccount { details, state: AccountState { link: user.link, holds: &user.holds } })
         });
         let users: Vec<_> = users.collect();
+
         if is_json {
             print_json_lines(&users)?;
         } else if !users.is_empty() {
@@ -321,6 +323,7 @@ fn show(access: &mut Connection, shown: &AccountQuery) -> anyhow::Result<()> {
     if data.is_empty() {
         bail!("{jid}: no such account");
     }
+
     let details = match access.details(std::slice::from_ref(jid)) {
         Ok(mut details) => details.pop(),
         Err(error) => {
@@ -329,6 +332,7 @@ fn show(access: &mut Connection, shown: &AccountQuery) -> anyhow::Result<()> {
         }
     };
     let account = details.as_ref().map_or(ShownAccount::Address(Account { jid }), ShownAccount::Details);
+
     let bound = access.run(&GetUser { user: jid.clone() });
     let bound =
         bound.inspect_err(|error| note(format_args!("the account's binding is not known: {error:#}"))).ok();
@@ -336,6 +340,7 @@ fn show(access: &mut Connection, shown: &AccountQuery) -> anyhow::Result<()> {
     let state = bound.map(|it| AccountState { link: it.link, holds: &it.holds }).unwrap_or_default();
     let mut facts: Vec<_> = state.holds.iter().map(|hold| ("Hold", hold_text(hold))).collect();
     facts.extend(bound.map(User::facts).unwrap_or_default());
+
     let usage = AccountUsage {
         account,
         data: &data,
@@ -398,6 +403,7 @@ fn purge_sent(Sender { config, sender, format, safeguards }: &Sender) -> anyhow:
         bail!("\"{sender}\" has a resource; a sender is user@domain, or a domain");
     }
     let address = address.into_bare();
+
     let perform = |pass: Pass| -> anyhow::Result<_> {
         let mut shown = Instant::now();
         let show_progress = |all: &PurgedMessages| {
@@ -410,6 +416,7 @@ fn purge_sent(Sender { config, sender, format, safeguards }: &Sender) -> anyhow:
                     format.comment(format_args!("at {at}: {} messages removed so far", all.messages));
             }
         };
+
         let mut losses = Losses::of("senders' pending messages and subscription requests", sender.clone());
         if pass == Pass::Preview {
             losses.notes.push("They are counted only when they are removed.".to_owned());
@@ -425,6 +432,7 @@ fn purge_sent(Sender { config, sender, format, safeguards }: &Sender) -> anyhow:
             losses,
         })
     };
+
     let action = format!("Permanently remove what is pending from {sender}");
     safeguards.run(config.config_file(), *format, &action, &perform)
 }

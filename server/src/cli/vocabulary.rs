@@ -110,10 +110,15 @@ pub(super) fn parse_bytes(text: &str) -> anyhow::Result<u64> {
                 base.pow(b"kmgt".iter().zip(1..).find(|(known, _)| *known == prefix)?.1)
             }
         };
+
         let (whole, fraction) = number.trim_end().split_once('.').unwrap_or((number.trim_end(), ""));
+        // There are no fractions of a byte.
+        if factor == 1 && !fraction.is_empty() {
+            return None;
+        }
         let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
         let scale = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
-        u64::try_from(digits.checked_mul(factor)? / scale).ok().filter(|_| factor > 1 || fraction.is_empty())
+        u64::try_from(digits.checked_mul(factor)? / scale).ok()
     };
     parse().context("use a number of bytes, or a unit: 500K, 10MiB, 1.5G or 2GB")
 }

@@ -99,6 +99,7 @@ fn print_repository(format: Format, repository: BackupRepository) -> anyhow::Res
     if let Some(problem) = &repository.problem {
         print_next(format_args!("Problem: {}", Printable(problem)))?;
     }
+
     match repository.periods {
         None => {
             let error = repository.listing_error.unwrap_or_default();
@@ -115,6 +116,7 @@ fn print_repository(format: Format, repository: BackupRepository) -> anyhow::Res
             print_periods(format, periods)?;
         }
     }
+
     print_next("\nRecent bases and requested backups:")
 }
 

@@ -86,6 +86,7 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
         return list::list(list_args);
     }
     let Some(path) = &args.file else { return scheduled::run_now(&args.node_options, args.format) };
+
     let recipients = check_arguments(args, path).map_err(permanent)?;
     let is_encrypted = !recipients.keys.is_empty();
     let id = number()?;
@@ -96,6 +97,7 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
             "warning: this backup is not encrypted; backup.recipients applies only to the schedule, so use --recipient",
         );
     }
+
     let mut run = BackupRun::begin(id, clock::now(), path.display().to_string(), is_encrypted);
     let client = args.node_options.open()?;
     let mut node = NodeSource { client, id, progress: Progress::default(), is_cancelled: Arc::default() };
@@ -103,11 +105,13 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
     let answer = node.client.ask(Request::BackupDisk);
     let data_disk = if let Ok(Answer::BackupDisk(disk)) = answer { Some(disk) } else { None };
     let options = Options { has_files: !args.no_files, recipients, data_disk };
+
     let result = write(node, path, &options, args);
     conclude(&mut run, &result, clock::now());
     if let Ok(written) = &result {
         report(written, path, args);
     }
+
     // A rotating backup usually runs unattended, so its failure becomes a health condition.
     if result.is_ok() || args.keep.is_some() {
         let is_complete = result.as_ref().is_ok_and(Written::is_complete);
@@ -116,6 +120,7 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
             note(format_args!("the server has not recorded the result: {error:#}"));
         }
     }
+
     let written = result.map_err(|error| match Failure::of(&error) {
         Some(Failure::Permanent) => permanent(error),
         _ => error,

@@ -33,6 +33,7 @@ pub(super) fn run_now(options: &NodeOptions, format: Format) -> anyhow::Result<(
             note(format_args!("newest restorable point: {}", time.0.to_xep0082()));
         }
     }
+
     let deleted = deleted_by(options, &run);
     match &deleted {
         Ok(locations) => locations.iter().for_each(|location| note(format_args!("deleted {location}"))),
@@ -40,6 +41,7 @@ pub(super) fn run_now(options: &NodeOptions, format: Format) -> anyhow::Result<(
             note(format_args!("only the server's log names the backups that were deleted: {error:#}"))
         }
     }
+
     if format.json {
         let fields = json!({
             "location": run.location, "accounts": run.accounts, "files": run.files, "bytes": run.bytes,

@@ -71,6 +71,7 @@ pub(super) fn calls(CallsCommand::Setup { options, format, config }: &CallsComma
     if setup.addition.is_some() {
         format.comment(format_args!("{}: STUN and TURN added to services.external", file.display()))?;
     }
+
     let is_restarted = setup.restart_coturn(*format)?;
     let is_reloaded = block_on(async {
         let Some(mut node) = AdminClient::connect_to(&config.node.data_dir.join(SOCKET)).await? else {
@@ -83,12 +84,14 @@ pub(super) fn calls(CallsCommand::Setup { options, format, config }: &CallsComma
         format.comment(format_args!("Althing: reloaded; {}", reload::text(&report).trim_end()))?;
         anyhow::Ok(true)
     })?;
+
     if config.cluster.enabled && setup.addition.is_some() {
         format.comment(format_args!(
             "Copy {} and the [[services.external]] tables to the other nodes, and run `althing reload` there.",
             setup.secret_file.display()
         ))?;
     }
+
     let mut result = setup.to_json(is_restarted);
     result["reloaded"] = is_reloaded.into();
     format.confirm(&result, format_args!("\n{}\nThen run `althing check calls`.", firewall_advice()))
@@ -157,6 +160,7 @@ impl Setup {
             self.write_secret(config).with_context(|| unwritable(&self.secret_file))?;
             format.comment(format_args!("{}: written", self.secret_file.display()))?;
         }
+
         if self.is_packaged {
             let copy = keep_copy(&self.coturn_file)?;
             format.comment(format_args!("{}: coturn's original configuration", copy.display()))?;
@@ -168,6 +172,7 @@ impl Setup {
             OpenOptions::new().append(true).open(file).and_then(append).with_context(|| unwritable(file))?;
         }
         format.comment(format_args!("{}: written", self.coturn_file.display()))?;
+
         if let Some(Nat { public, private }) = self.addresses.nat {
             format.comment(format_args!(
                 "This machine is behind NAT: forward the ports from {public} to {private}. If that is not its \
@@ -260,10 +265,12 @@ fn read_replaceable(file: &Path) -> anyhow::Result<(String, bool)> {
         Ok(found) if found.is_file() => fs::read(file).with_context(unreadable)?,
         Ok(_) => bail!("{name} is not a regular file, so nothing was changed"),
     };
+
     let text = String::from_utf8_lossy(&content).into_owned();
     if coturn::is_generated(&text) {
         return Ok((text, false));
     }
+
     // Without dpkg or the package, the list is empty.
     let query = Command::new("dpkg-query").args(["--show", "--showformat=${Conffiles}", "coturn"]).output();
     let conffiles = query.map(|output| output.stdout).unwrap_or_default();

@@ -53,10 +53,12 @@ struct Shown {
 
 pub(super) fn run(args: &CertClusterArgs) -> anyhow::Result<()> {
     let made = ensure(&args.dir, &args.names)?;
-    let (ca, key) = (args.dir.join("ca.pem"), args.dir.join("ca.key"));
+    let ca = args.dir.join("ca.pem");
+    let key = args.dir.join("ca.key");
     if args.format.json {
         return print_json_lines(&[Shown { ca, ca_key: key, nodes: made }]);
     }
+
     if let Some(first) = made.first() {
         print_line(format_args!("CA certificate, for all nodes (cluster.ca): {}", first.ca.display()))?;
         print_line("anyone with its key, ca.key, can join the cluster: keep it off the nodes")?;
@@ -68,6 +70,7 @@ pub(super) fn run(args: &CertClusterArgs) -> anyhow::Result<()> {
         ))?;
         print_line("whoever has the key can join the cluster: keep it secret")?;
     }
+
     for (name, files) in args.names.iter().zip(&made) {
         print_line(format_args!(
             "{name}: {} (cluster.certificate), {} (cluster.key)",

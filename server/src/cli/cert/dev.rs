@@ -99,6 +99,7 @@ fn names(domains: &[String]) -> anyhow::Result<Vec<SanType>> {
             .ok()
             .with_context(|| format!("\"{domain}\" is not a valid domain"))?;
         let domain = ascii.as_str();
+
         for prefix in ["", "conference.", "pubsub."] {
             let name = match domain.parse::<IpAddr>() {
                 Ok(address) => SanType::IpAddress(address),
@@ -111,6 +112,7 @@ fn names(domains: &[String]) -> anyhow::Result<Vec<SanType>> {
             }
         }
     }
+
     let addresses = (1..=LAST_LOOPBACK).map(|last| IpAddr::from([127, 0, 0, last]));
     names.extend(addresses.chain([IpAddr::from(std::net::Ipv6Addr::LOCALHOST)]).map(SanType::IpAddress));
     names.dedup();

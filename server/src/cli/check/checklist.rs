@@ -52,11 +52,12 @@ pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result
         }
         located => located?,
     };
+
     let http = HttpClient::new(ca.as_deref()).context("the CA certificates cannot be read")?;
     let mut list = match node.ask(&Request::Setup).await {
         Ok(Answer::Setup(setup)) => Checklist::new(*setup, only, host, http),
         Ok(_) => bail!(OTHER_ANSWER),
-        // A node of release 0.2.0 knows this part.
+        // A node of release 0.2.0 supports only the upload check.
         Err(error) if only.is_none_or(|part| part == Part::Upload) => {
             note(format_args!("only file upload is tested: {error:#}"));
             return upload_alone(options, &http).await;
@@ -64,6 +65,7 @@ pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result
         Err(error) => return Err(error),
     };
     plan(&mut list, &mut node).await?;
+
     let mut signals = EndSignals::catch()?;
     end_at_second_interrupt()?;
     let outcome = async {
@@ -75,6 +77,7 @@ pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result
         }
     };
     let outcome = outcome.await;
+
     for account in &list.accounts {
         // After a timeout, a response could still arrive on the old connection.
         let request = deletion(&account.jid());
@@ -105,6 +108,7 @@ async fn print(list: &Checklist, format: Format) -> anyhow::Result<()> {
                 verdicts.push(finding.verdict);
                 report.checks.push(Line { part, finding });
             }
+
             if !format.json {
                 print_line(text)?;
             }
@@ -113,6 +117,7 @@ async fn print(list: &Checklist, format: Format) -> anyhow::Result<()> {
             format.print(&report, String::new)?;
         }
     }
+
     let summary = summarize(&verdicts)?;
     if !format.json {
         print_line(format_args!("\n{summary}"))?;

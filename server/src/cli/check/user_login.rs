@@ -28,9 +28,11 @@ pub(super) fn check_user(jid: &str, is_from_stdin: bool, options: &Options) -> a
         true => rpassword::prompt_password("Password or token: ").context("the password cannot be read")?,
         false => read_password(is_from_stdin)?,
     });
+
     let request = Request::CheckLogin { jid: jid.to_owned(), password };
     expect_answer!(Answer::LoginCheck { steps } = options.common.node_options.open()?.ask(request)?);
     let works = steps.last().is_some_and(|step| step.result == StepResult::Passed);
+
     options.common.format.print(&Report { jid, works, steps: &steps }, || {
         let mut text = format!("login of {jid}");
         for step in &steps {
@@ -45,6 +47,7 @@ pub(super) fn check_user(jid: &str, is_from_stdin: bool, options: &Options) -> a
         }
         text
     })?;
+
     ensure!(works, "{jid} cannot log in");
     Ok(())
 }

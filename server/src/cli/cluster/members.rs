@@ -91,6 +91,7 @@ impl Waiting {
         let mut extension = Duration::ZERO;
         let mut shown = String::new();
         let mut shown_at = began;
+
         loop {
             let Some(mut what) = node.run(input)?.waiting_for else { return Ok(()) };
             for copy in read_copies(node).iter().filter(|copy| copy.is_incomplete()) {
@@ -99,15 +100,18 @@ impl Waiting {
                     extension = began.elapsed().min(copy_timeout);
                 }
             }
+
             if let Some(seconds) = self.timeout {
                 ensure!(
                     began.elapsed().saturating_sub(extension).as_secs() < seconds,
                     "not done within {seconds} s: still waiting for {what}"
                 );
             }
+
             if what != shown && (shown.is_empty() || shown_at.elapsed() >= PROGRESS_INTERVAL) {
                 self.format.comment(format_args!("waiting for {what}"))?;
-                (shown, shown_at) = (what, Instant::now());
+                shown = what;
+                shown_at = Instant::now();
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -119,17 +123,20 @@ pub(super) fn replicas(args: &ReplicasArgs) -> anyhow::Result<()> {
     if let Some(replicas) = args.number {
         args.waiting.until_done(&mut node, &SetReplicas { replicas })?;
     }
+
     let status = read(&mut node)?;
     ensure!(!status.groups.is_empty(), "this node is a single server: cluster.enabled is false");
     let replicas =
         status.replicas.context("the replica count is not set yet: this node has not found its cluster")?;
-    let seated = status.members.iter().filter(|member| member.role == Some(Role::Replica));
-    let names: Vec<&str> = seated.map(|member| member.name.as_str()).collect();
+    let replica_nodes = status.members.iter().filter(|member| member.role == Some(Role::Replica));
+    let names: Vec<&str> = replica_nodes.map(|member| member.name.as_str()).collect();
+
     let format = args.waiting.format;
     format.confirm(
         &json!({"replicas": replicas, "nodes": names}),
         format_args!("{replicas} replicas; copies are on {}", names.join(", ")),
     )?;
+
     if status.members.len() < usize::from(replicas) {
         format.comment(format_args!(
             "the replica count takes full effect once the cluster has {replicas} members"

@@ -90,6 +90,7 @@ fn describe(status: &ClusterStatus, survey: &RecoverySurvey) -> String {
         };
         format!("{}: {fate}", other.name)
     }));
+
     lines.push("may be lost:".to_owned());
     if status.database.is_none() {
         let contact = match survey.seconds_alone {
@@ -108,5 +109,6 @@ fn describe(status: &ClusterStatus, survey: &RecoverySurvey) -> String {
     }
     lines.push(format!("- uploaded files that were not copied to {own} yet, unless they are in a bucket"));
     lines.push("- all sessions: clients must log in again".to_owned());
+
     lines.join("\n")
 }

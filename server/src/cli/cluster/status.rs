@@ -128,6 +128,7 @@ fn text(status: &ClusterStatus, releases: &[NodeRelease], copies: &[StoreCopy]) 
         (Standing::Lost, _) => "lost: cannot reach a quorum; clients cannot log in".to_owned(),
     };
     let _ = writeln!(out, "standing  {standing}");
+
     if let Some(what) = &status.waiting_for {
         let _ = writeln!(out, "waiting   for {what}");
     }
@@ -136,6 +137,7 @@ fn text(status: &ClusterStatus, releases: &[NodeRelease], copies: &[StoreCopy]) 
         let _ = writeln!(out, "database  {}: {state}", database.name);
     }
     let _ = writeln!(out, "sessions  {}", status.sessions);
+
     if status.groups.is_empty() {
         out.push_str("cluster   none: the node is a single server\n");
     } else {
@@ -149,6 +151,7 @@ fn text(status: &ClusterStatus, releases: &[NodeRelease], copies: &[StoreCopy]) 
         out.push('\n');
         out.push_str(&groups(status));
     }
+
     out.push('\n');
     out.push_str(&members(status, releases));
     out
@@ -202,6 +205,7 @@ fn members(status: &ClusterStatus, releases: &[NodeRelease]) -> String {
             release.unwrap_or("-").to_owned(),
         ]
     });
+
     table(&["MEMBER", "ID", "STATE", "LINK", "SESSIONS", "ADDRESS", "ROLE", "RELEASE"], rows)
 }
 

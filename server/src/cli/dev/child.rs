@@ -49,6 +49,7 @@ impl Child {
             .kill_on_drop(true)
             .spawn()
             .with_context(|| format!("{} cannot be started", node.name))?;
+
         let last_lines = Arc::new(Mutex::new(VecDeque::with_capacity(LAST_LINES)));
         let log = match process.stderr.take() {
             Some(stderr) => {
@@ -62,6 +63,7 @@ impl Child {
             }
             None => None,
         };
+
         let name = node.name.clone();
         let started = Instant::now();
         Ok(Child { name, started, stdin: process.stdin.take(), process, last_lines, log })

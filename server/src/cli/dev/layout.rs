@@ -90,6 +90,7 @@ fn initial_nodes(root: &Path, nodes: usize) -> anyhow::Result<usize> {
         Err(_) if root.join(SINGLE).exists() => Some(1),
         Err(_) => None,
     };
+
     match made_with {
         Some(1) if nodes == 1 && ensure_alone(&root.join(SINGLE).join("data")).is_err() => bail!(
             "{} has become a cluster, which --nodes 1 cannot take over: raise --nodes, or use a different --data",
@@ -126,6 +127,7 @@ fn prepare_node(
     let was_single = index == 0 && members.initial.len() == 1;
     let dir = root.join(if was_single { SINGLE } else { &name });
     fs::create_dir_all(&dir).with_context(|| format!("{} cannot be created", dir.display()))?;
+
     let mut table = configuration(args, loopback, index, &name, certificates)?;
     table.extend(cluster_section(members, loopback, index)?);
     // An overlay that moves this port does so because another server runs, which may have the port of the API too.
@@ -148,10 +150,11 @@ fn prepare_node(
             origins.insert(node, Value::String(format!("http://{}", loopback.address(node, WEB)?)));
         }
     }
+
     let from = args.overlay.as_ref().map(|file| format!(" with overrides from {}", file.display()));
     let head = format!("# Written by `althing dev`{} at each start.\n\n", from.unwrap_or_default());
     let config_file = dir.join("althing.toml");
-    // For its owner only: it can have the password of a database.
+    // Only its owner can read the file, because it can contain a database password.
     replace(&config_file, (head + &toml::to_string(&table)?).as_bytes())
         .with_context(|| format!("{} cannot be written", config_file.display()))?;
     let config = Config::load(&config_file)?;
@@ -189,6 +192,7 @@ fn configuration(
             ]),
         ),
     ];
+
     if let Some(url) = &args.postgres {
         sections
             .push(("storage", section(vec![("backend", "postgres".into()), ("url", url.expose().into())])));
@@ -201,6 +205,7 @@ fn configuration(
     if args.plaintext {
         sections.push(("auth", section(vec![("allow_plaintext", true.into())])));
     }
+
     if !args.components.is_empty() {
         let external = |text: &String| {
             let (domain, secret) = text.split_once('=').context("--component: expected DOMAIN=SECRET")?;
@@ -220,6 +225,7 @@ fn configuration(
         ];
         sections.push(("federation", section(keys)));
     }
+
     // Test suites and load tests send faster than people.
     sections.push(("rooms", section(vec![("messages_per_minute", 0.into())])));
     sections.push(("offline", section(vec![("strangers_per_hour", 0.into())])));
@@ -229,6 +235,7 @@ fn configuration(
         registration.extend([("enabled", true.into()), ("unlimited_on_loopback", true.into())]);
     }
     sections.push(("registration", section(registration)));
+
     Ok(sections.into_iter().map(|(name, section)| (name.to_owned(), section)).collect())
 }
 

@@ -119,13 +119,19 @@ pub(super) fn dev(args: &DevArgs) -> anyhow::Result<ExitCode> {
 fn check_ports(node: &NodeFiles) -> anyhow::Result<()> {
     let listen = &node.config.listen;
     let cluster = &node.config.cluster;
-    let links = cluster.enabled.then_some(&cluster.listen);
-    let web =
-        listen.web.iter().chain(&listen.web_tls).chain(&listen.api).chain(&node.config.components.listen);
     let federation = &node.config.federation;
-    let servers = federation.listen.iter().chain(&federation.listen_tls).filter(|_| federation.enabled);
-    let web = web.chain(servers);
-    for address in listen.c2s.iter().chain(&listen.c2s_tls).chain(web).chain([&listen.http]).chain(links) {
+    let mut addresses = Vec::from_iter(listen.c2s.iter().chain(&listen.c2s_tls));
+    addresses.extend(listen.web.iter().chain(&listen.web_tls).chain(&listen.api));
+    addresses.extend(&node.config.components.listen);
+    if federation.enabled {
+        addresses.extend(federation.listen.iter().chain(&federation.listen_tls));
+    }
+    addresses.push(&listen.http);
+    if cluster.enabled {
+        addresses.push(&cluster.listen);
+    }
+
+    for address in addresses {
         TcpListener::bind(address).with_context(|| {
             format!("{}: cannot listen on {address}; is another server running?", node.name)
         })?;
@@ -141,6 +147,7 @@ async fn serve(args: &DevArgs, nodes: &[NodeFiles], plugins: Plugins) -> anyhow:
     if args.demo && has_own_store(nodes) {
         make_demo_accounts(args, nodes).await?;
     }
+
     let mut children = Vec::new();
     for node in nodes {
         children.push(Child::start(node, is_brief(args))?);
@@ -149,6 +156,7 @@ async fn serve(args: &DevArgs, nodes: &[NodeFiles], plugins: Plugins) -> anyhow:
         _ = signals.next() => Ok(ExitCode::SUCCESS),
         outcome = watch(args, nodes, &mut children, plugins) => outcome,
     };
+
     let deadline = Instant::now() + STOP_TIMEOUT;
     for child in &mut children {
         child.ask_to_end();
@@ -230,6 +238,7 @@ async fn begin(
     if args.demo && !has_own_store(nodes) {
         make_demo_accounts(args, nodes).await.context("the demo accounts cannot be created")?;
     }
+
     introduce(args, nodes, pids);
     if nodes.len() > 1 {
         print_line(format_args!("leaders: {}", leaders(nodes).await?));
@@ -246,6 +255,7 @@ async fn begin(
     if let Some(link) = nodes.first().and_then(|first| chat_link(args, first)) {
         print_line(format_args!("chat:    {link}"));
     }
+
     plugins.install(nodes).await;
     print_line("ready");
     Ok(())
@@ -345,6 +355,7 @@ fn introduce(args: &DevArgs, nodes: &[NodeFiles], pids: &[String]) {
             print_line(format_args!("{}  pid {pid}  XMPP {xmpp}  log {log}", node.name));
             continue;
         }
+
         print_line(format_args!("{}", node.name));
         print_line(format_args!(
             "  XMPP     {} (STARTTLS), {} (direct TLS)",
@@ -371,6 +382,7 @@ fn introduce(args: &DevArgs, nodes: &[NodeFiles], pids: &[String]) {
         print_line(format_args!("  config   {}", node.config_file.display()));
         print_line(format_args!("  log      {}", node.log.display()));
     }
+
     if let Some(first) = nodes.first() {
         print_line(format_args!("trust this CA in your client: {}", first.ca.display()));
     }

@@ -135,6 +135,7 @@ fn rule_of(config: &Config, domain: &str, topic: Topic) -> Rule {
     let Config { archive, federation, offline, upload, .. } = config;
     let has_rooms = config.rooms_service(domain).is_some();
     let retention = || Rule::days(config.retention_days(domain).into());
+
     let (is_on, rule) = match topic {
         Topic::Registration => {
             (true, Rule::registration(config.registration.enabled, config.invitations.enabled))
@@ -160,6 +161,7 @@ fn rule_of(config: &Config, domain: &str, topic: Topic) -> Rule {
         Topic::TotalUploads | Topic::UploadAccess => (upload.enabled, Rule::Open),
         Topic::RoomAccess | Topic::RoomOptions => (has_rooms, Rule::Open),
     };
+
     if is_on { rule } else { Rule::Off }
 }
 

@@ -320,15 +320,17 @@ struct Draft {
 impl Draft {
     fn write(file: &Path, text: &str) -> io::Result<Self> {
         let dir = directory_of(file);
-        match NodeUser::of_service().filter(|_| !dir.exists()) {
-            Some(service) => {
-                create_shared_dir(directory_of(dir))?;
-                service.permit_reading(&create_dir(dir, 0o750)?)?;
-            }
-            None => create_shared_dir(dir)?,
+        if let Some(service) = NodeUser::of_service()
+            && !dir.exists()
+        {
+            create_shared_dir(directory_of(dir))?;
+            service.permit_reading(&create_dir(dir, 0o750)?)?;
+        } else {
+            create_shared_dir(dir)?;
         }
+
         let draft = Draft { path: with_suffix(file, ".draft") };
-        // Ctrl-C at a question leaves one. If it cannot be removed, it cannot be created either.
+        // Ctrl-C at a prompt leaves a draft behind. If it cannot be removed, it cannot be created either.
         let _ = fs::remove_file(&draft.path);
         // It has no secrets, and the user of the node may be in none of root's groups.
         let mut out = OpenOptions::new().write(true).create_new(true).mode(0o644).open(&draft.path)?;

@@ -33,6 +33,7 @@ pub(super) fn text(plan: &Plan, config: &Config, file: &Path, is_replaced: bool,
             (String::new(), format!("\n\n5. For audio and video calls between networks:\n\n     {commands}"))
         }
     };
+
     // A recovered server may have neither invitations nor the web chat.
     let start = match config.invitations.enabled {
         true => "Start the server, check it, and invite somebody",
@@ -40,6 +41,7 @@ pub(super) fn text(plan: &Plan, config: &Config, file: &Path, is_replaced: bool,
     };
     let web_chat = if config.web.chat { format!("at https://{name}/chat/ or ") } else { String::new() };
     let retention = describe_retention(config);
+
     format!(
         "\n1. Add these DNS records:\n\n{}\n   These are optional. With them, clients and servers connect faster:\n\n{}\n\
          2. Open these TCP ports in the firewall:\n\n{}{call_ports}\n\
@@ -92,9 +94,11 @@ pub(super) fn after_translation(
     if *has_database {
         imports.push(format!("althing import SQL-DUMP{option}    # {unit} also uses SQL; run this first if that has the passwords"));
     }
+
     let mut commands = commands(config, file, is_replaced);
     // The users have accounts, so nobody needs an invitation.
     commands.retain(|command| !command.contains("althing invite"));
+
     format!(
         "\n{}\n1. Stop {unit}, and import its data. For SQL databases and uploaded files, see docs/operators/moving.md.\n\n     \
          {export}systemctl disable --now {unit}\n     {}\n\n\

@@ -50,6 +50,7 @@ impl Files for Disk {
                 paths.iter_mut().for_each(|path| path.push(part));
                 continue;
             }
+
             for directory in
                 std::mem::take(&mut paths).into_iter().filter(|path| !is_matched || path.is_dir())
             {
@@ -68,6 +69,7 @@ impl Files for Disk {
             }
             is_matched = true;
         }
+
         paths.sort();
         Ok(paths)
     }
@@ -214,6 +216,7 @@ impl Previous {
         let template = template.parse::<Table>()?;
         let data_dir = Config::data_dir(&draft.path)?;
         let user = if data_dir.exists() { NodeUser::of_data_dir(&data_dir) } else { NodeUser::of_service() };
+
         self.supply_certificates(directory, user.as_ref())?;
         for (name, secret) in std::mem::take(&mut self.translation.secrets) {
             let path = directory.join(name);
@@ -224,6 +227,7 @@ impl Previous {
             };
             self.create(&path, &(secret + "\n"), user.as_ref())?;
         }
+
         if let Some(Value::Array(known)) = self.translation.settings.get_mut("xmpp.admins") {
             let added: Vec<Value> = admins
                 .iter()
@@ -233,6 +237,7 @@ impl Previous {
             known.extend(added);
         }
         self.limit_numbers();
+
         // Each round removes a setting or closes it, so this ends.
         loop {
             fs::write(&draft.path, self.text(template.clone())?)?;
@@ -241,6 +246,7 @@ impl Previous {
                 Ok(_) => return Ok(()),
                 Err(error) => error,
             };
+
             let settings = &mut self.translation.settings;
             let is_optional = |key: &str| {
                 settings.contains_key(key) && !key.starts_with("xmpp.") && !key.ends_with(".enabled")
@@ -248,6 +254,7 @@ impl Previous {
             let Some(problem) = error.problems().iter().find(|problem| is_optional(&problem.key)) else {
                 return Err(error).context("the translation is not a valid configuration");
             };
+
             // The template or the default may permit more than the old server did.
             let closed = match settings.remove(&problem.key) {
                 Some(Value::Array(list)) if !list.is_empty() => Some(Value::Array(Vec::new())),
@@ -256,6 +263,7 @@ impl Previous {
                 }
                 _ => None,
             };
+
             let outcome = closed.as_ref().map_or("left out".to_owned(), Value::to_string);
             settings.extend(closed.map(|value| (problem.key.clone(), value)));
             let mut advice = format!("It is {outcome}: {}. Use {}.", problem.what, problem.allowed);
@@ -300,6 +308,7 @@ impl Previous {
                 self.translation.note_on(&format!("renewal of {}", paths[0].display()), &advice);
                 paths = [copy.clone(), copy];
             }
+
             let mut table = Table::new();
             for (name, path) in ["certificate", "key"].into_iter().zip(paths) {
                 table.insert(name.to_owned(), Value::try_from(path)?);
@@ -312,6 +321,7 @@ impl Previous {
                 _ => others.push(table),
             }
         }
+
         if !others.is_empty() {
             self.translation.settings.insert("tls.certificates".to_owned(), others.into());
         }
@@ -436,15 +446,18 @@ impl Pair {
         };
         let Some(first) = chain.first() else { return Ok(None) };
         let leaf = certificate::parse(first).map_err(|error| error.to_string())?;
+
         let uncovered = certificate::uncovered(&leaf, names);
         let names: Vec<String> = names.iter().filter(|name| !uncovered.contains(name)).cloned().collect();
         let Some(key) = keys.iter().find(|key| read_pair(file, key).is_ok()) else {
             return if names.is_empty() { Ok(None) } else { Err("no readable key belongs to it".to_owned()) };
         };
+
         let (begins, expires) = certificate::validity(&leaf);
         if !(begins..=expires).contains(&clock::now()) {
             return Err(format!("it is only valid from {} to {}", begins.to_xep0082(), expires.to_xep0082()));
         }
+
         let certificate = file.to_owned();
         let key = (*key).clone();
         Ok(Some(Pair {

@@ -78,6 +78,7 @@ impl Recovery {
             let chosen = keys_of(&format!("{CLOSED}{KEEP_ARCHIVES}").parse()?);
             return Ok(Recovery { chosen, needs_recipients: is_encrypted, ..Recovery::default() });
         };
+
         let mut recovery = Recovery { recorded: true, ..Recovery::default() };
         for (key, value) in &settings.values {
             if !is_kept(key) {
@@ -90,6 +91,7 @@ impl Recovery {
                 recovery.carried_over.insert(key.clone(), value);
             }
         }
+
         for (key, value) in settings.former_defaults() {
             recovery.former_defaults.insert(key.to_owned(), Value::try_from(value)?);
         }
@@ -101,6 +103,7 @@ impl Recovery {
         if !settings.omitted.contains("listen.web_tls") && !settings.omitted.contains("listen.web") {
             recovery.chosen.insert("listen.web_tls".to_owned(), Value::Array(Vec::new()));
         }
+
         let is_option = |key: &str| {
             key.starts_with("node.") || ["tls.certificate", "tls.key", "backup.continuous"].contains(&key)
         };
@@ -188,6 +191,7 @@ impl Recovery {
             text += "\nThese keep the defaults of the old server's release. The new defaults are safer; delete a line to get one:\n";
             text += &assignments(&self.former_defaults);
         }
+
         if self.needs_recipients {
             text += "\nNo backups are scheduled, because they would not be encrypted. Set backup.recipients and backup.destination.\n";
         }
@@ -198,6 +202,7 @@ impl Recovery {
                 text += &format!("  {}\n", line.join(", "));
             }
         }
+
         if self.is_incomplete() {
             text +=
                 "\nThe server does not start until you supply the following, which backups do not contain:\n";

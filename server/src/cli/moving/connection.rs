@@ -131,6 +131,7 @@ impl Server for Connection {
             Action::WriteFile { file, from, bytes } => Request::RestoreFile { file, from, bytes },
             Action::ReplicateFile(file) => Request::RestoreCopies { file },
         };
+
         Ok(match Connection::ask(self, request)? {
             Answer::Done { changed } if is_replication => changed,
             _ => true,

@@ -161,6 +161,7 @@ pub(super) fn restore_some(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let mut file = verify(args)?;
     note(file.describe());
     file.describe_time().iter().for_each(note);
+
     // With --socket, there may be no configuration.
     let config = Config::load_for_command(&args.node_options.config.path).unwrap_or_default();
     let users = args.user.iter().cloned().map(RestoreTarget::User);
@@ -172,6 +173,7 @@ pub(super) fn restore_some(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
         temporary_parent: temporary_parent(args),
         reserve_bytes: config.storage.reserve_bytes(),
     };
+
     let connect = |target: &RestoreTarget| {
         let store = open(args.node_options.open()?)?;
         if let RestoreTarget::User(user) = target {
@@ -179,6 +181,7 @@ pub(super) fn restore_some(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
         }
         Ok(store)
     };
+
     let count = options.targets.len();
     let mut codes = Vec::new();
     let mut errors = Vec::new();
@@ -196,6 +199,7 @@ pub(super) fn restore_some(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
             Err(error) => errors.push((jid.clone(), error)),
         }
     };
+
     althing_transfer::restore(&mut file.as_backup(), &options, &connect, STANDARD_ERROR, &mut on_result)?;
     if let Some((_, error)) = errors.pop_if(|_| count == 1) {
         return Err(error);

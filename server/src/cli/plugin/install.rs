@@ -28,11 +28,13 @@ pub(super) fn install(
     if wait.is_zero() {
         return options.open()?.run(input);
     }
+
     // In a rollout, a job has the new configuration before the nodes do.
     let domains = match options.remote()? {
         Some(_) => Config::load_for_command(&options.config.path)?.xmpp.domains,
         None => Vec::new(),
     };
+
     let began = Instant::now();
     let mut shown = String::new();
     // A response has no error type, so only its repetition tells a rejection from a passing failure.
@@ -56,6 +58,7 @@ pub(super) fn install(
                 }
             }
         };
+
         if obstacle.is_some() {
             settled_at = Instant::now() + SETTLING_TIME;
         }
@@ -67,6 +70,7 @@ pub(super) fn install(
             return Err(error);
         }
         last_rejection = rejection;
+
         let line = obstacle.map(|obstacle| format!("retrying ({obstacle}): {error:#}"));
         if let Some(line) = line.filter(|line| *line != shown) {
             note(&line);

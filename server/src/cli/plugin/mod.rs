@@ -250,6 +250,7 @@ fn manage(command: ManageCommand) -> anyhow::Result<()> {
         let summary = summarize(&status)?;
         common.format.print(&status, || summary)
     };
+
     match command {
         ManageCommand::Add { origin, name, wait, changes, common } => {
             let mut input = changes
@@ -364,6 +365,7 @@ fn print_list(only: Option<&str>, common: &CommonOptions) -> anyhow::Result<()> 
     let only = domain::find(&mut node, only)?;
     let mut plugins = node.list(&ListPlugins::default())?;
     plugins.retain(|plugin| domain::applies_to(&plugin.domains, only.as_ref()));
+
     let row = |plugin: PluginStatus| {
         let mut state = Vec::from_iter((!plugin.enabled && !plugin.refusing).then(|| "disabled".to_owned()));
         state.extend(plugin.nodes.iter().filter_map(problem_of));
@@ -383,6 +385,7 @@ fn print_list(only: Option<&str>, common: &CommonOptions) -> anyhow::Result<()> 
             or(state.join("; "), "ok"),
         ]
     };
+
     let head = ["NAME", "VERSION", "DOMAINS", "CALLS", "FAILURES", "LAG", "HANDLERS", "STATE"];
     common.format.list(&head, plugins, row)
 }
@@ -399,6 +402,7 @@ fn create_files(name: &str, format: Format) -> anyhow::Result<()> {
     for file in [&plugin, &test] {
         ensure!(!Path::new(file).exists(), "{file} already exists: choose another name");
     }
+
     let declarations = types::declarations();
     for (file, text) in [
         (plugin.as_str(), include_str!("template.js")),
@@ -407,6 +411,7 @@ fn create_files(name: &str, format: Format) -> anyhow::Result<()> {
     ] {
         std::fs::write(file, text).with_context(|| format!("{file} cannot be written"))?;
     }
+
     format.confirm(
         &json!({"files": [plugin, test, "althing.d.ts"]}),
         format_args!(

@@ -75,10 +75,12 @@ impl TestServer {
              registration = {{ enabled = true, unlimited_on_loopback = true }}\n\
              rooms.messages_per_minute = 0\n"
         );
+
         let file = directory.path().join("althing.toml");
         std::fs::write(&file, text)?;
         // The environment may describe a real server.
         let config = Config::load_with(&file, std::iter::empty::<(String, String)>())?;
+
         let node = Box::pin(Node::start(config)).await.context("the temporary server did not start")?;
         let server = TestServer {
             fixture: Fixture::create(node.context()),
@@ -89,6 +91,7 @@ impl TestServer {
             clients: Vec::new(),
             directory,
         };
+
         let installed = async { summarize(&server.admin().await?.run::<PutPlugin>(input).await?) }.await;
         if let Err(error) = installed {
             drop(Box::pin(server.stop()).await);
@@ -165,6 +168,7 @@ impl TestServer {
                 let request = format!(
                     "{method} /plugins/{plugin}{path} HTTP/1.0\r\nhost: {web}\r\ncontent-length: {length}\r\n{headers}\r\n{body}"
                 );
+
                 let mut stream = TcpStream::connect(web).await?;
                 let mut response = String::new();
                 stream.write_all(request.as_bytes()).await?;

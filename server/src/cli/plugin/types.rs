@@ -92,6 +92,7 @@ fn type_of(schema: &Value, indent: &str) -> String {
     if let Some((_, name)) = text(&schema["$ref"]).rsplit_once('/') {
         return format!("Objects.{name}");
     }
+
     let primitive = |name: &Value| match text(name) {
         "integer" => "number".to_owned(),
         "array" => format!("Array<{}>", type_of(&schema["items"], indent)),
@@ -109,6 +110,7 @@ fn type_of(schema: &Value, indent: &str) -> String {
                 .map(|choice| type_of(choice, indent)),
         );
     }
+
     match &schema["type"] {
         _ if !choices.is_empty() => choices.join(" | "),
         Value::Array(names) => Vec::from_iter(names.iter().map(primitive)).join(" | "),

@@ -137,6 +137,7 @@ impl Reloader {
                 conditions::set(&self.context, Topic::Reload, Vec::new());
                 report_settings(&self.context, &report.restart);
                 info!(changed = ?report.changed, restart = ?report.restart, "configuration reloaded");
+
                 if report.changed.iter().any(|key| key == "xmpp.admins") {
                     let context = Arc::clone(&self.context);
                     boxed::spawn(async move { warn_missing_admins(&context).await });

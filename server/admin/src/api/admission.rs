@@ -182,6 +182,7 @@ pub(super) async fn admit(
     let keys = node.state::<Keys>();
     let fingerprint = Fingerprint::parse(text);
     let per_second = node.config().api.requests_per_second;
+
     let known = fingerprint.and_then(|fingerprint| keys.known.lock().get(&fingerprint.hash).cloned());
     let is_delayed = known.is_none() && !keys.strangers.admit(network(client), STRANGE_KEY_RATE);
     if is_delayed {
@@ -191,6 +192,7 @@ pub(super) async fn admit(
         Some(usage) => Some(usage.take_turn(per_second, cost).await?),
         None => None,
     };
+
     let key = match read_valid(node, fingerprint).await? {
         Ok(key) => key,
         Err(refusal) => {
@@ -205,12 +207,14 @@ pub(super) async fn admit(
             return Err(Error::new(ErrorKind::Unauthorized, reason));
         }
     };
+
     let usage = known.unwrap_or_else(|| keys.remember(key.hash));
     let permits = match permits {
         Some(permits) => permits,
         None => usage.take_turn(per_second, cost).await?,
     };
     usage.note(node, &key);
+
     let caller = Caller {
         role: Role::Key { id: key.id },
         scopes: granted(&key.scopes),

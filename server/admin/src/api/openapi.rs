@@ -26,6 +26,7 @@ pub fn document() -> Value {
         settings.definitions_path = "/components/schemas".into();
     });
     let mut generator = settings.into_generator();
+
     let mut paths = json!({});
     for subject in SUBJECTS {
         for entry in subject.entries {
@@ -33,6 +34,7 @@ pub fn document() -> Value {
             paths[entry.spec.path][method] = operation(entry, subject.name, &mut generator);
         }
     }
+
     let mut schemas = generator.take_definitions(true);
     schemas.insert("Problem".to_owned(), problem());
     let responses: Map<_, _> = titles(ErrorKind::ALL).into_iter().map(error_response).collect();
@@ -87,6 +89,7 @@ fn operation(entry: &Entry, subject: &str, generator: &mut SchemaGenerator) -> V
         "tags": [subject],
         "responses": responses(entry, generator),
     });
+
     let example: Value = serde_json::from_str(spec.example).unwrap_or_default();
     let required = input["required"].as_array().cloned().unwrap_or_default();
     let mut parameters = Vec::new();
@@ -116,6 +119,7 @@ fn operation(entry: &Entry, subject: &str, generator: &mut SchemaGenerator) -> V
     if !parameters.is_empty() {
         operation["parameters"] = parameters.into();
     }
+
     if !body.is_empty() {
         let is_in_body = |field: &str| body.contains_key(field);
         let required: Vec<_> =
@@ -128,6 +132,7 @@ fn operation(entry: &Entry, subject: &str, generator: &mut SchemaGenerator) -> V
             "content": { "application/json": { "schema": schema, "example": example } },
         });
     }
+
     operation
 }
 

@@ -121,6 +121,7 @@ impl Found {
             own if own == place => Ok(()),
             _ => Err(malformed(format!("the {part} of this operation has no field `{field}`"))),
         };
+
         let mut input = body_fields(body)?;
         for (field, value) in &mut input {
             check(field, Place::Body, "body")?;
@@ -128,6 +129,7 @@ impl Found {
                 make_integers(value);
             }
         }
+
         for (field, text) in query_pairs(query)? {
             check(&field, Place::Query, "query")?;
             if input.insert(field.clone(), route.value(&field, text)).is_some() {
@@ -137,6 +139,7 @@ impl Found {
         for (field, text) in parameters {
             input.insert(field.to_owned(), route.value(field, decode(&text)?));
         }
+
         // Some libraries add the header to each request, so other operations do not refuse it.
         if route.fields.contains_key(IDEMPOTENCY_FIELD) {
             for value in headers.get_all(IDEMPOTENCY_HEADER) {
@@ -146,6 +149,7 @@ impl Found {
                 }
             }
         }
+
         Ok(Value::Object(input))
     }
 }

@@ -42,7 +42,11 @@ impl<'a> CommandPath<'a> {
         if words.next() != Some("api") {
             return None;
         }
-        let name = words.next().filter(|_| words.next().is_none());
+
+        let name = match (words.next(), words.next()) {
+            (Some(name), None) => Some(name),
+            _ => None,
+        };
         Some(CommandPath { name, version: path.rsplit('/').find_map(version_of) })
     }
 }

@@ -116,6 +116,7 @@ impl NodeAdmin {
             althing_proto::jid::parse(jid).with_context(|| format!("\"{jid}\" is not an address"))?;
         let routes = &self.context.routes;
         let status = (self.operations.status)();
+
         let mut found: Vec<SessionReport> = Vec::new();
         let mut total = 0;
         let mut see = |jid: &FullJid, route: &Route| {
@@ -132,10 +133,12 @@ impl NodeAdmin {
             }
             Err(bare) => routes.visit_account(&bare.to_owned(), &mut see),
         }
+
         let left_off = total - found.len();
         for session in &mut found {
             session.node = status.name_of(&session.node_id).map(str::to_owned);
         }
+
         Ok(RouteReport {
             jid: parsed.to_string(),
             seen_by: status.node.name,

@@ -33,6 +33,7 @@ pub fn plan<'a>(list: &'a mut Checklist, node: &'a mut dyn CheckedNode) -> Askin
     Box::pin(async move {
         list.parts.retain(|part| *part != Part::Database || list.setup.has_database);
         ensure!(!list.parts.is_empty(), "storage.backend is not \"postgres\", so nothing was tested");
+
         if list.parts.contains(&Part::Database) {
             let Answer::Database(report) = node.request(Request::DatabaseCheck).await? else {
                 bail!(OTHER_ANSWER)
@@ -43,6 +44,7 @@ pub fn plan<'a>(list: &'a mut Checklist, node: &'a mut dyn CheckedNode) -> Askin
             // The other parts need accounts.
             list.parts = vec![Part::Database];
         }
+
         let health = if list.parts.contains(&Part::Health) { health(node).await } else { None };
         for problem in health.into_iter().flat_map(|report| report.conditions) {
             let verdict = match problem.severity {
@@ -55,6 +57,7 @@ pub fn plan<'a>(list: &'a mut Checklist, node: &'a mut dyn CheckedNode) -> Askin
             list.health.push(verdict.of("condition", problem.summary).with_cure(problem.fix));
         }
         list.parts.retain(|part| *part != Part::Health || !list.health.is_empty());
+
         Ok(())
     })
 }

@@ -76,6 +76,7 @@ impl From<ReplicaCopy> for StoreCopy {
                 (StoreCopyState::Stuck, format!("stuck: {}", cause(obstacle)))
             }
         };
+
         let transfer = copy.transfer.as_ref().filter(|transfer| transfer.total_bytes > 0);
         StoreCopy {
             id: copy.node.to_string(),

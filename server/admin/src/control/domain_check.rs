@@ -78,6 +78,7 @@ pub(super) async fn run(
 ) -> anyhow::Result<Vec<Step>> {
     let config = Arc::clone(&node.config());
     ensure!(config.federation.enabled, "federation is off: set federation.enabled = true, and restart");
+
     let first = config.xmpp.domains.iter().find(|domain| {
         !config.auth.anonymous_hosts.contains(domain) && !config.is_excluded_from_federation(domain)
     });
@@ -85,6 +86,7 @@ pub(super) async fn run(
         from.or(first.map(String::as_str)).context("each domain is anonymous or has federation=false")?;
     let local = parse(from)?;
     let remote = parse(domain)?;
+
     ensure!(config.is_own_domain(local.as_str()), "{from} is not a domain of this server");
     ensure!(
         !config.is_excluded_from_federation(local.as_str()),
@@ -98,6 +100,7 @@ pub(super) async fn run(
         config.federation.permits(remote.as_str()),
         "federation.allow or federation.block excludes {domain}"
     );
+
     let pair = Pair::new(local, remote);
     Ok(match part {
         Part::Targets => targets(node, pair.remote()).await,
@@ -141,6 +144,7 @@ async fn targets(node: &NodeContext, domain: &DomainRef) -> Vec<Step> {
         Ok(found) => found,
         Err(failure) => return vec![step("DNS", Verdict::Failed, with_cure(&failure))],
     };
+
     let has_address = found.hosts.iter().any(|host| host.failure.is_none());
     let mut steps = Vec::new();
     steps.extend(has_address.then(|| step("DNS", Verdict::Ok, describe(found.source, &found.hosts))));
@@ -148,6 +152,7 @@ async fn targets(node: &NodeContext, domain: &DomainRef) -> Vec<Step> {
     let failures = found.hosts.iter().filter_map(|host| host.failure.as_ref());
     steps.extend(failures.map(|failure| step("DNS", verdict, with_cure(failure))));
     steps.dedup();
+
     let mut single = Vec::new();
     for host in &found.hosts {
         for address in &host.addresses {
@@ -157,6 +162,7 @@ async fn targets(node: &NodeContext, domain: &DomainRef) -> Vec<Step> {
     let tried = join_all(single.into_iter().map(|host| target(node, host))).await;
     let is_reached = tried.iter().any(|step| step.verdict == Verdict::Ok);
     steps.extend(tried);
+
     if has_address && !is_reached {
         let text = "no address accepts a connection: that server is down, or a firewall is blocking it";
         steps.push(step("connection", Verdict::Failed, text));
@@ -201,6 +207,7 @@ async fn way_back(node: &Arc<NodeContext>, pair: &Pair) -> anyhow::Result<Step> 
         node.requests.begin(addresses, IqType::Get, Element::bare("ping", ns::PING), TIMEOUT)?;
     let began = Instant::now();
     althing_engine::routing::spawn_effects(node, vec![Effect::Route(ping)]);
+
     let text = match answer.wait().await {
         Ok(_) => None,
         Err(NoAnswer::Error(error)) => match error.error_condition() {
@@ -216,6 +223,7 @@ async fn way_back(node: &Arc<NodeContext>, pair: &Pair) -> anyhow::Result<Step> 
              records below, that the ports of federation.listen and listen_tls are open, and the log"
         )),
     };
+
     let answered = format!("{remote} responded to a ping in {} ms", began.elapsed().as_millis());
     Ok(text.map_or_else(
         || step("way back", Verdict::Ok, answered),

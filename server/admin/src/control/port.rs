@@ -83,6 +83,7 @@ async fn accept(listener: TcpListener, service: Arc<Service>, incidents: Inciden
                 continue;
             }
         };
+
         match service.connections.admit(peer, CONNECTIONS, CONNECTIONS_PER_ADDRESS) {
             Ok(admitted) => {
                 let service = Arc::clone(&service);

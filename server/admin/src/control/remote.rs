@@ -99,6 +99,7 @@ impl RemoteServer {
             (address, timeout(ADDRESS_TIMEOUT, self.try_address(address)).await.unwrap_or_else(late))
         };
         let mut attempts: FuturesUnordered<_> = self.resolve().await?.into_iter().map(attempt).collect();
+
         let mut fallback = None::<RemoteNode>;
         let mut problems = Vec::new();
         let mut is_reachable = false;
@@ -113,6 +114,7 @@ impl RemoteServer {
                 }
             }
         }
+
         problems.sort_unstable();
         let problems = problems.join("; ");
         match fallback {

@@ -110,6 +110,7 @@ async fn accept(listener: UnixListener, backend: Arc<dyn AdminBackend>, incident
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
         let accepted = listener.accept().await;
         incidents.update(Incident::Listener, "admin.sock", accepted.as_ref().err());
+
         match accepted {
             Ok((stream, _)) => {
                 let backend = Arc::clone(&backend);
@@ -137,33 +138,35 @@ pub(super) async fn serve_connection(
     stream: impl Transport,
     backend: &dyn AdminBackend,
 ) -> std::io::Result<()> {
-    let silent = |_| Error::from(ErrorKind::TimedOut);
+    let idle_error = |_| Error::from(ErrorKind::TimedOut);
     let mut stream = BufReader::new(stream);
-    let mut left = BackupGuard { backend, backup: None };
+    let mut backup_guard = BackupGuard { backend, backup: None };
+
     loop {
-        let request = match timeout(IDLE_TIMEOUT, line::read(&mut stream, REQUEST_BYTES))
-            .await
-            .map_err(silent)?
-        {
-            Ok(Some(request)) => request,
-            Ok(None) => return Ok(()),
-            Err(error) if error.kind() == ErrorKind::InvalidData => {
-                let answer = failed(format!("the request is too long: {error}"));
-                timeout(IDLE_TIMEOUT, line::write(&mut stream, encode(&answer)?)).await.map_err(silent)??;
-                return Ok(());
-            }
-            Err(error) => return Err(error),
-        };
+        let request =
+            match timeout(IDLE_TIMEOUT, line::read(&mut stream, REQUEST_BYTES)).await.map_err(idle_error)? {
+                Ok(Some(request)) => request,
+                Ok(None) => return Ok(()),
+                Err(error) if error.kind() == ErrorKind::InvalidData => {
+                    let answer = failed(format!("the request is too long: {error}"));
+                    timeout(IDLE_TIMEOUT, line::write(&mut stream, encode(&answer)?))
+                        .await
+                        .map_err(idle_error)??;
+                    return Ok(());
+                }
+                Err(error) => return Err(error),
+            };
+
         let answer = match serde_json::from_slice::<Request>(&request) {
             Ok(request) => {
                 if let Request::BackupBegin { id } = request {
-                    left.backup = Some(id);
+                    backup_guard.backup = Some(id);
                 }
                 timeout(REQUEST_TIMEOUT, backend.answer(request)).await.unwrap_or_else(|_| timed_out())
             }
             Err(_) => not_understood(&request),
         };
-        timeout(IDLE_TIMEOUT, line::write(&mut stream, encode(&answer)?)).await.map_err(silent)??;
+        timeout(IDLE_TIMEOUT, line::write(&mut stream, encode(&answer)?)).await.map_err(idle_error)??;
     }
 }
 

@@ -60,6 +60,7 @@ fn values_for(condition: &Condition, has_backup_job: bool) -> Vec<String> {
     } else {
         None
     };
+
     let keys = KEYS.iter().filter(|key| mentions(key)).map(|key| format!("config.{key}"));
     let mut values = Vec::from_iter(own.map(str::to_owned).into_iter().chain(keys));
     if values.is_empty() && (mentions("`althing reload`") || mentions("the configuration")) {

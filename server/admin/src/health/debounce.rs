@@ -53,6 +53,7 @@ impl Debounce {
                 self.0.entry((key.clone(), level)).or_default();
             }
         }
+
         let mut due: BTreeMap<String, Severity> = BTreeMap::new();
         for ((key, level), mut streak) in std::mem::take(&mut self.0) {
             let entry = announced.get(&key).copied().filter(|entry| entry.condition.severity >= level);
@@ -61,6 +62,7 @@ impl Debounce {
             } else if entry.is_none_or(|entry| is_observable(&entry.condition, survey)) {
                 streak.absent += 1;
             }
+
             let clear_polls = match entry {
                 Some(entry) if entry.condition.is(Topic::Job) => JOB_CLEAR_POLLS,
                 Some(entry) if entry.is_flapping => FLAPPING_CLEAR_POLLS,
@@ -69,6 +71,7 @@ impl Debounce {
             if streak.absent >= clear_polls {
                 continue;
             }
+
             let raise_polls =
                 if level == Severity::Critical && !is_starting { CRITICAL_POLLS } else { WARNING_POLLS };
             if entry.is_some() || (streak.absent == 0 && streak.present >= raise_polls) {
@@ -77,6 +80,7 @@ impl Debounce {
             }
             self.0.insert((key, level), streak);
         }
+
         let mut changes = Vec::new();
         for (key, found) in &current {
             let before = announced.get(key).map(|entry| entry.condition.severity);

@@ -133,13 +133,15 @@ fn pending(node: &NodeContext, recipient: Recipient) -> Option<Notification> {
 
 /// Sends the chat messages. Never returns.
 pub(super) async fn send_chats(node: &Arc<NodeContext>) {
-    let (mut backoff, mut admins) = (RETRY_DELAYS, BTreeMap::<String, Reached>::new());
+    let mut backoff = RETRY_DELAYS;
+    let mut admins = BTreeMap::<String, Reached>::new();
     loop {
         let current = administrators(node);
         admins.retain(|admin, _| current.contains(admin));
         for admin in current {
             admins.entry(admin).or_default();
         }
+
         let results =
             join_all(admins.iter_mut().map(|(admin, reached)| send_chat(node, admin, reached))).await;
         if let Some(error) = results.into_iter().find_map(Result::err) {
@@ -179,6 +181,7 @@ async fn send_text(
     if !node.lease.holds() {
         bail!("this node is not serving clients; see `althing health`");
     }
+
     let account = BareJid::new(admin)?;
     let from = jid::parse(&format!("{}/{SENDER_RESOURCE}", account.domain().as_str()))?;
     let mut message = Element::bare("message", ns::CLIENT);
@@ -191,6 +194,7 @@ async fn send_text(
         Some(account.clone().into()),
         message,
     );
+
     let key = Some(SendKey { name: id, content: id });
     let submission = Submission { stanza: stanza.clone(), id, application: 0, key, is_delivered: false };
     let stored = timeout(STORE_TIMEOUT, Box::pin(submit(node, submission))).await;
@@ -274,6 +278,7 @@ pub(super) async fn send_requests(node: &NodeContext) {
     loop {
         althing_cluster::tick::wait(CHECK_INTERVAL).await;
         let config = Arc::clone(&node.config());
+
         if let Some((url, notification)) =
             config.health.notify_url.as_ref().zip(pending(node, Recipient::Url))
         {
@@ -285,13 +290,17 @@ pub(super) async fn send_requests(node: &NodeContext) {
         } else {
             notify = Target::new(notify.key);
         }
-        if let Some(url) = config.health.heartbeat_url.as_ref().filter(|_| has_heartbeat(node)) {
+
+        if let Some(url) = &config.health.heartbeat_url
+            && has_heartbeat(node)
+        {
             if heartbeat.attempt(node, url, None).await {
                 heartbeat.due += HEARTBEAT_INTERVAL;
             }
         } else {
             heartbeat = Target::new(heartbeat.key);
         }
+
         conditions::set(
             node,
             Topic::Notification,

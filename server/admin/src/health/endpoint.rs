@@ -59,6 +59,7 @@ pub(super) async fn request(
         None => Request::get(url).body(empty()),
     };
     let request = request.map_err(|_| RequestError::Url)?;
+
     let client = new_client(node).await?;
     let (head, body) = match client.send(request, REQUEST_TIMEOUT).await {
         Ok(response) => response.into_parts(),
@@ -68,6 +69,7 @@ pub(super) async fn request(
     if head.status.is_success() {
         return Ok(head.status);
     }
+
     let body = timeout(BODY_TIMEOUT, read_body(body, MAX_BODY_BYTES)).await;
     let body = body.ok().and_then(Result::ok).unwrap_or_default();
     let delay = format.retry_delay(&body).or_else(|| retry_after(&head.headers, node.now()));

@@ -114,6 +114,7 @@ impl Format {
         let mut url = url.parse::<Uri>()?;
         let mut body = message.to_json();
         let text = message.text.as_str();
+
         match self {
             Format::Json => {}
             Format::Slack => {
@@ -137,6 +138,7 @@ impl Format {
             }
             Format::Ntfy => return ntfy_request(&url, message),
         }
+
         Request::post(url).header(CONTENT_TYPE, "application/json").body(body.to_string())
     }
 

@@ -145,6 +145,7 @@ pub(super) fn condition(report: &Report, node: &str) -> Condition {
             "Report this with the node's log.",
         ),
     };
+
     let summary = match report.error.as_str() {
         "" => format!("{node} {problem}."),
         error => format!("{node} {problem}: {error}"),

@@ -20,6 +20,7 @@ pub(super) fn evaluate(operations: &Operations) -> NodeHealth {
     let name = &status.node.name;
     let is_stopping = *node.stopping.borrow();
     let has_lease = status.node.standing == Standing::Serving;
+
     let mut found = conditions::reported(node);
     if is_stopping {
         let severity = if status.members.len() > 1 { Severity::Warning } else { Severity::Critical };
@@ -37,6 +38,7 @@ pub(super) fn evaluate(operations: &Operations) -> NodeHealth {
         found.extend(machines::shared(&status, &exchange::state(node).machines));
         found.extend(zones::condition(&status, &exchange::state(node).zones));
     }
+
     if node.storage.engine.is_restoring() {
         let summary = "A backup is being restored, so users cannot log in.";
         let fix = "Wait for it to finish. If it has failed, fix the cause and run `althing restore` again.";
@@ -47,6 +49,7 @@ pub(super) fn evaluate(operations: &Operations) -> NodeHealth {
         let fix = "Check the node's disk, then restart the node.";
         found.push(Condition::new(Topic::Store, Severity::Critical, summary, fix).on(name));
     }
+
     found.extend(api_rooms::condition(node));
     found.extend(federation::conditions(node));
     found.extend(telemetry::output::status().and_then(|status| log::condition(&status, name)));
@@ -60,6 +63,7 @@ pub(super) fn evaluate(operations: &Operations) -> NodeHealth {
         let fix = "Fix the cause, starting with any other conditions. The job is retried automatically.";
         found.push(Condition::new(Topic::Job, Severity::Warning, summary, fix).about(job));
     }
+
     if is_stopping && status.members.len() > 1 {
         // Its services no longer run, so it would report a shared problem long after the others have seen it fixed.
         found.retain(|condition| condition.node.is_some());
@@ -91,11 +95,13 @@ fn outage(status: &ClusterStatus, database: Option<String>) -> Option<Condition>
     if status.settled() {
         return None;
     }
+
     let name = &status.node.name;
     let waiting = |what: &str| format!("{name} is not serving clients. It is waiting for {what}.");
     let unreachable =
         status.members.iter().filter(|member| member.role == Some(Role::Replica) && !member.connected);
     let unreachable: Vec<&str> = unreachable.map(|member| member.name.as_str()).collect();
+
     let (topic, summary, fix) = if status.may_fail.is_some_and(|count| count < 0) && !unreachable.is_empty() {
         let summary = format!(
             "{name} has no quorum and is not serving clients. It cannot reach {}.",
@@ -113,5 +119,6 @@ fn outage(status: &ClusterStatus, database: Option<String>) -> Option<Condition>
         let summary = waiting(status.waiting_for.as_deref().unwrap_or("a leader"));
         (Topic::Quorum, summary, "Run `althing cluster status` on that node, and check its log.")
     };
+
     Some(Condition::new(topic, Severity::Critical, summary, fix))
 }

@@ -40,6 +40,7 @@ pub(super) fn condition(status: &WriteStatus, node: &str) -> Option<Condition> {
     } else {
         return None;
     };
+
     Some(Condition::new(Topic::Log, severity, format!("{node} {problem}."), fix).on(node))
 }
 

@@ -44,6 +44,7 @@ async fn watch(node: &NodeContext) {
     let mut polls = 0_u32;
     let is_outranked = || state(node).outranked_at.is_some_and(|at| at.elapsed() < TAKEOVER_DELAY);
     let Ok(operations) = Operations::of(node) else { return };
+
     loop {
         if is_outranked() {
             let is_serving = local::evaluate(&operations).is_serving;
@@ -87,6 +88,7 @@ async fn persist(node: &NodeContext) {
     if node.config().storage.backend == Backend::Memory {
         return;
     }
+
     let file = node.config().node.data_dir.join(LEDGER_FILE);
     let loaded = state_file::load::<Ledger>(&file).await;
     let mut saved = loaded.unwrap_or_else(|error| {
@@ -98,6 +100,7 @@ async fn persist(node: &NodeContext) {
         Ledger::default()
     });
     state(node).ledger.merge(saved.clone(), node.now());
+
     let mut has_warned = false;
     loop {
         althing_cluster::tick::wait(SAVE_INTERVAL).await;
@@ -105,6 +108,7 @@ async fn persist(node: &NodeContext) {
         if ledger == saved {
             continue;
         }
+
         let result = state_file::save(&file, &ledger).await;
         match result {
             Ok(()) => (saved, has_warned) = (ledger, false),

@@ -13,6 +13,7 @@ pub(super) fn conditions(status: &ClusterStatus, copies: &[StoreCopy]) -> Vec<Co
         let fix = "Start any replica that is down, or wait for a copy to finish. `althing cluster status` shows the progress.";
         found.push(Condition::new(Topic::Quorum, Severity::Critical, summary, fix));
     }
+
     for member in status.members.iter().filter(|member| member.state != MemberState::Up || !member.connected)
     {
         let name = &member.name;
@@ -21,6 +22,7 @@ pub(super) fn conditions(status: &ClusterStatus, copies: &[StoreCopy]) -> Vec<Co
             // The advice to remove it by name would hit its replacement.
             continue;
         }
+
         let state = match member.state {
             MemberState::Up => format!("unreachable from {}", status.node.name),
             MemberState::Down | MemberState::Unknown => "down".to_owned(),
@@ -43,6 +45,7 @@ pub(super) fn conditions(status: &ClusterStatus, copies: &[StoreCopy]) -> Vec<Co
         };
         found.push(condition.on(name));
     }
+
     let is_known = copies.iter().all(|copy| copy.state != StoreCopyState::Unknown);
     if found.is_empty() && is_known && status.may_fail == Some(0) {
         let summary = "The cluster would not survive the failure of a replica.";

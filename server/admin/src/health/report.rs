@@ -54,6 +54,7 @@ pub(super) fn combine(mut nodes: Vec<NodeHealth>, mut members: Vec<String>) -> S
     nodes.sort_by(|one, other| one.name.cmp(&other.name));
     members.retain(|member| nodes.iter().all(|node| node.name != *member));
     let is_serving = nodes.iter().any(|node| node.is_serving);
+
     let mut conditions = Vec::new();
     for node in nodes {
         for found in node.conditions {
@@ -68,9 +69,11 @@ pub(super) fn combine(mut nodes: Vec<NodeHealth>, mut members: Vec<String>) -> S
             });
         }
     }
+
     conditions.sort_by_cached_key(|found| (Reverse(found.severity), found.key()));
     let mut seen = BTreeSet::new();
     conditions.retain(|found| seen.insert(found.key()));
+
     let status = match conditions.first().map(|worst| worst.severity) {
         None | Some(Severity::Notice) => HealthStatus::Ok,
         Some(Severity::Warning) => HealthStatus::Warning,

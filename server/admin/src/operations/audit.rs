@@ -203,7 +203,9 @@ impl Record {
     /// Writes the record if the audit log is on. Returns when that is done, or after [`ANSWER_DELAY`].
     pub(crate) async fn finish(mut self, outcome: Outcome) {
         let is_outage = matches!(outcome, Outcome::Failed(ErrorKind::Unavailable | ErrorKind::Unknown));
-        if let Some(writing) = self.submit(outcome).filter(|_| !is_outage) {
+        if let Some(writing) = self.submit(outcome)
+            && !is_outage
+        {
             let _goes_on = timeout(scaled(ANSWER_DELAY), writing).await;
         }
     }
@@ -214,17 +216,21 @@ impl Record {
         if let Some(role) = console_roles.acting(&node.config(), &action.targets) {
             role_name(role).clone_into(&mut action.role);
         }
+
         let failure = if let Outcome::Failed(kind) = outcome { Some(kind) } else { None };
         let audit = node.state::<Audit>();
         if !audit.note(&action, outcome, failure) {
             return None;
         }
+
         // During an outage, an application's failing calls must leave room for the operator's repairs.
         let has_room = failure.is_none() || audit.permits.available_permits() > MAX_WAITING_RECORDS / 2;
-        let Some(permit) = Arc::clone(&audit.permits).try_acquire_owned().ok().filter(|_| has_room) else {
+        let permit = if has_room { Arc::clone(&audit.permits).try_acquire_owned().ok() } else { None };
+        let Some(permit) = permit else {
             give_up(&node, &StorageError::Busy);
             return None;
         };
+
         let runtime = node.runtime.clone();
         let record = RecordAction { action, time: node.now(), cause };
         Some(runtime.spawn(node.begin_write().during(async move {

@@ -193,12 +193,14 @@ impl Call<'_> {
         let room = parse_address(text)?;
         let config = self.node.config();
         let is_bare = room.node().is_some() && room.resource().is_none();
-        let Some(host) = config.rooms_host(room.domain().as_str()).filter(|_| is_bare) else {
+        let host = if is_bare { config.rooms_host(room.domain().as_str()) } else { None };
+        let Some(host) = host else {
             let detail = format!(
                 "\"{text}\" is not a room of this server; `althing domain list` shows where rooms are"
             );
             return Err(Error::invalid(detail));
         };
+
         self.caller.need_domain(host)?;
         self.name_target(&room);
         Ok(room.into_bare())

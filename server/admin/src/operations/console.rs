@@ -82,6 +82,7 @@ impl Operation for CreateConsoleLink {
             Error::conflict("the console needs the API port: set listen.api = [\"127.0.0.1:5285\"]")
         })?;
         let origin = althing_services::deployment::console_origin().unwrap_or(origin);
+
         let (name, key) = match call.caller.role {
             Role::Key { id } => (format!("key:{}", call.caller.name), Some(id)),
             _ => (call.caller.name.clone(), None),
@@ -99,6 +100,7 @@ impl Operation for CreateConsoleLink {
             expires,
         };
         call.node.storage.run(PutConsoleLogin { hash: hash_of(&secret), login, link: None, now }).await?;
+
         tracing::info!("console login link created by {}", call.caller.role);
         Ok(ConsoleLink { url: format!("{origin}/console/login?link={secret}"), expires: Time(expires) })
     }

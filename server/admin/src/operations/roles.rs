@@ -67,7 +67,8 @@ const EXPLAIN: &str = "explain";
 const UNLIMITED: HeldRole = HeldRole { role: Administrator, domain: None };
 
 pub(super) fn permits(held: &HeldRole, permission: &str) -> bool {
-    let mut rows = IN_DOMAINS.iter().chain(ON_SERVER.iter().filter(|_| held.domain.is_none()));
+    let on_server = if held.domain.is_none() { ON_SERVER } else { &[] };
+    let mut rows = IN_DOMAINS.iter().chain(on_server);
     *held == UNLIMITED
         || rows
             .any(|(roles, names)| roles.contains(&held.role) && names.split(' ').any(|it| it == permission))

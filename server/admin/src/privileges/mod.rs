@@ -60,6 +60,7 @@ impl Module for PrivilegesModule {
         {
             return Outcome::Pass;
         }
+
         let Some(delegate) = Delegate::of(view.node, &stanza) else {
             return Outcome::refuse(packet, forbidden("the sender has no privileges for this domain"));
         };
@@ -69,6 +70,7 @@ impl Module for PrivilegesModule {
                 answer(&stanza, messages::send(&delegate, &stanza).await.map(|()| None))
             });
         }
+
         let Some(user) = packet.account().cloned() else {
             return Outcome::refuse(
                 packet,

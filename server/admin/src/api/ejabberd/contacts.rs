@@ -68,9 +68,10 @@ pub(super) async fn add_rosteritem(context: &Context, mut arguments: Arguments) 
 }
 
 pub(super) async fn delete_rosteritem(context: &Context, arguments: Arguments) -> Answer {
-    let [owner, domain, user, host] =
+    let [owner, domain, contact_name, contact_host] =
         with_current_names(arguments).texts(["localuser", "localhost", "user", "host"])?;
-    let (user, contact) = (address(&owner, &domain)?, address(&user, &host)?);
+    let user = address(&owner, &domain)?;
+    let contact = address(&contact_name, &contact_host)?;
     // In ejabberd, this ends the subscriptions on both sides.
     if_found(context.run(RemoveContact { user, contact, one_sided: false }).await)?;
     Ok(YES.into())

@@ -90,10 +90,12 @@ pub(super) async fn send_direct_invitation(context: &Context, mut arguments: Arg
     if !(1..=MAX_INVITED).contains(&users.len()) {
         return Err(Error::invalid(format!("an invitation must name 1 to {MAX_INVITED} users")).into());
     }
+
     let room = address(&room, &service)?;
     // Fails if the room does not exist.
     context.run(ListRoomMembers { room: room.clone(), after: None, limit: Limit(1) }).await?;
     let from = context.host_of(&service)?;
+
     let mut invitation = Element::bare("x", ns::DIRECT_INVITATION);
     invitation.set(name!("jid"), room);
     for (name, value) in [(name!("password"), password), (name!("reason"), reason)] {
@@ -104,6 +106,7 @@ pub(super) async fn send_direct_invitation(context: &Context, mut arguments: Arg
     }
     let xml =
         [invitation, Element::bare("store", ns::HINTS)].map(|it| writer::to_string(&it, ns::CLIENT)).concat();
+
     for (invited, to) in users.into_iter().enumerate() {
         let message = SendMessage { xml: Some(xml.clone()), ..envelope("normal", &from, to)?.message };
         let explain =

@@ -211,6 +211,7 @@ pub(super) async fn answer(
         let body = coded(CODE_NO_COMMAND, "Althing does not support this ejabberd command");
         return responses::json(StatusCode::NOT_FOUND, body.to_string().into());
     };
+
     let (head, body) = request.into_parts();
     let read = async {
         if !matches!(head.method, Method::GET | Method::POST) {
@@ -227,6 +228,7 @@ pub(super) async fn answer(
             return refuse(&error);
         }
     };
+
     let work = move |operations, caller| async move {
         let (status, body) = match (command.run)(&Context { operations, caller, version }, arguments).await {
             Ok(body) => (StatusCode::OK, body),

@@ -95,6 +95,7 @@ impl DeviceCommand {
         } else {
             call.asker.to_bare()
         };
+
         if let Some(chosen) = answers.next() {
             let revoking = self.revoke(&call, &user, chosen.all("devices"));
             return super::audited(
@@ -106,6 +107,7 @@ impl DeviceCommand {
             )
             .await;
         }
+
         let list = devices::list(&call.node, &user).await.map_err(|error| failed(&error))?;
         let list = list.ok_or_else(|| {
             StanzaError::new(StanzaCondition::ItemNotFound, format!("{user} has no account"))

@@ -140,17 +140,20 @@ fn show(call: Call, answers: Answers) -> NextStep {
     Box::pin(async move {
         let room = ChosenRoom::load(&call, &answers).await?;
         let details = operator::inspect(&call.node, &room.jid).await.map_err(stanza_error)?;
+
         let options = details.options.iter().map(|option| format!("{}={}", option.name, option.value));
         let members = details.affiliations.iter();
         let members = members.map(|member| format!("{} ({})", member.user, member.affiliation.name()));
         let occupants = details.occupants.iter().map(|occupant| {
             format!("{} ({}) {}", occupant.nick, occupant.role.name(), occupant.clients.join(", "))
         });
+
         let max_bytes = max_answer_bytes(&call.node) / 3;
         let members = lines("affiliations", "Affiliations", members, max_bytes);
         let occupants = lines("occupants", "Occupants", occupants, max_bytes);
         let is_shortened = members.values.len() < details.affiliations.len()
             || occupants.values.len() < details.occupants.len();
+
         let form = Form::result()
             .titled(room.jid.as_str())
             .with(Field::text("node").labelled("Node").value(&details.summary.node))

@@ -34,9 +34,10 @@ fn act(call: Call, answers: Answers) -> NextStep {
         if users.len() > MAX_ROSTERS {
             return Err(not_acceptable(format!("at most {MAX_ROSTERS} rosters at a time")));
         }
+
         let mut payload = Vec::new();
         let mut notes = Vec::new();
-        let mut room = max_answer_bytes(&call.node);
+        let mut remaining_bytes = max_answer_bytes(&call.node);
         for user in users {
             known(&call.node, &user).await?;
             let roster = call
@@ -48,15 +49,17 @@ fn act(call: Call, answers: Answers) -> NextStep {
             let items = roster.items.iter().filter(|item| item.listed).map(item_element);
             let mut form = result().with(Field::jids("accountjids").value(user.as_str())).to_element();
             form.append_child(Element::builder("query", ns::ROSTER).append_all(items).build());
+
             let size = size_of(&form);
-            if size > room {
+            if size > remaining_bytes {
                 let text = format!("the roster of {user} is not shown: the response would be too large");
                 notes.push((NoteKind::Warn, text));
                 continue;
             }
-            room -= size;
+            remaining_bytes -= size;
             payload.push(form);
         }
+
         Ok(Step::Done { payload, notes })
     })
 }

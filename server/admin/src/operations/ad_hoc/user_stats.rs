@@ -22,6 +22,7 @@ fn act(call: Call, answers: Answers) -> NextStep {
     Box::pin(async move {
         let user = account(&call, &answers, "accountjid")?;
         known(&call.node, &user).await?;
+
         let roster = call
             .node
             .storage
@@ -34,6 +35,7 @@ fn act(call: Call, answers: Answers) -> NextStep {
         let resources: Vec<&str> = sessions.iter().map(|(jid, _)| jid.resource().as_str()).collect();
         // The registry makes `onlineresources` a single line, which has one value at most (XEP-0004 §3.2).
         let resources = (!resources.is_empty()).then(|| resources.join(", "));
+
         let form = result()
             .with(Field::new(FieldKind::ListMulti, "ipaddresses").labelled("IP addresses").all(addresses))
             .with(Field::text("rostersize").labelled("Roster size").value(size.to_string()))

@@ -74,9 +74,11 @@ impl Operation for ListConversations {
             is_unread_only: self.unread_only,
             counted: 0,
         };
+
         call.need_existing(&user).await?;
         let found =
             conversations::list(call.node, &user, &selection, |host| call.caller.has_domain(host)).await?;
+
         let next = found.next().map(|position| position.to_string());
         let truncated = !found.is_complete;
         let items = found.page.into_iter().map(|conversation| Conversation {

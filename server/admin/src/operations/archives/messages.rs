@@ -100,8 +100,9 @@ impl Selection {
         if self.query.backwards {
             page.messages.reverse();
         }
+
         let last = page.looked.or(page.messages.last().map(|message| message.archived.id));
-        let next = last.filter(|_| !page.complete).map(|id| id.to_string());
+        let next = if page.complete { None } else { last.map(|id| id.to_string()) };
         Ok(Page { items: page.messages.into_iter().map(Into::into).collect(), next })
     }
 }

@@ -34,6 +34,7 @@ impl Operation for AdoptAccount {
             StepResult::Unavailable => Error::unavailable("the directory is not responding: see the log"),
             _ => Error::not_found(format!("the directory has no active entry for {user}, or several")),
         })?;
+
         let link = node.storage.ask(GetEntryLink { user: user.clone() }).await?;
         if link.as_ref().is_some_and(|link| link.excludes(&entry)) {
             if sign_on::state_of(node, &user).await?.is_some() {
@@ -42,6 +43,7 @@ impl Operation for AdoptAccount {
             // The password is now that of another entry, whose holder may be another person.
             life_cycle::apply(node, &user, LifeCycle::PasswordReset).await?;
         }
+
         let changed = !link.is_some_and(|link| link.is_current(&entry));
         if changed {
             holds::link_entry(

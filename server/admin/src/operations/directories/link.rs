@@ -36,14 +36,17 @@ impl Operation for LinkByExternalId {
         let source = node.config().oidc(domain).cloned();
         let source =
             source.ok_or_else(|| Error::conflict(format!("{domain} has no provider in sources.oidc")))?;
+
         let state = holds::read_one(node, &user).await?;
         let Standing { access, holds, bindings } =
             state.ok_or_else(|| StorageError::UnknownUser { user: user.clone() })?;
-        let id = bindings.provisioning.and_then(|it| it.external_id);
-        let id = id.filter(|_| allows(node, &user, Ability::SingleSignOn));
+        let provisioning =
+            if allows(node, &user, Ability::SingleSignOn) { bindings.provisioning } else { None };
+        let id = provisioning.and_then(|it| it.external_id);
         if bindings.oidc.is_some() || (id.is_none() && self.if_matched) {
             return Ok(Changed { changed: false });
         }
+
         let id = id.ok_or_else(|| {
             Error::conflict("SCIM has sent no externalId for this account: assign its person at the provider")
         })?;
@@ -62,6 +65,7 @@ impl Operation for LinkByExternalId {
                 "no login has had the id that SCIM sends yet: map externalId to the id in `sub`, and let one provisioned person log in",
             ));
         }
+
         let person = Person { issuer: source.issuer, id };
         let existing = Some(access.identity);
         let change = BindAccount { user: user.clone(), person, existing, is_open: false, now: node.now() };
@@ -74,6 +78,7 @@ impl Operation for LinkByExternalId {
                 return Err(Error::conflict("the account has just changed: try again"));
             }
         }
+
         tracing::info!(jid = %user, "account bound to its provisioned person by {}", call.caller.role);
         memberships::update_user(node, &user).await?;
         Ok(Changed { changed: true })

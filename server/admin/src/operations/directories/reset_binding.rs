@@ -49,7 +49,7 @@ impl Operation for ResetBinding {
         let node = call.node;
         let config = call.node.config();
         let has_directory = allows(node, &user, Ability::DirectorySync);
-        let oidc = config.oidc_of(&user).filter(|_| allows(node, &user, Ability::SingleSignOn));
+        let oidc = if allows(node, &user, Ability::SingleSignOn) { config.oidc_of(&user) } else { None };
         let jwt = config.sources.jwt.iter().find(|source| source.domain == user.domain().as_str());
         if oidc.is_none() && jwt.is_none() {
             if has_directory || (self.former_issuer && config.oidc(user.domain().as_str()).is_some()) {
@@ -59,12 +59,14 @@ impl Operation for ResetBinding {
                 "{user} does not come from sources.ldap, sources.oidc or sources.jwt"
             )));
         }
+
         let queries = (GetAccount { user: user.clone() }, GetBindings { user: user.clone() });
         let ((account, bindings), link) =
             node.storage.ask((queries, GetEntryLink { user: user.clone() })).await?;
         // The provider may have people whom the directory has never listed.
         let has_directory = has_directory && (oidc.is_none() || link.is_some());
         let is_identified = bindings.have_same_id();
+
         let opens_binding = oidc.is_some_and(|source| match &bindings.oidc {
             Some(binding) if self.former_issuer => !binding.is_open && binding.person.issuer != source.issuer,
             Some(binding) => {
@@ -85,6 +87,7 @@ impl Operation for ResetBinding {
                 "{user} is suspended, and may have left: adopt the account by name, or disable it"
             )));
         }
+
         let holder = bindings.jwt.zip(jwt);
         let changed = opens_binding
             || holder.is_some_and(|(holder, source)| !self.former_issuer || holder.issuer != source.issuer);
@@ -104,6 +107,7 @@ impl Operation for ResetBinding {
         } else {
             call.need_existing(&user).await?;
         }
+
         Ok(BindingReset { changed, has_directory })
     }
 }

@@ -214,11 +214,13 @@ pub(super) async fn names(
 ) -> Result<(Vec<DomainItem>, Option<Position>), Error> {
     let count = if part.has_pages() { PAGE } else { usize::MAX };
     let items = part.find(node, domain, after.as_deref(), count).await?;
+
     let following = Part::ALL.into_iter().skip_while(|other| *other != part).nth(1);
-    let next = match items.last().filter(|_| part.has_pages()) {
-        Some(last) => Some(Position { part, after: Some(last.name()) }),
-        None => following.map(|part| Position { part, after: None }),
+    let next = match items.last() {
+        Some(last) if part.has_pages() => Some(Position { part, after: Some(last.name()) }),
+        _ => following.map(|part| Position { part, after: None }),
     };
+
     let describe = |item: &Item| {
         let kind = if matches!(item, Item::Plugin(..)) { "plug-in assignments" } else { part.name() };
         DomainItem { kind: kind.to_owned(), name: item.name() }

@@ -28,9 +28,11 @@ impl Operation for ListDomains {
         let stored = known.stored.iter().map(|stored| &stored.name);
         let mut names: BTreeSet<&String> = known.config.configured_domains().iter().chain(stored).collect();
         names.retain(|name| self.after.as_ref().is_none_or(|after| *name > after));
+
         let items: Vec<_> =
             names.iter().take(self.limit.0).map(|name| known.describe(call.node, name)).collect();
-        let next = items.last().filter(|_| names.len() > items.len()).map(|last| last.domain.clone());
+        let has_more = names.len() > items.len();
+        let next = if has_more { items.last().map(|last| last.domain.clone()) } else { None };
         Ok(Page { items, next })
     }
 }

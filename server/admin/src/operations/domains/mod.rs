@@ -112,7 +112,11 @@ impl Known {
             has_certificate: node.tls().is_some_and(|tls| tls.uncovered(&names).is_empty()),
             problem: refused.map(|refused| refused.error.to_string()),
         };
-        let Some(row) = self.row(name).filter(|_| !config.serves(name)) else { return served };
+        if config.serves(name) {
+            return served;
+        }
+
+        let Some(row) = self.row(name) else { return served };
         Domain {
             state: if row.is_removed { DomainState::Removed } else { DomainState::Refused },
             rooms: Some(row.rooms.clone()),

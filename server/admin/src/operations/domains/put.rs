@@ -70,6 +70,7 @@ impl Operation for PutDomain {
         let node = call.node;
         let name = parse_name(&self.domain)?;
         call.name_target(&name);
+
         let known = Known::read(node).await?;
         let old = known.row(&name).cloned();
         let is_new = old.as_ref().is_none_or(|old| old.is_removed);
@@ -77,6 +78,7 @@ impl Operation for PutDomain {
         if known.is_configured(&name) && (old.is_none() || has_entry) {
             return Err(configured(&name));
         }
+
         let new = match (self.only, &old) {
             (Some(DomainAction::Change), _) if is_new => {
                 return Err(Error::not_found(format!("{name} is not a domain of this server: add it")));
@@ -88,6 +90,7 @@ impl Operation for PutDomain {
         let is_isolated =
             self.isolated.filter(|wanted| may_change && *wanted != known.config.is_isolated(&name));
         let changed = old.as_ref() != Some(&new) || is_isolated.is_some();
+
         if changed {
             check(&known, &new)?;
         }
@@ -99,6 +102,7 @@ impl Operation for PutDomain {
                 return Err(Error::conflict(format!("there are nodes at {}: delete them first", old.pubsub)));
             }
         }
+
         // Data that another domain has left at an address must not get new owners.
         let before = old.clone().unwrap_or_else(|| with_defaults(&name));
         let is_foreign =
@@ -109,6 +113,7 @@ impl Operation for PutDomain {
         if is_foreign(&before.pubsub, &new.pubsub) && has_nodes(node, &new.pubsub).await? {
             return Err(Error::conflict(format!("{} has nodes of another domain", new.pubsub)));
         }
+
         let unanswered =
             swap(call, SwapDomain { name: name.clone(), old, new: Some(new) }, is_isolated).await?;
         if is_new {
@@ -116,6 +121,7 @@ impl Operation for PutDomain {
         } else if changed {
             tracing::info!(domain = name, "domain changed by {}", call.caller.role);
         }
+
         let domain = Known::read(node).await?.describe(node, &name);
         Ok(DomainChange { created: is_new, changed, domain, unanswered })
     }
@@ -126,6 +132,7 @@ impl PutDomain {
         if self.reset_retention && self.retention_days.is_some() {
             return Err(Error::invalid("give retention_days or reset_retention, not both"));
         }
+
         for (address, wanted) in [
             (&mut domain.rooms, &self.rooms),
             (&mut domain.pubsub, &self.pubsub),
@@ -142,7 +149,8 @@ impl PutDomain {
             domain.admins.dedup();
         }
         domain.retention_days =
-            self.retention_days.or(domain.retention_days).filter(|_| !self.reset_retention);
+            if self.reset_retention { None } else { self.retention_days.or(domain.retention_days) };
+
         Ok(StoredDomain { is_removed: false, ..domain })
     }
 }

@@ -66,6 +66,7 @@ impl Operation for RemoveDomain {
         if self.purge && self.keep_data {
             return Err(Error::invalid("give keep_data or purge, not both"));
         }
+
         let old = find_added(call.node, &name).await?;
         if self.purge {
             Box::pin(contents::purge(call, &old, Instant::now() + PURGE_TIME)).await?;
@@ -84,6 +85,7 @@ impl Operation for RemoveDomain {
                 "{name} has {kinds}: delete them with purge (--purge), or keep them with keep_data (--keep-data)"
             )));
         }
+
         if self.purge {
             Box::pin(deleted_names::release_domain(call.node, &parse_address(&name)?.into_bare())).await?;
         }
@@ -93,6 +95,7 @@ impl Operation for RemoveDomain {
         }
         let new = (!kept.is_empty()).then(|| StoredDomain { is_removed: true, ..old.clone() });
         let unanswered = swap(call, SwapDomain { name: name.clone(), old: Some(old), new }, None).await?;
+
         // A task, so that it completes even if the caller stops waiting.
         let revocation = tokio::spawn(revoke_access(Arc::clone(call.node), name.clone()));
         revocation.await.map_err(|error| Error::new(ErrorKind::Unknown, error))??;

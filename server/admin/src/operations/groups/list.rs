@@ -44,12 +44,14 @@ impl Operation for ListGroups {
         let prefix = GroupName { domain: domain.as_deref(), name: "" }.key();
         let after = self.after.max(domain.is_some().then(|| prefix.clone()));
         let limit = self.limit.0;
+
         let mut rows =
             call.node.storage.list(althing_storage::ListGroups { after, limit: limit as u64 + 1 }).await?;
         rows.retain(|row| row.name.starts_with(&prefix));
         let has_more = rows.len() > limit;
         rows.truncate(limit);
-        let last = rows.last().filter(|_| has_more);
+
+        let last = if has_more { rows.last() } else { None };
         let items = rows.iter().map(|row| {
             let GroupName { domain, name } = GroupName::from_key(&row.name);
             ListedGroup { group: name.to_owned(), domain: domain.map(str::to_owned), members: row.members }

@@ -198,6 +198,7 @@ impl CreateInvitation {
         if of_user.is_some() && domain.is_some() {
             return Err(Error::invalid("the user's address already includes a domain: specify it only once"));
         }
+
         let of_contact = contact.as_ref().map(|contact| contact.domain().as_str());
         let domains = call.domains(None)?;
         let domain = of_user.or(domain.as_deref()).or(of_contact).or(domains.first().map(String::as_str));
@@ -205,6 +206,7 @@ impl CreateInvitation {
         let address =
             |name| new_address(name, &domain).map_err(|text| Error::invalid(format!("\"{name}\": {text}")));
         let user = name.map(address).transpose()?;
+
         // Without a name, an invitation never registers a reserved address.
         user.iter()
             .try_for_each(|user| call.need_account(user).and_then(|()| call.protect_role(user, &[])))?;
@@ -217,6 +219,7 @@ impl CreateInvitation {
         if groups.len() > MAX_GROUPS_OF_USER {
             return Err(Error::invalid(format!("a user can be in at most {MAX_GROUPS_OF_USER} groups")));
         }
+
         Ok(Draft {
             purpose: InvitationPurpose::Account,
             domain: BareJid::from_parts(None, &domain),

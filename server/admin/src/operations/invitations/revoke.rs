@@ -30,8 +30,12 @@ impl Operation for RevokeInvitation {
         let node = call.node;
         let only = self.domain.map(|domain| call.domain(&domain)).transpose()?;
         let unknown = || Error::not_found("there is no such invitation; `althing invite list` shows the ids");
-        let number = u64::from_str_radix(&self.id, 16).ok().filter(|_| self.id.len() == 2 * ID_BYTES);
-        let prefix = number.ok_or_else(unknown)?.to_be_bytes().into_iter().skip(size_of::<u64>() - ID_BYTES);
+        if self.id.len() != 2 * ID_BYTES {
+            return Err(unknown());
+        }
+        let number = u64::from_str_radix(&self.id, 16).map_err(|_| unknown())?;
+        let prefix = number.to_be_bytes().into_iter().skip(size_of::<u64>() - ID_BYTES);
+
         let found =
             node.storage.list(ListInvitations { prefix: prefix.collect(), after: None, limit: 1 }).await?;
         let only = only.as_ref().map(|only| only.as_str());
@@ -41,10 +45,12 @@ impl Operation for RevokeInvitation {
             .zip(teams)
             .find(|(found, team)| is_visible(call, found, team.as_ref(), only))
             .ok_or_else(unknown)?;
+
         invitation.user.iter().chain(&invitation.creator).try_for_each(|user| call.need_account(user))?;
         if let Some(user) = &invitation.used_by {
             return Err(Error::conflict(format!("the invitation was already used by {user}")));
         }
+
         if !node.storage.run(DeleteInvitation { hash: invitation.hash }).await? {
             return Err(unknown());
         }

@@ -94,6 +94,7 @@ impl Parties {
         } else {
             call.account_to_change(from).await?.into()
         };
+
         let receiver = parse_address(to)?;
         let is_for_room = is_room(call.node, &receiver);
         if is_for_room {
@@ -101,6 +102,7 @@ impl Parties {
         } else if call.node.serves(receiver.domain().as_str()) {
             call.caller.need_domain(receiver.domain().as_str())?;
         }
+
         let is_for_local_user = receiver.node().is_some() && call.node.serves(receiver.domain().as_str());
         let is_room_event = is_from_room && is_for_local_user;
         if is_from_room && from != receiver && !is_room_event {
@@ -109,6 +111,7 @@ impl Parties {
         if is_for_room && from.node().is_none() {
             return Err(Error::invalid("a domain cannot send to a room: send as a user, or as the room"));
         }
+
         Ok(Parties { from, to: receiver, is_for_room, is_room_event })
     }
 }

@@ -53,6 +53,7 @@ impl Operation for RetractMessage {
         if from.node().is_none() {
             return Err(Error::invalid("a domain has no archive, so its notices cannot be retracted"));
         }
+
         let content = json!([Self::SPEC.name, from.as_str(), to.as_str(), self.id]);
         let key = send_key(call, self.idempotency_key.as_deref(), &content)?;
         if let Some(key) = key
@@ -60,6 +61,7 @@ impl Operation for RetractMessage {
         {
             return Ok(sent.into());
         }
+
         let retracted: StanzaId = self.id.parse().map_err(|_| no_message())?;
         // Each attempt has the same `id`, because the tombstone of the first one refers to it.
         let name = StanzaId::derived(b"retraction", &[retracted.as_bytes()]).to_string();
@@ -72,6 +74,7 @@ impl Operation for RetractMessage {
         } else {
             return Err(Error::conflict("retractions need archive.enabled, or the domain setting archive"));
         };
+
         let (kind, element) = if let Some(message) = &chat {
             retraction(MessageType::Chat, &name, &message.unambiguous_name().await?)
         } else if from == to {
@@ -87,6 +90,7 @@ impl Operation for RetractMessage {
             key,
             is_delivered: false,
         };
+
         let node = call.node;
         let removal = Box::pin(async move {
             match chat {

@@ -197,6 +197,7 @@ impl SendMessage {
             let text = json.to_string().replace('\u{fffe}', "\\ufffe").replace('\u{ffff}', "\\uffff");
             message.append_child(Element::builder("json", JSON).append(text).build());
         }
+
         if let Some(xml) = &self.xml {
             for child in parse_children(call, xml)?.children() {
                 if child.has_ns(DISPLAYED_STATE) {
@@ -215,6 +216,7 @@ impl SendMessage {
                 message.append_child(child.clone());
             }
         }
+
         if message.children().next().is_none() {
             return Err(Error::invalid("a message needs a subject, a body, json or xml"));
         }

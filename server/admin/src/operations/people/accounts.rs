@@ -104,7 +104,7 @@ impl<'a> People<'a> {
         let accounts = users.into_iter().zip(states).filter_map(|(user, state)| {
             let Standing { access, holds, bindings } = state?;
             let Bindings { oidc, jwt, provisioning } = *bindings;
-            let binding = oidc.filter(|_| allows(node, &user, Ability::SingleSignOn));
+            let binding = if allows(node, &user, Ability::SingleSignOn) { oidc } else { None };
             let provisioning = provisioning.unwrap_or_default();
             Some(Account { user, access, holds, binding, provisioning, has_token_holder: jwt.is_some() })
         });

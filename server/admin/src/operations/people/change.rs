@@ -134,6 +134,7 @@ impl People<'_> {
         if new == old {
             return Ok(());
         }
+
         if account.is_deactivated() && old.is_some() {
             return Err(account.leaver_error());
         }
@@ -142,6 +143,7 @@ impl People<'_> {
         if origin == Origin::Existing && !is_own_id {
             self.call.caller.need(Scope::UsersProvision)?;
         }
+
         if self.has_other_id(account, new).await? {
             let user = &account.user;
             return Err(Error::conflict(format!(
@@ -164,6 +166,7 @@ impl People<'_> {
         if account.binding.is_some() || refuses_passwords(node, user) {
             return Ok(());
         }
+
         let old_id = account.provisioning.external_id.as_ref();
         let may_be_successor = if new_id != old_id {
             // A provider may send the reactivation first, and the successor's id in its next request.
@@ -177,6 +180,7 @@ impl People<'_> {
         if !may_be_successor || self.is_unused(account).await? {
             return Ok(());
         }
+
         if !account.is_deactivated() {
             self.deactivate(user).await?;
             Box::pin(memberships::update_user(node, user)).await?;
@@ -211,8 +215,13 @@ impl People<'_> {
         let user = &account.user;
         let old = &account.provisioning;
         self.need_reach(&account).await?;
+
         let mut new = Provisioning {
-            user_name: change.user_name.clone().or_else(|| old.user_name.clone()).filter(|_| !change.removed),
+            user_name: if change.removed {
+                None
+            } else {
+                change.user_name.clone().or_else(|| old.user_name.clone())
+            },
             external_id: change
                 .external_id
                 .clone()
@@ -221,6 +230,7 @@ impl People<'_> {
             is_removed: change.removed,
             logged_in_as: None,
         };
+
         let are_aliases_valid = check_aliases(change.user_name.as_deref(), change.external_id.as_deref());
         let may_have_second =
             account.person().is_none() || account.holds.has(Hold::Provider) || old.logged_in_as.is_some();
@@ -242,8 +252,9 @@ impl People<'_> {
                 self.deactivate(&account.user).await?;
             }
         }
+
         let changes_hold = is_leaving || (change.active == Some(true) && account.is_deactivated());
-        let name = change.user_name.as_ref().or(old.user_name.as_ref()).filter(|_| changes_hold);
+        let name = if changes_hold { change.user_name.as_ref().or(old.user_name.as_ref()) } else { None };
         let renamed = Box::pin(self.find_directory_account(&account, name)).await?;
         if let Some(renamed) = &renamed {
             self.need_reach(renamed).await?;
@@ -251,6 +262,7 @@ impl People<'_> {
                 self.deactivate(&renamed.user).await?;
             }
         }
+
         are_aliases_valid?;
         change.name.as_deref().map_or(Ok(()), check_text)?;
         self.check_external_id(&account, new.external_id.as_ref(), origin).await?;
@@ -288,6 +300,7 @@ impl People<'_> {
         if opens_binding {
             self.open_binding(user, Some(account.access.identity)).await?;
         }
+
         for account in &accounts {
             // An earlier release leaves the mark behind when an operator enables the account.
             let is_marked = account.binding.as_ref().is_some_and(|binding| binding.deactivated.is_some());
@@ -302,9 +315,10 @@ impl People<'_> {
                 Box::pin(memberships::update_user(call.node, &account.user)).await?;
             }
         }
-        if let Some(renamed) = renamed.filter(|_| !is_leaving) {
+        if !is_leaving && let Some(renamed) = renamed {
             self.reactivate(&renamed.user).await?;
         }
+
         // An administrator's profile follows at the next login.
         if let Some(name) = &change.name
             && call.account_to_change(user.as_str()).await.is_ok()

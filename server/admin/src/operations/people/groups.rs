@@ -89,6 +89,7 @@ impl People<'_> {
             self.load_all(changes.iter().filter_map(|(id, _)| self.address_in(id)).collect()).await?;
         let accounts: BTreeMap<String, Account> =
             accounts.into_iter().filter(Account::is_visible).map(|account| (account.id(), account)).collect();
+
         let mut reports = Vec::new();
         for (id, changes) in changes {
             let Some(account) = accounts.get(*id) else {
@@ -100,6 +101,7 @@ impl People<'_> {
                 reports.push(ReportGroups { user, news: Box::new(news_of(changes)) });
             }
         }
+
         let storage = &self.call.node.storage;
         let results = try_join_all(reports.iter().map(|report| storage.run(report.clone()))).await?;
         match reports.iter().zip(results).find(|(_, is_stored)| !is_stored) {

@@ -165,12 +165,14 @@ impl Operation for CreatePerson {
         let people = People::of(call, &domain)?;
         check_aliases(Some(&user_name), external_id.as_deref())?;
         name.as_deref().map_or(Ok(()), check_text)?;
+
         let by_id = people.find_by_external_id(external_id.as_deref()).await?;
         let is_identified = by_id.is_some();
         let (account, origin) = match by_id.or(people.find_by_name(&user_name).await?) {
             Some(account) => (account, Origin::Existing),
             None => Box::pin(people.provide(&user_name)).await?,
         };
+
         if account.is_deactivated() && !is_identified {
             return Err(account.leaver_error());
         }
@@ -183,6 +185,7 @@ impl Operation for CreatePerson {
                 account.user
             )));
         }
+
         let change = ChangePerson {
             user_name: Some(user_name),
             external_id,

@@ -112,10 +112,12 @@ async fn describe(call: &Call<'_>, head: PluginHead, reports: &Reports) -> Resul
         description,
         ..
     } = content;
+
     let kinds = description.event_kinds();
-    let cursor = read_cursor(call.node, head.id).await?.filter(|_| !kinds.is_empty());
+    let cursor = read_cursor(call.node, head.id).await?;
     let bounds = events::bounds(call.node, kinds).await?;
     let switch = call.node.storage.ask(GetEventSwitch).await?;
+
     Ok(PluginStatus {
         description: description.summary().map(str::to_owned),
         enabled,
@@ -130,7 +132,7 @@ async fn describe(call: &Call<'_>, head: PluginHead, reports: &Reports) -> Resul
         handlers: description.labels(),
         settings,
         secrets: secret_names,
-        lag: cursor.map_or(0, |cursor| bounds.lag(cursor)),
+        lag: if kinds.is_empty() { 0 } else { cursor.map_or(0, |cursor| bounds.lag(cursor)) },
         events_off: kinds.without(switch).iter().map(|kind| kind.name().to_owned()).collect(),
         nodes: reports.iter().map(|(node, reports)| node_state(&head, node, reports)).collect(),
         name: head.name,

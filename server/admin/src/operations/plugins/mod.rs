@@ -152,6 +152,7 @@ async fn commit(
         }
         None => Some(content.check_bots(call, &head, None).await?),
     };
+
     let key = Box::new(ApiKey {
         id: head.id,
         name: format!("{KEY_PREFIX}{}", head.name),
@@ -171,6 +172,7 @@ async fn commit(
         added: (!is_stored).then(|| Box::new((content.version.clone(), content.secrets.clone()))),
         key: head.is_enabled.then_some(key),
     };
+
     let disabled = match &bots {
         Some(bots) => Box::pin(bots.prepare()).await?,
         None => Vec::new(),
@@ -187,6 +189,7 @@ async fn commit(
     if !result? {
         return Err(changed_meanwhile(&head));
     }
+
     if !head.is_enabled {
         Box::pin(key_sessions::end_everywhere(call.node)).await;
     }

@@ -52,6 +52,7 @@ impl Operation for PutPlugin {
     async fn run(self, call: &Call<'_>) -> Result<PluginStatus, Error> {
         check_name(&self.name)?;
         call.name_target(&self.name);
+
         let heads = all(call).await?;
         let Some(before) = heads.iter().find(|head| head.name == self.name) else {
             if heads.len() >= MAX_PLUGINS {
@@ -60,6 +61,7 @@ impl Operation for PutPlugin {
                     format!("a server can have at most {MAX_PLUGINS} plug-ins"),
                 ));
             }
+
             let content = self.content(call, None).await?;
             let id = u64::from_be_bytes(random(call)?);
             subscribe(call, id, None, &content).await?;
@@ -75,6 +77,7 @@ impl Operation for PutPlugin {
             tracing::info!(plugin = self.name, "plug-in installed by {}", call.caller.role);
             return Ok(status);
         };
+
         let current = Content::read(call, before, before.version).await?;
         let content = self.content(call, Some(&current)).await?;
         subscribe(call, before.id, Some(&current), &content).await?;
@@ -85,6 +88,7 @@ impl Operation for PutPlugin {
             Box::pin(content.check_bots(call, before, Some(&current)).await?.apply()).await?;
             return list::status(call, before.clone()).await;
         }
+
         let version = before.version.max(before.previous.unwrap_or(0)) + 1;
         let head = PluginHead { version, previous: Some(before.version), ..before.clone() };
         let status = commit(call, Some(before), head, &content).await?;
@@ -118,7 +122,7 @@ impl PutPlugin {
     /// The version that this request makes of `current`.
     async fn content(&self, call: &Call<'_>, current: Option<&Content>) -> Result<Content, Error> {
         let source = self.source(current)?;
-        let kept = current.filter(|_| !self.reset_settings);
+        let kept = if self.reset_settings { None } else { current };
         let (mut settings, mut secrets) =
             kept.map(|it| (it.version.settings.clone(), it.secrets.0.clone())).unwrap_or_default();
         for (name, value) in &self.settings {
@@ -132,12 +136,14 @@ impl PutPlugin {
         }
         secrets.extend(self.secrets.clone());
         settings.retain(|name, _| !secrets.contains_key(name));
+
         let mut missing = kept.map(Content::missing_secrets).unwrap_or_default();
         missing.retain(|name| !secrets.contains_key(name) && !self.settings.contains_key(name));
         if !missing.is_empty() {
             let options = String::from_iter(missing.iter().map(|name| format!(" --secret {name}=VALUE")));
             return Err(Error::invalid(format!("backups omit secret settings: add{options}")));
         }
+
         let domains = match &self.domains {
             Some(domains) => domains
                 .iter()
@@ -157,6 +163,7 @@ impl PutPlugin {
             }
             _ => scopes::omitted(&scopes).map(|scope| scope.name().to_owned()).collect(),
         };
+
         let mut given = self
             .settings
             .iter()
@@ -173,6 +180,7 @@ impl PutPlugin {
         // A new version may have dropped some settings.
         secrets.retain(|name, _| description.check_setting(name).is_ok());
         settings.retain(|name, _| description.check_setting(name).is_ok() && !secrets.contains_key(name));
+
         let version = PluginVersion {
             source: source.to_owned(),
             description: serde_json::to_string(&description)

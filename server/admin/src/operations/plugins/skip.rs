@@ -41,8 +41,11 @@ impl Operation for SkipPluginEvents {
         let head = find(call, &self.name).await?;
         let Content { version, description, .. } = Content::read(call, &head, head.version).await?;
         let filter = Filter { kinds: description.event_kinds(), domains: version.domains, with_texts: false };
-        let stored = read_cursor(call.node, head.id).await?.filter(|_| !filter.kinds.is_empty());
-        let stored = stored.ok_or_else(|| Error::conflict(format!("{} handles no events", head.name)))?;
+        let stored = match read_cursor(call.node, head.id).await? {
+            Some(stored) if !filter.kinds.is_empty() => stored,
+            _ => return Err(Error::conflict(format!("{} handles no events", head.name))),
+        };
+
         let pending = events::read(call.node, &filter, stored, 1, Duration::ZERO).await;
         let first = pending.iter().flat_map(|batch| &batch.events).next().map(|event| event.id.clone());
         let cursor =
@@ -53,6 +56,7 @@ impl Operation for SkipPluginEvents {
                 head.name
             )));
         }
+
         tracing::info!(plugin = self.name, "plug-in events skipped by {}", call.caller.role);
         Ok(SkippedEvents { first, cursor: cursor.to_string() })
     }

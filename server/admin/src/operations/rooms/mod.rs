@@ -195,8 +195,10 @@ pub(crate) async fn change(
         Change::Destroy { .. } => (DestroyRoom::SPEC.name, None),
         Change::Moderate { .. } | Change::Erase(_) => (PurgeRoomMessages::SPEC.name, None),
     };
+
     let record = Record::begin(node, caller, name);
     [room.as_str()].into_iter().chain(target).for_each(|target| record.name_target(&target));
+
     let result = Box::pin(operator::change(node, room, change, &caller.role)).await;
     let failure = result.as_ref().err().map(kind_of);
     record.finish(failure.map_or(Outcome::Done, Outcome::Failed)).await;
@@ -233,6 +235,7 @@ async fn list_rooms(
         let position = starts.iter().position(|service| service.domain() == after.domain());
         starts.splice(..=position.ok_or_else(invalid_cursor)?, [after]);
     }
+
     let mut items: Vec<ListedRoom> = Vec::new();
     for start in &starts {
         if items.len() == limit {

@@ -129,6 +129,7 @@ impl RoomOptionChanges {
             PrivateMessageSenders::Moderators => "moderators",
             PrivateMessageSenders::Nobody => "none",
         });
+
         let fields = [
             ("roomname", self.name),
             ("roomdesc", self.description),
@@ -146,6 +147,7 @@ impl RoomOptionChanges {
             ("maxusers", number(self.max_occupants)),
             ("historylength", number(self.max_history)),
         ];
+
         let option =
             |(name, value): (&str, Option<String>)| Some(RoomOption { name: name.to_owned(), value: value? });
         fields.into_iter().filter_map(option).collect()

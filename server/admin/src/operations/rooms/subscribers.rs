@@ -183,6 +183,7 @@ impl Operation for ListUserSubscriptions {
         let user = call.account(&self.user)?;
         let after = self.after.as_deref().map(|after| call.room(after)).transpose()?;
         operator::check_account(call.node, &user).await?;
+
         let domains = call.domains(None)?;
         let is_listed = |room: &BareJid| {
             let config = call.node.config();
@@ -196,9 +197,11 @@ impl Operation for ListUserSubscriptions {
                 items.push(RoomSubscription { room: room.into_inner(), nick, nodes: uris(&nodes) });
             }
         }
+
         items.sort_unstable_by(|first, second| first.room.cmp(&second.room));
         let has_more = items.len() > self.limit.0;
         items.truncate(self.limit.0);
-        Ok(Page { next: items.last().filter(|_| has_more).map(|last| last.room.clone()), items })
+        let next = if has_more { items.last().map(|last| last.room.clone()) } else { None };
+        Ok(Page { items, next })
     }
 }

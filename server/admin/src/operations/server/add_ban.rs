@@ -53,6 +53,7 @@ impl Operation for AddBan {
                 "the reason has {length} bytes; the limit is {MAX_BAN_REASON_BYTES}"
             )));
         }
+
         let since = call.node.now();
         let until = duration_s.map(|seconds| since.after(Duration::from_secs(seconds)));
         let ban = Ban { network: canonical(&network)?, since, until, reason };
@@ -62,6 +63,7 @@ impl Operation for AddBan {
             );
             return Err(Error::new(ErrorKind::Full, detail));
         }
+
         let ban = ListedBan::from(ban);
         let reached = reload_everywhere(call.node).await;
         let network = ban.network.as_str();

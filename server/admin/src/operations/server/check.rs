@@ -161,6 +161,7 @@ impl OwnNode {
         let _entered = runtime.enter();
         let http = HttpClient::new(None).context("the CA certificates cannot be read")?;
         let mut list = Checklist::new(setup::describe(&self.operations.node), part, None, http);
+
         let mut stopping = self.operations.node.stopping.subscribe();
         let mut findings = Vec::new();
         let mut notes = Vec::new();
@@ -173,6 +174,7 @@ impl OwnNode {
                 () = sleep(CHECK_TIMEOUT) => Err(anyhow!("the check timed out: run `althing check` instead")),
             }
         });
+
         let began = Instant::now();
         for account in &list.accounts {
             while let Err(error) = runtime.block_on(self.request(deletion(&account.jid()))) {
@@ -184,6 +186,7 @@ impl OwnNode {
                 std::thread::sleep(RETRY_DELAY);
             }
         }
+
         let works = outcome.is_ok();
         notes.insert(0, outcome.unwrap_or_else(|error| format!("{error:#}")));
         Ok(CheckReport { works, summary: notes.join("; "), findings, waiting_for: None })

@@ -133,6 +133,7 @@ async fn start(node: &NodeContext, domain: Option<&str>) -> Result<SignOnReport,
             "browsers cannot reach this server: set listen.web_tls, or invitations.url behind a proxy",
         )
     })?;
+
     let callback = callback_path(&config, domain);
     let id = format!("{}.{}", node.node_id.get(), new_secret(node)?);
     let mut report = SignOnReport {
@@ -147,6 +148,7 @@ async fn start(node: &NodeContext, domain: Option<&str>) -> Result<SignOnReport,
     if let Err(step) = Box::pin(provider.begin(format!("{base}{callback}"))).await {
         report.complete(TrialLogin { steps: vec![step], ..TrialLogin::default() });
     }
+
     let mut trials = node.state::<Trials>().0.lock();
     trials.insert(0, Trial { started: Instant::now(), report: report.clone() });
     trials.truncate(MAX_TRIALS);

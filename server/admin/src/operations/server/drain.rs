@@ -39,6 +39,7 @@ impl Operation for DrainNode {
         let cluster = members.cluster.as_deref();
         let drain = &members.drain;
         let defer = |reply| progress(reply).inspect(|_| node.metrics.upkeep.drain_deferrals.inc());
+
         if drain.stage() == DrainStage::Serving {
             let reply = match cluster {
                 // A request to stop would already cost a new replica its place, and so its transfer.
@@ -68,6 +69,7 @@ impl Operation for DrainNode {
             }
             tracing::info!("drain started by {}", call.caller.role);
         }
+
         let waiting_for = match (drain.stage(), node.sessions.len()) {
             (DrainStage::Drained, _) => None,
             (_, 0) => Some("rooms and leadership to move".to_owned()),

@@ -121,6 +121,7 @@ impl Operation for GetContinuousBackups {
         let Some((state, destination)) = state.zip(config.destination.as_ref()) else {
             return Ok(ContinuousBackups { repository: None });
         };
+
         let request = ListingRequest {
             destination: destination.clone(),
             credentials_file: config.credentials_file.clone(),
@@ -128,6 +129,7 @@ impl Operation for GetContinuousBackups {
             time: Instant::now(),
         };
         let listed = call.node.state::<PeriodLister>().periods(request, self.cached).await;
+
         let now = call.node.now();
         let past = state.restorable_at.filter(|time| !time.is_future(now));
         let repository = BackupRepository {
@@ -212,6 +214,7 @@ impl PeriodLister {
                 return last.periods;
             }
         }
+
         let (reply, response) = oneshot::channel();
         let last = Arc::clone(&self.last);
         let began = Instant::now();
@@ -222,6 +225,7 @@ impl PeriodLister {
             drop(permit);
             let _timed_out = reply.send(periods);
         };
+
         std::thread::Builder::new()
             .name("backup-list".to_owned())
             .spawn(list)

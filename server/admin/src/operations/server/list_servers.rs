@@ -127,6 +127,7 @@ impl Operation for ListServers {
         if !node.config().federation.enabled {
             return Err(Error::conflict("federation is off: set federation.enabled = true"));
         }
+
         let mut links = BTreeMap::new();
         let mut silent_nodes = Vec::new();
         for head in senders::list_outboxes(node).await? {
@@ -148,6 +149,7 @@ impl Operation for ListServers {
                 silent_nodes.push(name);
                 continue;
             };
+
             for (pair, status) in answer.senders {
                 let link = link(&mut links, &pair);
                 // Another node's refusal must not hide the pair's sender.
@@ -163,6 +165,7 @@ impl Operation for ListServers {
                 link(&mut links, &pair).incoming.push(LinkStream::new(&name, peer, how));
             }
         }
+
         let is_selected = |link: &Link| {
             let labels = domain.map_or(Some(""), |domain| link.remote.strip_suffix(&domain.to_lowercase()));
             labels.is_some_and(|labels| labels.is_empty() || labels.ends_with('.'))

@@ -35,16 +35,20 @@ impl Operation for Announce {
             Some(user) => Some(call.account_to_change(&user).await?),
             None => None,
         };
+
         if text.trim().is_empty() {
             return Err(Error::invalid("the announcement is empty"));
         }
         // A longer message would end the streams of slow clients. In XML, an escape has up to four more bytes.
         let escapes = text.bytes().filter(|byte| b"&<>\r".contains(byte)).count();
         let bytes = text.len() + 4 * escapes;
-        let most = call.node.config().limits.outbox_bytes / 4;
-        if bytes > most {
-            return Err(Error::invalid(format!("the announcement has {bytes} bytes; the limit is {most}")));
+        let max_bytes = call.node.config().limits.outbox_bytes / 4;
+        if bytes > max_bytes {
+            return Err(Error::invalid(format!(
+                "the announcement has {bytes} bytes; the limit is {max_bytes}"
+            )));
         }
+
         let mut all = ReachedSessions::default();
         for domain in domains {
             let announced = match &user {
@@ -55,6 +59,7 @@ impl Operation for Announce {
             all.sessions += announced.sessions;
             all.unanswered = all.unanswered.max(announced.silent);
         }
+
         tracing::info!(sessions = all.sessions, "announcement sent by {}", call.caller.role);
         Ok(all)
     }

@@ -99,6 +99,7 @@ impl Operation for ListSessions {
             true => vec![None],
             false => call.domains(self.domain.as_deref())?.into_iter().map(Some).collect(),
         };
+
         let mut entries = Vec::new();
         let mut has_more = false;
         for domain in domains {
@@ -110,7 +111,8 @@ impl Operation for ListSessions {
             has_more |= page.more || entries.len() > self.limit.0;
             entries.truncate(self.limit.0);
         }
-        let next = entries.last().filter(|_| has_more).map(|entry| entry.jid.to_string());
+        let next = if has_more { entries.last().map(|entry| entry.jid.to_string()) } else { None };
+
         // A node that has not answered would be waited for again.
         let described = entries.iter().filter(|entry| entry.details.is_some());
         let routes: Vec<_> = described.map(|entry| entry.route).collect();

@@ -53,7 +53,8 @@ impl Operation for ListSpamSources {
 
     async fn run(self, call: &Call<'_>) -> Result<SpamSources, Error> {
         let node = call.node;
-        let (mut sources, mut silent_nodes) = (BTreeMap::<String, SpamSource>::new(), Vec::new());
+        let mut sources = BTreeMap::<String, SpamSource>::new();
+        let mut silent_nodes = Vec::new();
         for (member, reply) in
             node.links.request_each(node.nodes_up(), &CountServerTraffic {}, ANSWER_TIMEOUT).await
         {
@@ -68,6 +69,7 @@ impl Operation for ListSpamSources {
                 source.requests += requests;
             }
         }
+
         let mut sources: Vec<_> = sources.into_iter().collect();
         sources.sort_by_key(|(_, source)| Reverse(source.messages + source.room_messages + source.requests));
         let config = node.config();

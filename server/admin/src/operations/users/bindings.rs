@@ -48,7 +48,7 @@ impl From<Binding> for UserBinding {
         let reason = binding.suspension.map(|suspension| describe_suspension(suspension.reason));
         UserBinding {
             person: (!binding.is_open).then(|| binding.person.into()),
-            last_login: binding.last_login.filter(|_| !binding.is_open).map(Time),
+            last_login: if binding.is_open { None } else { binding.last_login.map(Time) },
             suspended: binding.suspension.map(|suspension| Time(suspension.since)),
             suspension_reason: reason.map(str::to_owned),
             deactivated: binding.deactivated.map(Time),

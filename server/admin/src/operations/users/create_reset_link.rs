@@ -58,6 +58,7 @@ impl Operation for CreateResetLink {
         if !(1..=MAX_VALID_S).contains(&valid_s) {
             return Err(Error::invalid("a link can be valid for 1s to 7d"));
         }
+
         call.need_person(&user)?;
         if !allows(node, &user, Ability::OwnPassword) {
             return Err(CreateError::HasSource.into());
@@ -66,6 +67,7 @@ impl Operation for CreateResetLink {
         if status.ok_or_else(|| no_account(&user))?.disabled.is_some() {
             return Err(Error::conflict(format!("the account {user} is disabled")));
         }
+
         let is_for_clients = node.config().settings_of(user.domain().as_str()).invitations;
         if !is_for_clients && node.config().invitation_url(user.domain().as_str()).is_none() {
             return Err(Error::conflict(
@@ -73,6 +75,7 @@ impl Operation for CreateResetLink {
                  invitations.enabled for clients",
             ));
         }
+
         let expires = node.now().after(Duration::from_secs(valid_s));
         let links = create_reset_link(node, &user, expires, call.caller.key(), call.caller.account())
             .await
@@ -80,6 +83,7 @@ impl Operation for CreateResetLink {
             InvitationError::Storage(error) => error.into(),
             error => Error::unavailable(error),
         })?;
+
         tracing::info!(jid = %user, "reset link created by {}", call.caller.role);
         Ok(ResetLink {
             user: user.into_inner(),

@@ -67,11 +67,13 @@ impl Operation for CreateLoginToken {
             return Err(Error::conflict("no client could use the token: add PLAIN to auth.mechanisms"));
         }
         drop(config);
+
         let access = match self.access {
             None | Some(TokenAccess::Full) => Access::Token,
             Some(TokenAccess::Chat) => Access::Chat,
         };
         let rights = Rights { access, key: call.caller.key() };
+
         call.need_person(&user)?;
         call.provide(&user).await?;
         let standing = call.node.storage.ask(GetAccess { user: user.clone() }).await?;
@@ -79,11 +81,13 @@ impl Operation for CreateLoginToken {
         if standing.disabled.is_some() {
             return Err(Error::conflict(format!("{user} is disabled")));
         }
+
         let expires = call.node.now().after(Duration::from_secs(lifetime_s));
         let token =
             login_tokens::issue(call.node, &user, &standing.account, standing.identity, expires, rights);
         let token =
             token.ok_or_else(|| Error::unavailable("this node has not loaded the token signing key yet"))?;
+
         tracing::info!(jid = %user, "login token issued by {}", call.caller.role);
         Ok(LoginToken { token: token.expose().to_owned(), expires: Time(expires) })
     }

@@ -100,6 +100,7 @@ impl Operation for GetDelivery {
         let user = call.account(&self.user)?;
         let node = call.node;
         call.need_existing(&user).await?;
+
         let summary = node.storage.ask(GetInboxSummary { user: user.clone() }).await?;
         let list = ListInbox { user: user.clone(), device: None, after: None, limit: MAX_MESSAGES };
         let entries = node.storage.ask(list).await?;
@@ -111,6 +112,7 @@ impl Operation for GetDelivery {
             };
             push.push(PushRegistration { key, ..PushRegistration::from(state) });
         }
+
         let live: Vec<_> = node.routes.locate_account(&user).iter().map(|route| route.index).collect();
         let describe = |entry: InboxEntry| WaitingMessage {
             from: entry.from.to_string(),

@@ -151,6 +151,7 @@ pub(super) async fn enable(
     }
     let cleared = Hold::DISABLING.into_iter().filter(|hold| before.has(*hold) && !remaining.has(*hold));
     let cleared: Vec<_> = cleared.collect();
+
     let mut warnings = Vec::new();
     for hold in cleared.iter().copied().filter(|hold| *hold != Hold::Operator) {
         call.name_target(format_args!("hold:{}", hold.name()));
@@ -161,6 +162,7 @@ pub(super) async fn enable(
             fix_for(hold)
         ));
     }
+
     if remaining.is_disabling() {
         let has_cleared = cleared.contains(&Hold::Operator);
         if has_cleared {
@@ -175,6 +177,7 @@ pub(super) async fn enable(
     if remaining.has(Hold::Provider) {
         warnings.push(format!("the account is still suspended: {}", fix_for(Hold::Provider)));
     }
+
     Ok(ClearedHolds {
         cleared_holds: cleared.iter().map(|hold| hold.name().to_owned()).collect(),
         remaining_holds: remaining.iter().map(|(hold, _)| hold.name().to_owned()).collect(),

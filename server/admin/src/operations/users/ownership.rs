@@ -106,10 +106,12 @@ impl Operation for TransferOwnership {
             return Err(Error::conflict(format!("domain isolation separates {successor} from {user}")));
         }
         call.need_existing(&successor).await?;
+
         let (mut rooms, mut nodes) = find(call, &user).await?;
         // An affiliation across the boundary of an isolated domain grants nothing, and must not block the rest.
         rooms.retain(|it| !call.node.separates(&it.room, &successor));
         nodes.retain(|it| !call.node.separates(&it.name.owner, &successor));
+
         let affiliations =
             [(user.clone(), Affiliation::Member), (successor.clone(), Affiliation::Owner)].into();
         let change = Change::Update(Update { affiliations, ..Update::default() });

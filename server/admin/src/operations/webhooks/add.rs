@@ -46,6 +46,7 @@ impl Operation for AddWebhook {
         if kinds.is_empty() {
             return Err(Error::invalid("a webhook needs at least one event type"));
         }
+
         // Before the kinds are turned on. The store checks both again.
         let others = all(call).await?;
         let taken = || {
@@ -62,6 +63,7 @@ impl Operation for AddWebhook {
                 format!("a server can have at most {MAX_WEBHOOKS} webhooks"),
             ));
         }
+
         let id = u64::from_be_bytes(random(call)?);
         let secret = WebhookSecret(random(call)?);
         call.node.storage.run(SwitchEvents { enable: kinds, disable: EventKinds::default() }).await?;
@@ -79,6 +81,7 @@ impl Operation for AddWebhook {
         if !call.node.storage.run(althing_storage::AddWebhook { webhook, secret }).await? {
             return Err(taken());
         }
+
         reload_everywhere(call.node).await;
         tracing::info!(webhook = name, "webhook added by {}", call.caller.role);
         Ok(NewWebhookSecret::new(name, secret))
@@ -87,25 +90,31 @@ impl Operation for AddWebhook {
 
 /// Checks a URL, and returns its host.
 fn host_of(text: &str) -> Result<String, Error> {
-    let wrong = || {
+    let invalid_url = || {
         Error::invalid(format!(
             "a URL such as https://app.example.org/hook is needed, in ASCII, with up to {MAX_URL_BYTES} characters"
         ))
     };
-    let url: Uri =
-        text.parse().ok().filter(|_| text.is_ascii() && text.len() <= MAX_URL_BYTES).ok_or_else(wrong)?;
-    let authority = url.authority().filter(|_| matches!(url.scheme_str(), Some("http" | "https")));
-    let authority = authority.ok_or_else(wrong)?;
+    if !text.is_ascii() || text.len() > MAX_URL_BYTES {
+        return Err(invalid_url());
+    }
+
+    let url: Uri = text.parse().map_err(|_| invalid_url())?;
+    if !matches!(url.scheme_str(), Some("http" | "https")) {
+        return Err(invalid_url());
+    }
+    let authority = url.authority().ok_or_else(invalid_url)?;
     if authority.as_str().contains('@') {
         return Err(Error::invalid(
             "the URL cannot have a user or password: the signature authenticates requests",
         ));
     }
+
     // `Uri` takes an invalid port for none.
     let has_valid_port =
         authority.as_str() == authority.host() || authority.port_u16().is_some_and(|port| port > 0);
     let host = authority.host().trim_matches(['[', ']']);
-    if has_valid_port && !host.is_empty() { Ok(host.to_owned()) } else { Err(wrong()) }
+    if has_valid_port && !host.is_empty() { Ok(host.to_owned()) } else { Err(invalid_url()) }
 }
 
 fn default_name(host: &str) -> String {

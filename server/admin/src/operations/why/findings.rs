@@ -209,6 +209,7 @@ fn about_session(session: &Session, top: Option<i8>) -> Option<WhyFinding> {
         ),
         _ => return None,
     };
+
     Some(finding(name, format!("{}: {text}", session.resource)))
 }
 

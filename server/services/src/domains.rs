@@ -123,6 +123,7 @@ fn apply(
     {
         return false;
     }
+
     let (config, refused) = node.config().with_added(&stored);
     for RefusedDomain { domain, error } in refused {
         warn!(
@@ -131,6 +132,7 @@ fn apply(
             "an added domain conflicts with the configuration and is not served: see `althing domain list`"
         );
     }
+
     *current = stored;
     let served =
         serve(node, &Arc::new(config.with_stored_isolation(isolated).with_stored_settings(settings)));
@@ -150,12 +152,14 @@ fn serve(node: &Arc<NodeContext>, config: &Arc<Config>) -> anyhow::Result<()> {
     let stream = stream_config(config, &modules, node.tls().is_some(), node.decoy_secret)?;
     set_config(node, config);
     node.offer(stream);
+
     let mut names: Vec<_> =
         config.xmpp.domains.iter().filter(|domain| !before.serves(domain)).cloned().collect();
     if !names.is_empty() {
         info!(domains = ?names, "serving the added domains");
     }
     names.extend(config.federated_services().into_iter().filter(|service| !before.is_own_domain(service)));
+
     // Changed files and ACME replace the certificates too.
     while let Some(old) = node.tls() {
         let new = Arc::new(old.with_domains(config)?);

@@ -177,6 +177,7 @@ async fn run(
     let stored = node.storage.ask(ListStoredDomains).await?;
     let mut services: BTreeSet<String> = stored.into_iter().map(|domain| domain.rooms).collect();
     services.extend(config.xmpp.domains.iter().filter_map(|host| config.rooms_service(host)));
+
     let mut erasure = Erasure {
         node,
         user,
@@ -186,6 +187,7 @@ async fn run(
         deadline: Instant::now() + WORK_TIME,
         removed: Removed::default(),
     };
+
     loop {
         match boxed::future(erasure.step(position)).await? {
             Some(next) if Instant::now() < erasure.deadline => position = next,
@@ -221,6 +223,7 @@ impl Erasure<'_> {
             Position::Sessions if self.is_preview => Position::Archives(Bytes::new()),
             Position::Account if self.is_preview => Position::Rooms { after: None, begun: None },
             Position::DestroyedRooms(_) if self.is_preview => Position::Items(Bytes::new()),
+
             Position::Sessions => {
                 node.storage.run(RecordErasure { user: user.clone(), now: node.now() }).await?;
                 disable_account(node, user).await?;
@@ -296,14 +299,19 @@ impl Erasure<'_> {
         let page = self.node.storage.ask(ListOutboxes { after: after.clone() }).await?;
         for head in page.rows {
             let mut next = Some(begun.take_if(|(pair, _)| *pair == head.pair).map_or(0, |(_, row)| row));
-            while let Some(row) = next.filter(|_| head.usage.rows > 0) {
+            while let Some(row) = next
+                && head.usage.rows > 0
+            {
                 next = self
                     .outbox_page(ReadOutbox { pair: head.pair.clone(), after: row, through: head.last })
                     .await?;
-                if let Some(row) = next.filter(|_| Instant::now() >= self.deadline) {
+                if let Some(row) = next
+                    && Instant::now() >= self.deadline
+                {
                     return Ok(Position::Outboxes { after, begun: Some((head.pair, row)) });
                 }
             }
+
             after = Some(head.pair);
             if Instant::now() >= self.deadline {
                 return Ok(Position::Outboxes { after, begun });
@@ -322,11 +330,13 @@ impl Erasure<'_> {
                 numbers.push(*number);
             }
         }
+
         self.removed.messages += numbers.len() as u64;
         if !numbers.is_empty() && !self.is_preview {
             self.node.storage.run(SettleOutbox { pair, numbers, errors: Vec::new() }).await?;
         }
-        Ok(page.rows.last().filter(|_| page.more).map(|(number, _)| *number))
+
+        Ok(if page.more { page.rows.last().map(|(number, _)| *number) } else { None })
     }
 
     async fn rooms(
@@ -348,6 +358,7 @@ impl Erasure<'_> {
                     return Ok(Position::Rooms { after, begun: before.map(|id| (room, id)) });
                 }
             }
+
             after = Some(room);
             if Instant::now() >= self.deadline {
                 return Ok(Position::Rooms { after, begun });
@@ -396,7 +407,8 @@ impl Erasure<'_> {
                 );
             }
         }
-        Ok(page.rows.last().filter(|_| page.more).map(|(number, _)| Position::Reports(*number)))
+
+        Ok(if page.more { page.rows.last().map(|(number, _)| Position::Reports(*number)) } else { None })
     }
 }
 

@@ -47,6 +47,7 @@ fn inspect(config: &Config, compaction_bytes: u64) -> Vec<Condition> {
     let mut add = |subject: &str, summary: String, fix: &str| {
         found.push(Condition::new(Topic::Disk, Severity::Warning, summary, fix).on(name).about(subject));
     };
+
     let upload_disk = if has_upload_disk(config) { statvfs(config.upload_directory()).ok() } else { None };
     if let Some(stat) = &upload_disk {
         // Uploads stop before they cross their limit, so the warning must come earlier.
@@ -62,6 +63,7 @@ fn inspect(config: &Config, compaction_bytes: u64) -> Vec<Condition> {
             add("uploads", summary, "Enlarge the disk, or lower upload.expiry_days.");
         }
     }
+
     for (disk, stat) in [("data", statvfs(data).ok()), ("upload", upload_disk)] {
         // File systems without a limit report a total of 0.
         if let Some(stat) = stat

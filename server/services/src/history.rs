@@ -232,6 +232,7 @@ async fn take_samples(node: &NodeContext) {
         measured: node.metrics.stored_messages.wait_count(),
         delay_s: node.metrics.stored_messages.wait_seconds(),
     };
+
     let mut before = totals(0);
     loop {
         let now_ms = node.now().as_millis();
@@ -240,6 +241,7 @@ async fn take_samples(node: &NodeContext) {
         if time_s == before.time_s {
             continue;
         }
+
         let total = totals(time_s);
         state(node).record(Sample {
             messages: total.messages.saturating_sub(before.messages),

@@ -119,6 +119,7 @@ pub async fn round_if_due(
     if !is_lister(node) {
         return Ok(Next::Interval);
     }
+
     let began = Instant::now();
     let accounts = last.as_ref().map_or(0, |last| last.accounts);
     let mut per_account = CATCH_UP_PER_ACCOUNT;
@@ -131,6 +132,7 @@ pub async fn round_if_due(
             return Ok(Next::Interval);
         }
     }
+
     let rules = rules_of_domains(node, now);
     let round = round(node, now, accounts, per_account).await?;
     let accounts = round.report();

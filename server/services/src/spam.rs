@@ -255,11 +255,13 @@ impl Work<'_> {
         if !is_served {
             return Ok(None);
         }
+
         let Mode::Remove { role } = self.mode else {
             let (ids, next) = purge::find(self.node, room, self.sender, before, purge::has_content).await?;
             self.removed.room_messages += ids.len() as u64;
             return Ok(next);
         };
+
         let reason = Some("Spam".to_owned());
         let request = Purge { room: room.clone(), author: self.sender.clone(), reason, before };
         match boxed::future(purge::purge(self.node, request, role)).await {

@@ -98,6 +98,7 @@ fn describe(
         let rows = stored.iter().filter(|row| row.is_removed == is_removed && has_data(row));
         Vec::from_iter(rows.map(|row| row.name.clone()))
     };
+
     let causes = [
         (
             "accounts",
@@ -136,6 +137,7 @@ fn describe(
             "Set rooms.service to true, and run `althing reload`.",
         ),
     ];
+
     let mut found = Vec::new();
     for (subject, severity, names, problem, fix) in causes {
         if !names.is_empty() {

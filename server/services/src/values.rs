@@ -87,7 +87,7 @@ impl Limit {
     pub fn truncate<T>(self, items: &mut Vec<T>) -> Option<&T> {
         let has_more = items.len() > self.0;
         items.truncate(self.0);
-        items.last().filter(|_| has_more)
+        if has_more { items.last() } else { None }
     }
 }
 

@@ -46,6 +46,7 @@ impl Failure {
         let Error::Api(problem) = error else {
             return Failure { kind: FailureKind::Passing, text: explain_error(error), retry_after };
         };
+
         let (kind, retry_after) = match type_of(problem) {
             "rateLimited" => (FailureKind::Passing, retry_after.or(Some(RATE_LIMIT_DELAY))),
             // RFC 8555 §7.3.6: the answer for a deactivated account. Some authorities send it with status 403.
@@ -57,6 +58,7 @@ impl Failure {
             _ if problem.status.is_some_and(|status| status >= 500) => (FailureKind::Passing, retry_after),
             _ => (FailureKind::Refused, retry_after),
         };
+
         let cure = match type_of(problem) {
             _ if kind == FailureKind::AccountLost => "The next attempt creates a new account",
             "rateLimited" => "The server will wait as long as the CA requires",

@@ -44,7 +44,9 @@ pub const LISTEN_CURE: &str = " (port 80 needs CAP_NET_BIND_SERVICE; if a web se
 /// # Errors
 /// `acme.ca` cannot be read, or has no certificate.
 pub fn check_files(config: &Config) -> anyhow::Result<()> {
-    if let Some(ca) = config.acme.ca.as_deref().filter(|_| config.acme.enabled) {
+    if config.acme.enabled
+        && let Some(ca) = config.acme.ca.as_deref()
+    {
         read_chain(ca).context("acme.ca")?;
     }
     Ok(())
@@ -157,8 +159,11 @@ impl CertificateManager {
         for name in obsolete {
             self.rows.put_name(&self.node, &name, None).await?;
         }
+
         for name in names {
-            if let Some(own) = self.copies.get(name).filter(|_| !self.rows.names().contains_key(name)) {
+            if let Some(own) = self.copies.get(name)
+                && !self.rows.names().contains_key(name)
+            {
                 self.rows.put_name(&self.node, name, Some(&NameRow::with(own.clone()))).await?;
             }
         }

@@ -78,6 +78,7 @@ pub async fn report(node: &NodeContext) -> CertificatesReport {
     let ordered = config.acme_names();
     let now = node.now();
     let authority = rows.authority(&config.acme);
+
     let describe = |name: String| {
         let served = tls.as_ref().map(|tls| tls.certificates.choose(Some(&name)));
         let served = served.filter(|served| served.covers(&name));
@@ -92,6 +93,7 @@ pub async fn report(node: &NodeContext) -> CertificatesReport {
             error: None,
             name,
         };
+
         if problem.is_none() && ordered.contains(&report.name) {
             let row = rows.name(&report.name, &config.acme);
             let next = row.next_attempt(&authority, now);
@@ -107,6 +109,7 @@ pub async fn report(node: &NodeContext) -> CertificatesReport {
         }
         report
     };
+
     let names = names(&config).into_iter().map(describe).collect();
     let directory = config.acme.enabled.then(|| config.acme.directory.clone());
     CertificatesReport { node: config.node.name.clone(), directory, names, problem }

@@ -174,13 +174,16 @@ impl NameRow {
 
     /// Why the name has not got the certificate that it needs.
     pub(crate) fn error<'a>(&'a self, authority: &'a AuthorityRow, now: Timestamp) -> Option<&'a str> {
-        let last = self.pause.iter().chain(&authority.pause).max_by_key(|pause| pause.since);
-        last.filter(|_| self.is_due(now)).map(|pause| pause.error.as_str())
+        let last = self.pause.iter().chain(&authority.pause).max_by_key(|pause| pause.since)?;
+        self.is_due(now).then_some(last.error.as_str())
     }
 
     /// The node whose attempt may still be running.
     pub(crate) fn claimant(&self, now: Timestamp) -> Option<NodeId> {
-        let claim = self.claim.as_ref().filter(|_| self.unfinished > 0)?;
+        if self.unfinished == 0 {
+            return None;
+        }
+        let claim = self.claim.as_ref()?;
         is_within(now, claim.since, claim.since.after(CLAIM_PERIOD)).then_some(claim.node)
     }
 

@@ -48,12 +48,14 @@ impl Transport {
         if request.uri().scheme_str() != Some("https") {
             return Err(Error::Other(format!("{} is not an https URL", request.uri()).into()));
         }
+
         let is_signed = request.method() == Method::POST;
         let (head, body) = request.into_parts();
         let Ok(body) = body.collect().await;
         let request = Request::from_parts(head, full(body.to_bytes()));
         let (mut parts, body) =
             self.client.fetch(request, REQUEST_TIMEOUT, MAX_ANSWER_BYTES).await.map_err(failed)?.into_parts();
+
         let delay = retry_after(&parts.headers, clock::now());
         parts.headers.remove(RETRY_AFTER);
         // At least a second, since the library polls as fast as it is told.
@@ -62,6 +64,7 @@ impl Transport {
             parts.headers.insert(RETRY_AFTER, HeaderValue::from(delay.as_secs()));
             *self.retry_after.lock() = Some(delay);
         }
+
         // For the error page of a proxy, the library would report only that it is not JSON.
         let is_problem = is_signed && body.trim_ascii_start().starts_with(b"{");
         if !parts.status.is_success() && !is_problem {

@@ -84,6 +84,7 @@ pub async fn run(node: Arc<NodeContext>) {
             may_be_recording = false;
             return Ok(Next::Interval);
         }
+
         may_be_recording = true;
         let mut running = worker.take().map_or_else(|| Worker::start(&node, config, Duty::Continuous), Ok)?;
         if running.serve().await?.is_continue() {
@@ -91,6 +92,7 @@ pub async fn run(node: Arc<NodeContext>) {
         }
         Ok(Next::After(Duration::ZERO))
     };
+
     Job::new("continuous_backup", POLL_INTERVAL, Scope::EveryNode).run(&node, round).await;
 }
 
@@ -182,6 +184,7 @@ fn ship(server: NodeServer, has_pieces: bool, duty: Duty) -> anyhow::Result<()> 
     let config = server.config.clone();
     let mut shipper = Shipper::take_over(server, config, has_pieces)?.with_duty(duty);
     caller.call(async |session| cancel_unfinished_runs(&session.node).await)?;
+
     let mut polled: Option<Instant> = None;
     let mut failing_since = None;
     loop {
@@ -212,6 +215,7 @@ fn ship(server: NodeServer, has_pieces: bool, duty: Duty) -> anyhow::Result<()> 
                 }
             }
         }
+
         std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -208,6 +208,7 @@ pub fn open_backup(path: &Path, credentials_file: Option<&Path>) -> anyhow::Resu
             ),
         },
     };
+
     for place in [destination, parent] {
         let backups = match place.backups() {
             // The key may be limited to the other place.

@@ -157,6 +157,7 @@ impl Results {
                 "Fix the cause, then make another backup.",
             ),
         };
+
         // A manual backup to another place does not hide a failing schedule.
         let scheduled = self.history.scheduled().find(|run| destination.is_some() && run.ended.is_some());
         let latest = self.history.runs.iter().find(|run| run.ended.is_some());
@@ -168,8 +169,8 @@ impl Results {
         });
         // The writer retries within seconds, and most of its attempts are not in the history.
         let problem = continuous.map_or(problem, |state| continuous_problem(state, now));
-        let since =
-            self.last_success.or(self.history.enabled_at.filter(|_| destination.is_some() || job.is_some()));
+        let is_enabled = destination.is_some() || job.is_some();
+        let since = self.last_success.or(if is_enabled { self.history.enabled_at } else { None });
         if let Some(summary) = problem {
             add("result", Severity::Warning, &summary, retry);
         } else if since.is_some_and(|time| now.since(time) > MAX_AGE) {
@@ -177,6 +178,7 @@ impl Results {
         } else if self.last_success.is_none() && config.storage.backend != Backend::Memory {
             add("result", Severity::Notice, "This server has not made a backup yet.", start);
         }
+
         if destination.is_some_and(|path| path.starts_with(&config.node.data_dir))
             || scheduled.or(latest).is_some_and(|run| run.is_on_data_disk)
         {

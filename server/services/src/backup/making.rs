@@ -128,6 +128,7 @@ async fn read(
             },
             Err(full) => Err(full.to_string()),
         };
+
         let last = !matches!(part, Ok(Some(_)));
         if let Err(error) = &part {
             tracing::warn!(%error, "backup failed: cannot read all data from the store");
@@ -139,6 +140,7 @@ async fn read(
         if last {
             return;
         }
+
         // The store reads while the client hashes, encrypts and writes.
         ahead = Some(next_rows(&mut reader).await);
     }

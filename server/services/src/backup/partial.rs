@@ -35,6 +35,7 @@ impl PartialFile {
             Ok(_) if !may_replace => bail!("{name} exists. Use --replace, or another name."),
             Ok(_) => true,
         };
+
         let mut part = path.as_os_str().to_owned();
         part.push(".part");
         let part = PathBuf::from(part);
@@ -48,6 +49,7 @@ impl PartialFile {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error).with_context(cannot),
         }
+
         // The file contains the keys by which passwords are checked.
         let file = OpenOptions::new()
             .read(true)

@@ -175,6 +175,7 @@ impl Rotation {
             newer += 1;
         }
         older.reverse();
+
         // One locked or unreadable backup must not keep all later ones from being deleted.
         let mut result = Ok(());
         for Older { entry, manifest } in surplus(older, name, new, limit) {

@@ -293,13 +293,15 @@ impl Client {
             region.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)),
             "AWS_REGION must be a name such as eu-west-1"
         );
-        let role = Role::new(&region, variables).filter(|_| variable("AWS_ACCESS_KEY_ID").is_none());
+
+        let role = if variable("AWS_ACCESS_KEY_ID").is_none() { Role::new(&region, variables) } else { None };
         let needed = |name: &str| {
             let value = if role.is_some() { Some(String::new()) } else { variable(name) };
             value.with_context(|| format!("a bucket needs the variable {name}, or a role"))
         };
         let key_id = needed("AWS_ACCESS_KEY_ID")?;
         let secret = needed("AWS_SECRET_ACCESS_KEY")?.into();
+
         let endpoint = variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL"));
         let url = bucket_url(bucket, &region, endpoint.as_deref())?;
         let location = Location::parse(&url).context("AWS_ENDPOINT_URL is no URL")?;
@@ -310,6 +312,7 @@ impl Client {
             !location.is_https() || http.has_authorities(),
             "this system has no CA certificates: install them, or set AWS_CA_BUNDLE"
         );
+
         let session_token = variable("AWS_SESSION_TOKEN").map(Into::into);
         let signer = Signer { location, region, key_id, secret, session_token };
         let created = Instant::now();
@@ -337,6 +340,7 @@ impl Client {
             ]);
             query.sort_unstable();
             let page = self.call(&Call { query, ..Call::default() })?.xml("ListBucketResult")?;
+
             for entry in page.children().filter(|child| child.name() == "Contents") {
                 let size = child_text(entry, "Size").and_then(|size| size.parse().ok());
                 let (key, size) = child_text(entry, "Key")
@@ -348,6 +352,7 @@ impl Client {
                 folders
                     .push(child_text(folder, "Prefix").context("the bucket lists a folder without a name")?);
             }
+
             let next = next_page(&page, objects.last());
             if next.is_none() {
                 objects.sort_unstable();
@@ -456,7 +461,9 @@ impl Client {
 
     async fn attempt(&self, call: &Call<'_>) -> Result<Reply, RequestError> {
         let mut credentials = self.credentials.lock().await;
-        if let Some(role) = self.role.as_ref().filter(|_| Instant::now() >= credentials.renew_at) {
+        if let Some(role) = &self.role
+            && Instant::now() >= credentials.renew_at
+        {
             role.renew(&self.http, &mut credentials.signer).await.map_err(RequestError::Role)?;
             credentials.renew_at = Instant::now() + RENEWAL_INTERVAL;
         }
@@ -464,6 +471,7 @@ impl Client {
         let signed = Signed { headers, query: call.query.clone() };
         let url = credentials.signer.sign(&call.method, call.key, &signed, clock::now(), REQUEST_VALIDITY);
         drop(credentials);
+
         let mut request =
             Request::builder().method(&call.method).uri(url).header(CONTENT_LENGTH, call.body.len());
         for (name, value) in signed.headers {
@@ -475,6 +483,7 @@ impl Client {
         let request = request.body(full(call.body.clone())).map_err(HttpError::Request)?;
         let (head, body) =
             self.http.fetch(request, TIMEOUT + call.extra_time, RANGE_BYTES).await?.into_parts();
+
         if let Some(response) = call.error_in(head.status, &body) {
             let retry_after = retry_after(&head.headers, clock::now());
             return Err(RequestError::Refused { action: call.action(), response, retry_after });

@@ -93,6 +93,7 @@ pub(super) async fn make_due_backup(
     if node.config().backup.continuous {
         return Ok(Next::Interval);
     }
+
     let mut saved = Ok(());
     while saved.is_ok()
         && let Some(oldest) = unsaved.runs.last().cloned()
@@ -100,10 +101,12 @@ pub(super) async fn make_due_backup(
         saved = last::record_run(node, oldest).await;
         unsaved.runs.pop_if(|_| saved.is_ok());
     }
+
     let mut history = last::refresh(node).await?.history;
     for run in unsaved.runs.iter().rev() {
         history.record(run.clone());
     }
+
     let now = node.now();
     let unfinished = history.scheduled().find(|run| run.ended.is_none()).cloned();
     if let Some(run) = unfinished {
@@ -118,6 +121,7 @@ pub(super) async fn make_due_backup(
     } else if history.enabled_at.is_none() {
         node.storage.run(ChangeBackupHistory::Enable(now)).await?;
     }
+
     saved.context("the result of the last backup cannot be recorded")?;
     Ok(Next::Interval)
 }
@@ -133,10 +137,12 @@ async fn make_backup(
     let id = u64::from_be_bytes(node.random().context("the system's random number generator failed")?);
     let mut run =
         BackupRun::begin(id, node.now(), destination.display().to_string(), !config.recipients.is_empty());
-    (run.request, run.node) = (Some(request), node.config().node.name.clone());
+    run.request = Some(request);
+    run.node = node.config().node.name.clone();
     if let Err(error) = last::record_run(node, run.clone()).await {
         warn!(%error, "cannot record the start of a backup; the backup continues");
     }
+
     let result = write(node, config.clone(), destination, id, trigger, limit).await;
     let ended = node.now();
     conclude(&mut run, &result, ended);
@@ -153,6 +159,7 @@ async fn make_backup(
             warn!(%error, "cannot record the time of a successful backup: it may be reported as overdue");
         }
     }
+
     match (&run.error, &run.warning) {
         (Some(error), _) => warn!(error, "a scheduled backup has failed; it will be retried"),
         (None, Some(error)) => warn!(error, "a scheduled backup needs attention"),
@@ -178,6 +185,7 @@ async fn write(
         recipients: AgeRecipients::parse(&config.recipients).context("backup.recipients is invalid")?,
         data_disk: Some(DataDisk::for_schedule(node)),
     };
+
     let (sender, mut calls) = mpsc::channel(1);
     let (finish, finished) = oneshot::channel();
     let path = destination.to_owned();
@@ -187,6 +195,7 @@ async fn write(
             .and_then(|destination| options.write_and_rotate(&mut source, &destination, limit));
         let _cancelled = finish.send(result);
     })?;
+
     let snapshot = Snapshot { node, sources: BackupSources::default(), id };
     while let Some(call) = calls.recv().await {
         match call {

@@ -217,6 +217,7 @@ pub fn missing_hosts(recorded: &[Host], config: &Config) -> Vec<String> {
         {
             keys.push(format!("retention_days = {days}"));
         }
+
         if !keys.is_empty() {
             entries.push(format!("{{ domain = \"{domain}\", {} }}", keys.join(", ")));
         }

@@ -41,6 +41,7 @@ impl BackupSources {
         let (None, Some(mut replicas)) = (engine.postgres(), engine.replicas()) else {
             return Ok(node.state::<CurrentBackup>().begin(node, id).await?);
         };
+
         let mut own_error = None;
         if has_replica && !is_low {
             match node.state::<CurrentBackup>().begin(node, id).await {
@@ -51,6 +52,7 @@ impl BackupSources {
                 begun => return Ok(begun?),
             }
         }
+
         let up = node.nodes_up();
         replicas.retain(|replica| *replica != node.node_id && up.contains(replica));
         let mut refusal = "none is up".to_owned();
@@ -66,6 +68,7 @@ impl BackupSources {
             };
             refusal = format!("{}: {why}", node.links.name(replica));
         }
+
         if let Some(error) = own_error {
             bail!("{error}; no other replica can make a backup: {refusal}");
         }

@@ -242,6 +242,7 @@ impl Options {
             }
         };
         written.location = destination.location(&name);
+
         let manifest = self.manifest(&written);
         if is_encrypted {
             destination
@@ -256,6 +257,7 @@ impl Options {
                 if is_damage(&error) && destination.delete(&name).is_ok() { "deleted" } else { "kept" };
             return Err(error.context(format!("{NOT_VERIFIED}, and {} was {fate}", written.location)));
         }
+
         if let Some(limit) = limit
             && written.is_complete()
             && let Err(error) = written.rotation.run(destination, &name, &manifest, limit)
@@ -311,6 +313,7 @@ impl Options {
         let mut writer = Writer::begin(out, &header, self.has_files).context(NOT_WRITTEN)?;
         let mut written = Written { head: header.head, ..Written::default() };
         let mut row_bytes = 0;
+
         while let Some(rows) = source.rows()? {
             row_bytes += rows.len() as u64 + FRAMING_BYTES;
             // Rows beyond the limit are only measured.
@@ -324,6 +327,7 @@ impl Options {
                 .map_err(|why| anyhow!("{NOT_WRITTEN}: {why}"))?;
             source.advance(Stage::Rows(writer.totals()))?;
         }
+
         let file_bytes: u64 = written.uploads.files.iter().map(|file| file.size + FRAMING_BYTES).sum();
         let bytes = stored_bytes(row_bytes + if self.has_files { file_bytes } else { 0 });
         ensure!(bytes <= max_bytes, TooLarge(bytes));
@@ -357,6 +361,7 @@ fn copy_files(
             }
             from += piece.bytes.len() as u64;
         };
+
         match absence {
             Some(Absence::Lost) => written.lost_files += 1,
             Some(Absence::Unreachable) => written.unreadable.push(file.id),

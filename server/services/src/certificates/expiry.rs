@@ -25,6 +25,7 @@ pub(super) fn of_served(tls: &TlsContext, config: &Config, now: Timestamp) -> Ve
         true => config.acme_names(),
         false => [config.federated_services(), config.tls_site_hosts()].concat(),
     };
+
     let mut missing = Vec::new();
     let mut has_domain = false;
     let mut expiring: Vec<(Severity, &String, &Certificate)> = Vec::new();
@@ -43,6 +44,7 @@ pub(super) fn of_served(tls: &TlsContext, config: &Config, now: Timestamp) -> Ve
             expiring.push((Severity::Warning, name, served));
         }
     }
+
     let fix = match config.acme.enabled {
         true => "Run `althing cert status` to see why no certificate was issued, then `althing cert renew`.",
         false => "Replace the certificate files named in [tls]. `althing cert status` lists all names.",
@@ -54,6 +56,7 @@ pub(super) fn of_served(tls: &TlsContext, config: &Config, now: Timestamp) -> Ve
         let summary = format!("The certificate for {name} on {node} {validity}.");
         found.push(Condition::new(Topic::Certificate, *severity, summary, fix).about("expiry"));
     }
+
     missing.sort();
     missing.dedup();
     if !missing.is_empty() {

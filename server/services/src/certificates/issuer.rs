@@ -83,6 +83,7 @@ fn load(bundle: &[u8], key_file: &Path) -> anyhow::Result<Issuer<'static, CaKey>
         || format!("{file}: the key must be ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits");
     let key =
         rustls::crypto::ring::sign::any_supported_type(&read_key(key_file)?).with_context(unsupported)?;
+
     let has_key = |ca: &CertificateDer<'static>| {
         CertifiedKey::new(vec![ca.clone()], Arc::clone(&key)).keys_match().is_ok()
     };
@@ -92,6 +93,7 @@ fn load(bundle: &[u8], key_file: &Path) -> anyhow::Result<Issuer<'static, CaKey>
              of `althing cert cluster`"
         )
     })?;
+
     let schemes = [
         (SignatureScheme::ECDSA_NISTP256_SHA256, &rcgen::PKCS_ECDSA_P256_SHA256),
         (SignatureScheme::ECDSA_NISTP384_SHA384, &rcgen::PKCS_ECDSA_P384_SHA384),
@@ -101,6 +103,7 @@ fn load(bundle: &[u8], key_file: &Path) -> anyhow::Result<Issuer<'static, CaKey>
     let usable =
         schemes.into_iter().find_map(|(scheme, algorithm)| Some((key.choose_scheme(&[scheme])?, algorithm)));
     let (signer, algorithm) = usable.with_context(unsupported)?;
+
     let public = parse(&ca)?.public_key().subject_public_key.data.to_vec();
     Issuer::from_ca_cert_der(&ca, CaKey { signer, algorithm, public }).context(
         "its certificate in cluster.ca cannot be used to sign: make a CA with `althing cert cluster`",

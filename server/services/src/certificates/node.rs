@@ -58,12 +58,14 @@ impl NodeCertificate {
                 PemPair { certificate: read(certificate)?, key: read(key)? }
             }
         };
+
         let tls = LinkTls::from_pem(&ca, &pair.certificate, &pair.key).context("[cluster]")?;
         let admin = AdminTls::new(&ca, &pair).context("[cluster]")?;
         let chain: Vec<_> = CertificateDer::pem_slice_iter(&pair.certificate).flatten().collect();
         let periods = chain.iter().filter_map(|der| Some(validity(&parse(der).ok()?)));
         let epoch = Timestamp::from_millis(0);
         let (from, until) = periods.min_by_key(|(_, until)| *until).unwrap_or((epoch, epoch));
+
         let mut refused = refusal(&ca, &chain, name, now)?;
         let issued = cluster.ca_key.is_some().then_some(now);
         if issued.is_some() && refused.is_some() {
@@ -95,6 +97,7 @@ fn refusal(
     now: Timestamp,
 ) -> anyhow::Result<Option<String>> {
     let Some((leaf, others)) = chain.split_first() else { return Ok(None) };
+
     let mut roots = RootCertStore::empty();
     for root in CertificateDer::pem_slice_iter(ca) {
         roots.add(root.context("cluster.ca")?).context("cluster.ca")?;
@@ -110,6 +113,7 @@ fn refusal(
         .verify_server_cert(leaf, others, &host, &[], now)
         .and_then(|_| client.verify_client_cert(leaf, others, now));
     let Err(error) = verified else { return Ok(None) };
+
     Ok(Some(match error {
         // `BadSignature`: the CA has the name of the CA that signed the certificate, but another key.
         rustls::Error::InvalidCertificate(

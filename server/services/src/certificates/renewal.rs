@@ -38,6 +38,7 @@ pub async fn follow_client_certificate(node: Arc<NodeContext>, health: Arc<Healt
             conditions::set(&node, Topic::Certificate, expiry::of_served(&served, &config, clock::now()));
             checked = Some((Arc::clone(&served), Instant::now()));
         }
+
         if !files.should_load(TlsContext::hash_files(&config.tls), served.files, false) {
             return node.incidents().resolve(Incident::ClientCertificate, "");
         }
@@ -84,6 +85,7 @@ pub async fn follow_node_certificate(
         let now = clock::now();
         let expiring = expiry::of_node(&current, &config.node.name, now);
         conditions::set(&node, Topic::NodeCertificate, Vec::from_iter(expiring));
+
         if !files.should_load(NodeCertificate::hash_files(&config), current.files, current.is_due(now)) {
             return node.incidents().resolve(Incident::NodeCertificate, "");
         }

@@ -107,7 +107,8 @@ fn update<T>(node: &NodeContext, change: impl FnOnce(&mut State) -> T) -> T {
 fn describe(state: &State, name: &str) -> Option<Condition> {
     let (subject, finding, fix) = match state.keeper.problem() {
         Some(Problem::Outvoted(by)) => {
-            let (by, side) = (in_words(by.abs()), if by > 0 { "ahead of" } else { "behind" });
+            let side = if by > 0 { "ahead of" } else { "behind" };
+            let by = in_words(by.abs());
             (
                 "outvoted",
                 format!("is {by} {side} the cluster's time, which the node uses instead"),
@@ -138,6 +139,7 @@ fn describe(state: &State, name: &str) -> Option<Condition> {
         ),
         None => return None,
     };
+
     let summary = format!("The clock of {name} {finding}.");
     Some(Condition::new(Topic::Clock, Severity::Warning, summary, fix).on(name).about(subject))
 }

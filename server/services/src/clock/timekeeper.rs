@@ -144,7 +144,9 @@ impl Timekeeper {
     pub(super) fn observe_votes(&mut self, system: Offset, votes: &[Vote], voters: usize) {
         self.system = system;
         let is_settled = self.settled().is_some();
-        let borrowed = votes.iter().find_map(|vote| vote.settled).filter(|_| !is_settled || voters == 1);
+        let may_borrow = !is_settled || voters == 1;
+        let borrowed = if may_borrow { votes.iter().find_map(|vote| vote.settled) } else { None };
+
         match majority(votes, voters).map(Times::both).or(borrowed) {
             Some(target) => {
                 // Responses take varying time, so a local clock that agrees is steadier.

@@ -173,6 +173,7 @@ impl From<DatabaseError> for Failure {
             DatabaseError::DiskFull(_) => Some("Expand the database's disk."),
             _ => None,
         };
+
         let (step, text) = match error {
             DatabaseError::NoStandby => (
                 Step::Database,

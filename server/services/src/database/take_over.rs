@@ -68,6 +68,7 @@ impl Database {
             .owner
             .get()
             .context("this node has not found its cluster yet: see `althing cluster status`")?;
+
         // An interrupted take-over has changed the owner already, and has to be completed.
         let is_new = Box::pin(self.present_owner()).await? != Some(owner.0);
         // A node comes up only with a database of its cluster.
@@ -86,6 +87,7 @@ impl Database {
             self.name(),
             MIN_IDLE.as_secs()
         );
+
         let was_unfinished = self.engine.status().problem == Some(DatabaseError::TakingOver);
         self.engine.take_over(owner.0).await?;
         if is_new || was_unfinished {

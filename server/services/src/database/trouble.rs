@@ -31,6 +31,7 @@ impl Trouble {
         if std::mem::replace(&mut self.losses, losses) < losses {
             self.lost_at = Some(now);
         }
+
         let mut found = Vec::new();
         if self.full_at.is_some_and(|at| now < at + FULL_PERIOD) {
             let summary = "The database's disk is full, so new messages are being rejected.";

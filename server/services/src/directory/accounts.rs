@@ -131,6 +131,7 @@ impl Round<'_> {
         if active.is_empty() {
             return Err(SyncError::NoUsers);
         }
+
         self.counts.users = count(active.len());
         stored.follow_renamed_entries(active);
         for (user, person) in std::mem::take(active) {
@@ -143,6 +144,7 @@ impl Round<'_> {
             let copied = stored.links.get(&user).map(|link| link.profile.clone()).unwrap_or_default();
             active.insert(user, Person { copied, ..person });
         }
+
         let mut listed = Vec::from_iter(&stored.accounts);
         listed.retain(|user| {
             !stored.was_never_listed(user) || active.contains_key(*user) || locked.contains_key(*user)
@@ -161,10 +163,13 @@ impl Round<'_> {
                 example: example.clone(),
             });
         }
+
         let mut gone = BTreeSet::new();
         for user in absent {
             // Without its id, the entry would count as a new one when it is unlocked.
-            if let Some(entry) = locked.remove(user).filter(|_| !stored.links.contains_key(user)) {
+            if let Some(entry) = locked.remove(user)
+                && !stored.links.contains_key(user)
+            {
                 let link = LinkAccount { user: user.clone(), entry, replaces: false, now: self.node.now() };
                 holds::link_entry(self.node, link).await?;
             }
@@ -213,6 +218,7 @@ impl Round<'_> {
                 attributes.push(attribute);
             }
         }
+
         let mut people = BTreeMap::new();
         let mut seen = BTreeSet::new();
         let visit = |entry: Entry| {
@@ -249,6 +255,7 @@ impl Round<'_> {
             }
         };
         Box::pin(source.open_reader().await?.search(&config.base, &filter, &attributes, visit)).await?;
+
         let without_id = people.values().filter(|person| person.id.is_empty()).count();
         if without_id > 0 && !config.id_attributes.is_empty() {
             self.note(format_args!(
@@ -285,6 +292,7 @@ impl Round<'_> {
         } else if !node.routes.locate_account(user).is_empty() && self.is_still_disabled(user).await? {
             announce(node, user, LifeCycle::Disabled, None).await?;
         }
+
         Ok(true)
     }
 
@@ -310,6 +318,7 @@ impl Round<'_> {
                 now: node.now(),
             })
             .collect();
+
         for changes in changes.chunks(LINKS_AT_ONCE) {
             let results =
                 try_join_all(changes.iter().map(|change| holds::link_entry(node, change.clone()))).await?;

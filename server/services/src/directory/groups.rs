@@ -84,11 +84,13 @@ impl<'a> Groups<'a> {
         base: &'a str,
         people: &'a BTreeMap<BareJid, Person>,
     ) -> Result<Self, Step> {
-        let (mut names, mut users) = (HashMap::new(), HashMap::<_, Vec<_>>::new());
+        let mut names = HashMap::new();
         let visit = |group: Entry| {
             names.insert(normalize(&group.dn), group.dn);
         };
         reader.search(base, GROUP_FILTER, &[NAME], visit).await?;
+
+        let mut users = HashMap::<_, Vec<_>>::new();
         for (user, person) in people {
             for key in &person.keys {
                 users.entry(key.clone()).or_default().push(user);

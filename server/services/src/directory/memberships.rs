@@ -43,6 +43,7 @@ impl Round<'_> {
         if settings.roster_groups.is_none() && settings.admin_group.is_none() && settings.rooms.is_empty() {
             return Ok(wanted);
         }
+
         let base = settings.group_base.as_ref().unwrap_or(&self.config.base).clone();
         let mut groups = Box::pin(Groups::list(source.open_reader().await?, &base, &users.active)).await?;
         if let Some(dn) = &settings.admin_group {
@@ -52,6 +53,7 @@ impl Round<'_> {
                 None => self.note(format_args!("admin_group is ignored: {dn} is not a group below {base}")),
             }
         }
+
         for (room, dn) in &settings.rooms {
             // The configuration has validated the address.
             let Ok(room) = BareJid::new(room) else { continue };
@@ -62,6 +64,7 @@ impl Round<'_> {
             }
             wanted.rooms.entry(room).or_default().extend(members.unwrap_or_default());
         }
+
         let Some(filter) = &settings.roster_groups else { return Ok(wanted) };
         let found = Box::pin(groups.find(filter)).await?;
         if found.is_empty() {
@@ -140,8 +143,8 @@ impl Round<'_> {
             members.insert(Target::Room(room.clone()), Some(named.clone()));
         }
         for key in filled.union(&chosen) {
-            let named =
-                wanted.roster_groups.get(GroupName::from_key(key).name).filter(|_| chosen.contains(key));
+            let name = GroupName::from_key(key).name;
+            let named = if chosen.contains(key) { wanted.roster_groups.get(name) } else { None };
             members.insert(Target::RosterGroup(key.clone()), Some(named.cloned().unwrap_or_default()));
         }
         if members.is_empty() {
@@ -166,7 +169,9 @@ impl Round<'_> {
                 self.record(record(true)).await?;
             }
             let reconciled = self.reconcile(&mut sources, &Target::RosterGroup(key.clone()), options).await?;
-            if let Some(reconciled) = reconciled.filter(|_| !chosen.contains(key)) {
+            if let Some(reconciled) = reconciled
+                && !chosen.contains(key)
+            {
                 if reconciled.members == 0 {
                     Box::pin(delete_group(node, key)).await?;
                 }
@@ -245,6 +250,7 @@ impl Round<'_> {
         if undecided.is_empty() {
             return Ok(chosen);
         }
+
         let taken = self.groups_of_other_directories().await?;
         for (name, own) in undecided {
             let mut is_usable = filled.contains(name);

@@ -48,8 +48,11 @@ const PICTURES: [(&[u8], &str); 4] =
 
 /// 0 for an empty value.
 fn digest(value: &[u8]) -> u64 {
+    if value.is_empty() {
+        return 0;
+    }
     let first = ring::digest::digest(&ring::digest::SHA256, value).as_ref().first_chunk().copied();
-    first.filter(|_| !value.is_empty()).map_or(0, u64::from_be_bytes)
+    first.map_or(0, u64::from_be_bytes)
 }
 
 /// See [`CopiedProfile::version`].

@@ -124,6 +124,7 @@ async fn read_now(
     let kinds = filter.visible_kinds();
     let config = Arc::clone(&node.config());
     let cutoffs = cutoffs::Cutoffs::read(node, filter).await?;
+
     let mut found = Vec::new();
     let mut last = 0;
     for _ in 0..MAX_PAGES {
@@ -138,22 +139,28 @@ async fn read_now(
                 .into_iter()
                 .filter_map(|event| cutoffs.narrow(filter, event.id.number)?.restrict(&config, event)),
         );
-        (next, last) = (EventCursor { epoch: log.epoch, number: through }, log.last);
+        next = EventCursor { epoch: log.epoch, number: through };
+        last = log.last;
         if found.len() >= limit || through == last {
             break;
         }
     }
-    let texts = found.iter().take(limit).filter(|_| filter.with_texts).filter_map(|event| event.fact.text());
+
+    let max_texts = if filter.with_texts { limit } else { 0 };
+    let texts = found.iter().take(max_texts).filter_map(|event| event.fact.text());
     let mut texts = read_texts(node, texts.collect()).await?.into_iter();
+
     let mut events = Vec::new();
     for event in found {
         let has_text = filter.with_texts && event.fact.text().is_some();
         let text = if has_text { texts.next() } else { Some(None) };
-        let Some(text) = text.filter(|_| events.len() < limit) else {
-            next.number = event.id.number - 1;
-            break;
-        };
-        events.push(Event::new(event, next.epoch, text.as_ref()));
+        match text {
+            Some(text) if events.len() < limit => events.push(Event::new(event, next.epoch, text.as_ref())),
+            _ => {
+                next.number = event.id.number - 1;
+                break;
+            }
+        }
     }
     Ok(Batch { events, next, lag: last - next.number })
 }

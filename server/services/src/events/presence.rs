@@ -68,12 +68,14 @@ impl Reporter {
             self.swept = None;
             return Ok(Next::NotReady);
         }
+
         let is_on = node.storage.ask(GetEventSwitch).await?.contains(EventKind::AccountPresence);
         let changed = node.sessions.take_changed(is_on);
         if !is_on {
             *self = Reporter::default();
             return Ok(Next::After(IDLE_INTERVAL));
         }
+
         let has_overflowed = changed.len() >= SessionRegistry::MAX_CHANGED;
         self.schedule(changed);
         let membership = Membership { losses: node.routes.losses(), is_first: Scope::OneNode.includes(node) };
@@ -84,6 +86,7 @@ impl Reporter {
             self.sweep(node, is_full).await?;
             self.swept = Some(membership);
         }
+
         let now = Instant::now();
         let due = self.pending.iter().filter(|(_, due)| due.quiet.min(due.latest) <= now);
         let due: Vec<BareJid> = due.map(|(user, _)| user.clone()).collect();
@@ -126,12 +129,14 @@ impl Reporter {
         node.routes.barrier().await?;
         let routes: Vec<_> = users.iter().map(|user| node.routes.locate_account(user)).collect();
         let (sleeping, is_complete) = find_sleeping(node, &routes).await;
+
         // A change in the meantime may be the beginning of a resumption.
         let changed = node.sessions.take_changed(true);
         if changed.len() >= SessionRegistry::MAX_CHANGED {
             self.swept = None;
         }
         self.schedule(changed);
+
         let now = Instant::now();
         let mut changes = Vec::new();
         let mut again = Vec::new();
@@ -148,6 +153,7 @@ impl Reporter {
             again.push(user.clone());
         }
         self.schedule(again);
+
         if !changes.is_empty() {
             node.storage.run(ReportPresence(changes)).await?;
         }

@@ -100,6 +100,7 @@ fn describe(fact: &Fact) -> (Option<BareJid>, Value) {
                 "pending_in": is_pending_in,
             }),
         ),
+
         Fact::MessageStored { id, from, to, users } => (
             to.to_bare(),
             json!({ "id": id.to_string(), "from": from.as_str(), "to": to.as_str(), "users": list(users) }),
@@ -112,6 +113,7 @@ fn describe(fact: &Fact) -> (Option<BareJid>, Value) {
             room.as_ref().or(users.first()).cloned().unwrap_or_else(|| from.to_bare()),
             json!({ "id": id.to_string(), "from": from.as_str(), "room": optional(room), "users": list(users) }),
         ),
+
         Fact::RoomCreated(room) | Fact::RoomDestroyed(room) => {
             (room.clone(), json!({ "room": room.as_str() }))
         }
@@ -135,6 +137,7 @@ fn describe(fact: &Fact) -> (Option<BareJid>, Value) {
         Fact::RoomJoined { room, user, nick } | Fact::RoomLeft { room, user, nick } => {
             (room.clone(), json!({ "room": room.as_str(), "user": user.as_str(), "nick": nick }))
         }
+
         Fact::ReportFiled { id, reporter, reported, reason, .. } => (
             reported.to_bare(),
             json!({ "id": id, "reporter": optional(reporter), "reported": reported.as_str(), "reason": reason }),
@@ -168,6 +171,7 @@ impl Filter {
         if self.domains.is_empty() {
             return Some(event);
         }
+
         let has = |domain: &str| self.domains.iter().any(|own| own == domain);
         let has_service = |domain: &str| config.rooms_host(domain).is_some_and(has);
         let is_visible = match &mut event.fact {

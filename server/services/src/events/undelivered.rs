@@ -42,6 +42,7 @@ pub(super) async fn check(node: &NodeContext, before: Timestamp) -> Result<bool,
     if chunks.is_empty() {
         return Ok(false);
     }
+
     let mut writer = Writer { node, first: chunks.start, messages: Vec::new(), bytes: 0 };
     let mut rooms = BTreeMap::<BareJid, Vec<WaitingMessage>>::new();
     for message in keep_alerts(node, messages).await? {
@@ -50,6 +51,7 @@ pub(super) async fn check(node: &NodeContext, before: Timestamp) -> Result<bool,
             None => writer.add(message).await?,
         }
     }
+
     let find = |(room, messages): (BareJid, Vec<WaitingMessage>)| async move {
         let ids: Vec<_> = messages.iter().map(|message| message.id).collect();
         (absent_members(node, room, &ids).await, messages)
@@ -78,6 +80,7 @@ pub(super) async fn check(node: &NodeContext, before: Timestamp) -> Result<bool,
             }
         }
     }
+
     writer.commit(chunks).await?;
     Ok(true)
 }
@@ -120,6 +123,7 @@ async fn absent_members(
     let users = affiliated.into_iter().filter(|member| member.affiliation >= Affiliation::Member);
     let is_local = |user: &BareJid| user.node().is_some() && node.serves(user.domain().as_str());
     let mut members: Vec<_> = users.map(|member| member.user).filter(is_local).collect();
+
     let mut sessions = HashMap::<NodeId, HashMap<BindIndex, BareJid>>::new();
     let mut has_more = !members.is_empty();
     let mut after = None;
@@ -134,6 +138,7 @@ async fn absent_members(
         has_more = page.next.is_some();
         after = page.next;
     }
+
     let asked = sessions.into_iter().map(|(owner, sessions)| count_received(node, owner, sessions, messages));
     let mut counts = HashMap::<BareJid, u64>::new();
     for (user, count) in join_all(asked).await.into_iter().flatten() {
@@ -142,6 +147,7 @@ async fn absent_members(
     }
     let received = |user: &BareJid| counts.get(user).copied().unwrap_or(0);
     members.retain(|user| received(user) < messages.len() as u64);
+
     // An owner can make any address a member, and could fill the log with invented ones.
     let mut absent = Vec::new();
     for page in members.chunks(USERS_PER_EVENT) {

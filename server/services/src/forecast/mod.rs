@@ -204,6 +204,7 @@ fn measure_disks(config: &Config, compaction_bytes: u64, log_bytes: u64) -> Vec<
             capacity_bytes: total.saturating_sub(reserve).saturating_sub(compaction_bytes),
         })
     };
+
     let reserve = config.storage.reserve_bytes();
     let fix = "Enlarge the disk, or lower archive.retention_days or upload.expiry_days.";
     let mut spaces = Vec::from_iter(measure("data", &config.node.data_dir, reserve, fix));
@@ -230,8 +231,11 @@ async fn measure_database(config: &Config, bytes: u64) -> anyhow::Result<Vec<Spa
             gib => gib.saturating_mul(1 << 30),
         },
     }];
+
     // A smaller database is months from the limit, and is spared the additional connection.
-    if let Some(options) = config.storage.postgres().filter(|_| bytes > MAX_TABLE_BYTES / 4) {
+    if bytes > MAX_TABLE_BYTES / 4
+        && let Some(options) = config.storage.postgres()
+    {
         for (table, used_bytes) in table_sizes(&options).await? {
             spaces.push(Space {
                 subject: format!("{table}_growth"),

@@ -68,6 +68,7 @@ async fn reconcile_domain(node: &Arc<NodeContext>, domain: &str) -> Result<Optio
     if Sources::mapped(node, domain).mapping.is_empty() {
         return Ok(None);
     }
+
     let mut sources = Sources::of_domain(node, domain).await?;
     sources.expect_directory(node, domain).await?;
     let options = Options { is_forced: false, creates_room: false, rereads_people: true };
@@ -88,6 +89,7 @@ async fn reconcile_domain(node: &Arc<NodeContext>, domain: &str) -> Result<Optio
             Err(error) => problems.push(format!("{target}: {error}")),
         }
     }
+
     if has_changed {
         info!(domain, "memberships updated from the provider's groups");
     }

@@ -70,9 +70,11 @@ impl Sources {
     /// The targets that may need a change. For one person, as at a login, their own lists spare reading each room's members.
     async fn find_outdated(&self, node: &NodeContext) -> Result<Vec<Target>, StorageError> {
         let mut targets = Vec::from_iter(self.mapping.keys().cloned());
-        let Some(user) = self.people.keys().next().filter(|_| self.people.len() == 1) else {
+        if self.people.len() != 1 {
             return Ok(targets);
-        };
+        }
+        let Some(user) = self.people.keys().next() else { return Ok(targets) };
+
         let rooms = node.storage.list(ListRoomsOfUser { user: user.clone(), after: None }).await?;
         let roster = node.storage.ask(LoadOwnRoster { owner: user.clone() }).await?;
         targets.retain(|target| {

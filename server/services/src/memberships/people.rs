@@ -67,6 +67,7 @@ impl Sources {
         let mapped: BTreeSet<&String> = self.mapping.values().collect();
         let mut users = users.to_vec();
         users.retain(|user| allows(node, user, Ability::SingleSignOn));
+
         for users in users.chunks(PEOPLE_AT_ONCE) {
             let access_states = holds::read(node, users).await?;
             let reports = Vec::from_iter(users.iter().cloned().map(|user| GetGroupReports { user }));

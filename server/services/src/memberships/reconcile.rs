@@ -109,6 +109,7 @@ impl Sources {
         if !options.is_forced && self.is_suspicious(target, &plan) {
             return Err(ReconcileError::NoMembers);
         }
+
         let refused = match target {
             Target::Room(room) => {
                 if !current.exists && (options.creates_room || !plan.added.is_empty()) {
@@ -119,6 +120,7 @@ impl Sources {
             }
             Target::RosterGroup(key) => Box::pin(change_roster_group(node, key, &current, &plan)).await?,
         };
+
         let added = plan.added.len().saturating_sub(refused.len());
         Ok(Reconciled {
             changed: added + plan.removed.len(),

@@ -143,6 +143,7 @@ async fn choose(
     {
         return Ok((user, claim));
     }
+
     let user = verified.user.clone().map_err(Obstacle::Refused)?;
     // A leaver who was renamed must not get a new account under the new name.
     for name in names_of(source, verified) {
@@ -181,6 +182,7 @@ async fn claim_by_id(
     let Some(Standing { access, holds, bindings }) = holds::read_one(node, user).await? else {
         return Ok(None);
     };
+
     let is_of_another =
         bindings.oidc.as_ref().is_some_and(|it| !it.is_open && it.person.issuer == source.issuer);
     if holds.has(Hold::Scim) || (holds.is_disabling() && !is_of_another) {
@@ -189,12 +191,14 @@ async fn claim_by_id(
     if is_of_another || !is_claimable(node, user) {
         return Ok(None);
     }
+
     let Some(binding) = bindings.oidc else {
         return claim_unbound(node, source, verified, user, Some(&access)).await.map(Some);
     };
     if !binding.is_open {
         return Err(bound_to_former_issuer(user));
     }
+
     // An adopted account has someone's data, and another issuer may use its id for someone else.
     let known_name =
         bindings.provisioning.and_then(|it| it.user_name).map(|name| account_named(source, &name));
@@ -214,6 +218,7 @@ async fn claim_by_name(
     if bindings.oidc.as_ref().is_some_and(|it| !it.is_open && it.person.issuer != source.issuer) {
         return Err(bound_to_former_issuer(user));
     }
+
     // Someone who was suspended at the former issuer may have left, and so gets the account only by id.
     let suspension = bindings.oidc.as_ref().and_then(|it| it.suspension);
     let needs_id =
@@ -224,6 +229,7 @@ async fn claim_by_name(
     if is_taken || (has_other_id && (needs_id || have_ids_agreed(node, source).await?)) {
         return Err(needs_adoption(user, "belongs to another person"));
     }
+
     let access = read_access(node, user).await?;
     match &bindings.oidc {
         // Unlike `directory adopt`, provisioning opens a binding without a last login.
@@ -282,6 +288,7 @@ async fn claim_unbound(
         },
         _ => access.is_some(),
     };
+
     if !exists && !is_claimable(node, user) {
         return Err(needs_adoption(user, "is a reserved name"));
     }
@@ -306,6 +313,7 @@ async fn claim_unbound(
             ),
         });
     }
+
     // If `sources.jwt` has the same issuer, it already knows the account's person.
     let is_linked = match node.storage.ask(GetTokenHolder { user: user.clone() }).await? {
         Some(Person { issuer, id }) if issuer == verified.person.issuer => {
@@ -316,6 +324,7 @@ async fn claim_unbound(
     if is_linked && is_claimable(node, user) {
         return Ok(Claim::Existing(access.map(|access| access.identity)));
     }
+
     let has_password = directory.is_some() || access.is_some_and(|access| access.grant().stamp.is_some());
     match has_password && !refuses_passwords(node, user) {
         true => Err(Obstacle::Password(user.clone())),
@@ -379,6 +388,7 @@ async fn log_in(
             }
         }
     }
+
     // Before the binding is checked again, so that this cannot be the identity of a later holder of the address.
     let access = read_access(node, &user).await?;
     let mut was_suspended = false;
@@ -388,8 +398,12 @@ async fn log_in(
         state.binding.person == *person
     })
     .await?;
-    let access = access.filter(|_| is_stored).ok_or_else(|| Obstacle::Refused(changed_meanwhile()))?;
+    let access = match access {
+        Some(access) if is_stored => access,
+        _ => return Err(Obstacle::Refused(changed_meanwhile())),
+    };
     Box::pin(claims::apply(node, &source, &user, verified)).await?;
+
     if verified.groups.is_none() {
         warn!(jid = %user, reason = claims::UNKNOWN_GROUPS, "groups are unknown: memberships stay, and grant no role");
     }
@@ -447,6 +461,7 @@ pub async fn link(
         // Starts the grace period, in case that login never follows.
         Ok(update(node, user, &mut |state| state.binding.last_login.replace(node.now()).is_none()).await?)
     };
+
     match Box::pin(linked).await {
         Ok(_) => Ok(Ok(())),
         Err(obstacle) => {
@@ -476,6 +491,7 @@ pub async fn explain(
         Ok(source) => source,
         Err(step) => return Ok(vec![step]),
     };
+
     let account = match Box::pin(choose(node, &source, verified)).await {
         Ok((user, Claim::Own)) => Step::passed(STEP, format!("{user} belongs to this person")),
         Ok((user, Claim::New(_))) => Step::passed(STEP, format!("the first login creates {user}")),
@@ -503,6 +519,7 @@ pub async fn explain(
         0 => "no periodic login is required (login_days)".to_owned(),
         days => format!("access ends {days} days after the last browser login"),
     };
+
     Ok(vec![
         account,
         Step::passed("groups", groups),

@@ -39,10 +39,12 @@ pub(super) async fn apply(
 ) -> Result<(), StorageError> {
     let Some(before) = state_of(node, user).await?.and_then(|state| state.grant) else { return Ok(()) };
     let postpone = |error: StorageError| warn!(jid = %user, %error, "cannot apply the provider's claims yet");
+
     // Before the rosters, so that new contacts have names immediately.
     if let Some(name) = &verified.name {
         Box::pin(set_name(node, user, name)).await.unwrap_or_else(postpone);
     }
+
     if verified.are_groups_withheld && !before.groups.is_empty() {
         warn!(jid = %user, reason = WITHHELD_GROUPS, "groups are withheld: the person loses their memberships and roles");
     }
@@ -54,6 +56,7 @@ pub(super) async fn apply(
         }
         None => false,
     };
+
     let config = Arc::clone(&node.config());
     let mut groups = verified.groups.clone().unwrap_or_default();
     if !is_applied {

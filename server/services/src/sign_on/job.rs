@@ -54,11 +54,13 @@ pub async fn run(node: Arc<NodeContext>) {
         for source in config.sources.oidc.iter().filter(|it| is_runner && node.serves(&it.domain)) {
             watches.insert(source.domain.clone(), earlier.remove(&source.domain).unwrap_or_default());
         }
+
         let rounds = watches.iter().filter_map(|(domain, watch)| {
             let round = Round { node: &node, config: &config, provider: provider_of(&node, domain)?, watch };
             Some(Box::pin(round.run_if_due()))
         });
         let results = join_all(rounds).await;
+
         let conditions = watches.iter().flat_map(|(domain, watch)| watch.borrow().conditions(domain));
         conditions::set(&node, Topic::Sso, conditions.collect());
         let rejections =
@@ -69,6 +71,7 @@ pub async fn run(node: Arc<NodeContext>) {
         results.into_iter().collect::<Result<(), _>>()?;
         Ok(Next::Interval)
     };
+
     // `Scope::OneNode` would cancel a round when another node takes over, and lose the tokens that are in use.
     Job::new("single_sign_on", TICK, Scope::EveryNode).run(&node, round).await;
 }
@@ -221,6 +224,7 @@ impl Round<'_> {
         let report = Box::pin(self.provider.refresh(&request.person, &request.token)).await;
         let outcome = &report.outcome;
         self.observe(|watch| watch.record_refresh(outcome, Instant::now()));
+
         let is_privileged = privilege_of(self.node, user, &request.groups).is_some();
         let policy = self.policy();
         let mut verdict =
@@ -244,6 +248,7 @@ impl Round<'_> {
             // The provider will repeat its refusal.
             verdict = Verdict::Retry;
         }
+
         let successor = match outcome {
             Refreshed::Confirmed { refresh_token, .. } => refresh_token.as_deref(),
             _ => None,
@@ -255,9 +260,13 @@ impl Round<'_> {
                 follow_up.is_some()
             })
             .await?;
-            Ok(follow_up.filter(|_| is_stored).unwrap_or(FollowUp::Nothing))
+            Ok(match follow_up {
+                Some(follow_up) if is_stored => follow_up,
+                _ => FollowUp::Nothing,
+            })
         })
         .await?;
+
         Box::pin(self.follow_up(user, &request, outcome, follow_up)).await?;
         result
     }
@@ -281,7 +290,7 @@ impl Round<'_> {
             })
             .await?;
         }
-        taken.map(|is_taken| request.filter(|_| is_taken))
+        Ok(if taken? { request } else { None })
     }
 
     /// Revokes the account's device passwords and tokens, unless its user has logged in during the request.
@@ -309,6 +318,7 @@ impl Round<'_> {
         {
             Box::pin(claims::apply(node, self.provider.config(), user, verified)).await?;
         }
+
         let policy = self.policy();
         match follow_up {
             FollowUp::Nothing | FollowUp::ApplyClaims => {}

@@ -82,7 +82,11 @@ impl Request {
     /// Removes the token from an account, unless that has changed since it had `revision`.
     pub(super) fn take(state: &mut SignOn, revision: u64, now: Timestamp) -> Option<Request> {
         let SignOn { binding, grant } = state;
-        let grant = grant.as_mut().filter(|_| binding.revision == revision)?;
+        if binding.revision != revision {
+            return None;
+        }
+
+        let grant = grant.as_mut()?;
         let token = grant.refresh_token.take()?;
         grant.attempted = now;
         grant.unconfirmed_since.get_or_insert(now);
@@ -134,7 +138,10 @@ impl Policy<'_> {
     /// When the periodic login is due. A restored account has only the grace period, because its last login may be long outdated.
     fn login_end(&self, SignOn { binding, grant }: &SignOn) -> Option<Timestamp> {
         let applies = self.login_days > 0 && grant.as_ref().is_some_and(|grant| grant.attempted != NEVER);
-        Some(binding.last_login.filter(|_| applies)?.after(DAY.saturating_mul(self.login_days)))
+        if !applies {
+            return None;
+        }
+        Some(binding.last_login?.after(DAY.saturating_mul(self.login_days)))
     }
 
     fn is_login_overdue(&self, state: &SignOn) -> bool {
@@ -160,6 +167,7 @@ impl Policy<'_> {
         if self.is_login_overdue(state) {
             return Some(Action::Suspend(SuspensionReason::LoginDue));
         }
+
         let has_token = self.has_token(state);
         let can_refresh = has_token && !self.is_provider_down;
         // An attempt in the future was recorded by a wrong clock.
@@ -173,13 +181,15 @@ impl Policy<'_> {
                 grace_end.is_some() && self.now.since(grant.attempted) >= self.refresh_after / EARLY_RETRIES;
             return (can_refresh && (is_due || may_retry)).then_some(Action::Refresh);
         }
+
         // The provider gets a last chance, because this server may have been the one that was down.
         if grace_end.is_some_and(|end| end <= self.expiry_time && (!can_refresh || end <= grant.attempted)) {
             return Some(Action::Suspend(SuspensionReason::Unconfirmed));
         }
+
         // Until the next attempt is due, a missing token may just be in use.
-        let ends =
-            [self.announced_login_end(state, self.expiry_time), grace_end.filter(|_| !has_token && is_due)];
+        let tokenless_end = if !has_token && is_due { grace_end } else { None };
+        let ends = [self.announced_login_end(state, self.expiry_time), tokenless_end];
         // A trial restore has no sessions, and must not alert production's phones.
         let may_remind = grant.reminded.is_none() && (is_connected || grant.attempted != NEVER);
         // A first failure is retried early. At some providers, only that distinguishes a refusal from a wrong client secret.
@@ -223,6 +233,7 @@ impl Policy<'_> {
             Refreshed::Unknown(_) => return Verdict::Lose,
             Refreshed::Refused(_) => report.codes.cause(self.revocation_codes),
         };
+
         let may_get_grace = !is_privileged && !request.was_suspended;
         let verdict = match cause {
             RefusalCause::Expired if may_get_grace => return Verdict::AwaitLogin,
@@ -231,6 +242,7 @@ impl Policy<'_> {
             RefusalCause::Revoked => Verdict::Revoke,
             RefusalCause::Other => Verdict::Suspend(SuspensionReason::Refused),
         };
+
         if !request.was_suspended {
             *allowance = allowance.saturating_sub(1);
         }
@@ -253,6 +265,7 @@ impl Policy<'_> {
         if !has_logged_in && !request.is_current(state) {
             return None;
         }
+
         let grant = state.grant.as_mut()?;
         match verdict {
             Verdict::Lose => return None,
@@ -265,6 +278,7 @@ impl Policy<'_> {
         if has_logged_in {
             return Some(FollowUp::Nothing);
         }
+
         let reason = match verdict {
             Verdict::Confirm { is_checked } => return Some(self.confirm(state, is_checked)),
             Verdict::AwaitLogin => {

@@ -104,12 +104,15 @@ impl Endpoint {
             Some(client) => client,
             None => new_client(node).await?,
         };
+
         let now = node.now();
-        let previous = secrets.previous.filter(|_| now.since(secrets.changed) < PREVIOUS_SECRET_LIFETIME);
+        let is_rotating = now.since(secrets.changed) < PREVIOUS_SECRET_LIFETIME;
+        let previous = if is_rotating { secrets.previous } else { None };
         let keys: Vec<_> =
             [secrets.current].into_iter().chain(previous).map(|secret| SigningKey::new(&secret.0)).collect();
         let payload = Payload { id, content_type: CONTENT_TYPE, body };
         let request = signed_post(self.url.as_ref().ok_or(PostError::Url)?, &keys, payload, now)?;
+
         let (head, body) = client.send(request, ANSWER_TIMEOUT).await?.into_parts();
         // Without a response the client is dropped, so the next attempt reads a renewed CA file.
         self.client = Some(client);

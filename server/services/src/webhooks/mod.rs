@@ -125,6 +125,7 @@ impl Senders {
                 webhooks.iter().find(|webhook| webhook.id == *id && webhook.revision == held.revision);
             held.holder == own && webhook.is_some_and(|webhook| webhook.holder == Some(own))
         });
+
         for webhook in webhooks {
             let Webhook { id, revision, holder, .. } = webhook;
             if holder != Some(own) {

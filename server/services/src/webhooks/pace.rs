@@ -115,10 +115,12 @@ impl Pace {
             }
             _ => (0, 0),
         };
+
         if let Failure::Unavailable(wanted) | Failure::Limited(wanted) = failure {
             self.retry = None;
             return self.backoff.next_delay().max(wanted.min(MAX_RETRY_AFTER));
         }
+
         let splits_now = events > 1 && failure != Failure::Other;
         if splits_now || events > 1 && self.retry.is_some() {
             (self.limit, self.successes, self.backoff) = (events / 2, 0, BACKOFF);

@@ -156,6 +156,7 @@ impl Sender {
                     Err(ReadError::Gap { first }) => return self.gap_delivery(first).await,
                     Err(ReadError::Storage(error)) => return Err(error.into()),
                 };
+
             match (self.pace.form(), batch.events.first_mut()) {
                 (Form::Whole, _) | (_, None) => {}
                 (Form::Probe, Some(event)) => {
@@ -167,6 +168,7 @@ impl Sender {
                 (Form::Gap, Some(_)) => return self.gap_delivery(batch.next).await,
                 (form, Some(event)) => omit(event, form),
             }
+
             if let Some(delivery) = self.delivery_of(&batch)? {
                 return Ok(delivery);
             }
@@ -178,6 +180,7 @@ impl Sender {
     /// `None` for an empty batch.
     fn delivery_of(&self, batch: &Batch) -> Result<Option<Delivery>, Obstacle> {
         let Some((first, others)) = batch.events.split_first() else { return Ok(None) };
+
         let mut body = vec![b'['];
         let mut last = first;
         let mut events = 1;
@@ -190,9 +193,11 @@ impl Sender {
                 body.truncate(before);
                 break;
             }
-            (last, events) = (event, events + 1);
+            last = event;
+            events += 1;
         }
         body.push(b']');
+
         let is_whole = events == batch.events.len();
         Ok(Some(Delivery {
             id: self.request_id(&first.cursor, &last.cursor),

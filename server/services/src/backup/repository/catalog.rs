@@ -150,6 +150,7 @@ impl Catalog {
             "the newest point is dated in the future. Choose a time with --at:{}",
             self.choices()
         );
+
         let start: Start =
             read_json(&*self.objects, chain.name, path.first().context("the chain is empty")?)?;
         let predecessor = self.predecessor(chain.name.server, at)?;
@@ -174,6 +175,7 @@ impl Catalog {
                 point.time.to_xep0082()
             ));
         }
+
         Ok(Point {
             objects: Arc::clone(&self.objects),
             chain: chain.name,
@@ -286,6 +288,7 @@ pub fn find_point(
     if is_single_file {
         return Ok(None);
     }
+
     let repository = Arc::new(Repository { destination, data_disk: None });
     let catalog = match Catalog::read(repository.clone(), chain) {
         // A policy that allows exactly one prefix denies a listing below an object.
@@ -299,6 +302,7 @@ pub fn find_point(
     if catalog.chains.is_empty() {
         return Ok(None);
     }
+
     if chain.is_none() && at.is_none() {
         let newest = catalog
             .newest(None, |_, _| true)

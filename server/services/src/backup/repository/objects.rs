@@ -165,7 +165,11 @@ fn list_folder(folder: &Path) -> io::Result<Listing> {
 
 /// Creates a folder and its parents, so that they survive a power cut.
 fn create_folder(folder: &Path) -> io::Result<()> {
-    let Some(parent) = folder.parent().filter(|_| !folder.is_dir()) else { return Ok(()) };
+    if folder.is_dir() {
+        return Ok(());
+    }
+    let Some(parent) = folder.parent() else { return Ok(()) };
+
     let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
     create_folder(parent)?;
     create_private(folder)?;

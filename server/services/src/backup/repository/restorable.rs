@@ -104,6 +104,7 @@ impl Restorable {
         let is_piece = |entry: &&Entry| !matches!(entry.kind, Kind::Start | Kind::Rows);
         let entries: Vec<Entry> = point.path.iter().filter(is_piece).copied().collect();
         let total = entries.iter().map(|entry| entry.size).sum();
+
         let mut done = 0;
         let mut sorter = Sorter::new(scratch);
         let mut header = None;
@@ -140,6 +141,7 @@ impl Restorable {
                 progress(done, total);
             }
         }
+
         let header = serde_json::from_slice(&header.unwrap_or_default())
             .context("the point's header cannot be read")?;
         let missing = MissingFiles::default();
@@ -311,6 +313,7 @@ impl Source {
             FileFolder { server: self.point.chain.server, recipients: self.point.start.setup.recipients };
         let paths: Vec<String> =
             parts.iter().map(|(file, part)| folder.path(Hash::of_file(file.id), *part)).collect();
+
         let mut broken = None;
         for ((&(file, part), path), object) in
             parts.iter().zip(&paths).zip(self.point.objects.get_all(&paths)?)

@@ -182,6 +182,7 @@ impl<S: Server> Shipper<S> {
         let name = ChainName { began: self.server.now(), server: self.file_folder().server, number };
         self.state.last_begun = Some(name);
         let revision = self.swap()?;
+
         let (header, rows) = self.server.read_rows()?;
         let is_encrypted = !self.recipients.keys.is_empty();
         let start = Start {
@@ -198,6 +199,7 @@ impl<S: Server> Shipper<S> {
             revision,
             header: settings_hash(&header)?,
         };
+
         if self.state.chain.is_none() {
             self.backlog.clear();
         }
@@ -232,6 +234,7 @@ impl<S: Server> Shipper<S> {
                 }
             }
         }
+
         let Some(segment) = &open.segment else { return Ok(()) };
         let now = self.server.now();
         let mut end = open.chain.end;
@@ -244,6 +247,7 @@ impl<S: Server> Shipper<S> {
         )?;
         end.append(objects, Kind::Rows, now, &segment.content)?;
         open.chain.end = end;
+
         run.bytes += segment.content.len() as u64;
         for file in &segment.files {
             open.totals.files += 1;

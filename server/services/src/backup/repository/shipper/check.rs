@@ -32,6 +32,7 @@ impl<S: Server> Shipper<S> {
         let has_same_setup = open.setup == self.setup;
         let now = self.server.elapsed();
         let location = objects.location(&chain.to_string());
+
         if entry.time.is_future(time) {
             self.end_chain(format!("{location} has a point in the future, so a clock was wrong"));
             return Ok(());
@@ -41,6 +42,7 @@ impl<S: Server> Shipper<S> {
         {
             return Ok(());
         }
+
         objects.ensure_present()?;
         let lineage = list_entries(objects, chain)?;
         self.check_due = now + CHECK_INTERVAL;

@@ -222,6 +222,7 @@ impl<S: Server> Shipper<S> {
                 }
             }
             Step::Decide => self.plan_expiry(objects, expiry)?,
+
             Step::Strip(chain, part) => {
                 let lineage = list_entries(objects, chain)?;
                 ensure!(
@@ -239,6 +240,7 @@ impl<S: Server> Shipper<S> {
                 let paths = partial.map(|name| format!("{chain}/{name}")).chain(entries);
                 expiry.delete_next(&Vec::from_iter(paths.map(|path| (path, None))));
             }
+
             Step::FindLists(chain) => {
                 let lineage = list_entries(objects, chain)?;
                 let count = file_lists(&lineage).count();
@@ -255,6 +257,7 @@ impl<S: Server> Shipper<S> {
             Step::ReadList(chain, entry) => {
                 expiry.needed.extend(read_json::<FileList>(objects, chain, &entry)?.needed)
             }
+
             Step::FindUnlistedFiles(folder, shard) => {
                 let is_used = folder == self.file_folder() || expiry.recipients.contains(&folder.recipients);
                 let folder = folder.shard(shard);
@@ -262,7 +265,8 @@ impl<S: Server> Shipper<S> {
                 for object in objects.list(&folder)?.objects {
                     let file = object.name.split('.').next().and_then(Hash::parse);
                     if file.is_some_and(|file| !is_used || !expiry.needed.contains(&file)) {
-                        unlisted.push((format!("{folder}/{}", object.name), file.filter(|_| is_used)));
+                        let path = format!("{folder}/{}", object.name);
+                        unlisted.push((path, if is_used { file } else { None }));
                     }
                 }
                 expiry.delete_next(&unlisted);
@@ -276,6 +280,7 @@ impl<S: Server> Shipper<S> {
                     objects.delete(path).with_context(|| objects.location(path))?;
                 }
             }
+
             Step::Report(chain) => {
                 let path = objects.location(&chain.to_string());
                 info!(path, "an expired chain of backups was deleted");

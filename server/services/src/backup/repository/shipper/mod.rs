@@ -319,7 +319,7 @@ impl<S: Server> Shipper<S> {
     }
 
     fn end_run(&mut self, run: BackupRun, error: Option<&str>) {
-        let warning = self.backlog.warning().filter(|_| error.is_none());
+        let warning = if error.is_none() { self.backlog.warning() } else { None };
         let ended = Some(self.server.now());
         self.unrecorded.push_back(BackupRun { ended, error: error.map(str::to_owned), warning, ..run });
     }

@@ -68,6 +68,7 @@ impl<S: Server> Shipper<S> {
         let Some(since) = self.state.chain.iter().chain(&base).map(|chain| chain.revision).min() else {
             return Ok(true);
         };
+
         let revision = self.swap()?;
         let Some((header, changes)) = self.server.read_changes(since)? else {
             let reason = "this node's record of changes does not go back to the last piece";
@@ -82,6 +83,7 @@ impl<S: Server> Shipper<S> {
             self.state.chain.as_ref().map(|chain| chain.end.entry.time.after(Duration::from_millis(1)));
         let time = earliest.into_iter().fold(time_of(&header)?, Timestamp::max);
         let settings = settings_hash(&header)?;
+
         // The state changes only after all entries are written. Those of a failed attempt become a side branch.
         let mut current = self.state.chain.clone();
         let mut next = base;
@@ -94,6 +96,7 @@ impl<S: Server> Shipper<S> {
             self.set_problem(Task::Files, Some(format!("{error:#}")));
         }
         let content = piece.packer.finish(&self.recipients)?;
+
         // The first base may have a million files in its queue, which only a point has to list.
         let gets_point = current.is_some() || self.is_closing_base();
         let missing = if gets_point { self.backlog.missing_files() } else { BTreeSet::new() };
@@ -114,6 +117,7 @@ impl<S: Server> Shipper<S> {
                 chain.end.append(objects, Kind::Changes, time, &content)?;
             }
         }
+
         for chain in current.iter_mut().chain(&mut next) {
             chain.revision = revision;
             chain.header = settings;
@@ -145,6 +149,7 @@ impl<S: Server> Shipper<S> {
             let mut packer = Packer::new()?;
             packer.push(&header).map(|()| packer)
         };
+
         let mut piece = Piece { packer: begin_entry()?, has_changes: false, files: Vec::new() };
         for chunk in changes {
             let chunk = chunk?;
@@ -162,6 +167,7 @@ impl<S: Server> Shipper<S> {
                 piece.files.extend(files_in(&written_rows(&chunk)?)?);
             }
         }
+
         let needed: Vec<Hash> = piece.files.iter().map(|file| Hash::of_file(file.id)).collect();
         if let Some(expiry) = &mut self.expiry {
             expiry.spare(&needed);
@@ -186,10 +192,13 @@ impl<S: Server> Shipper<S> {
             self.listed_missing = listed;
         }
         self.backlog.forget_deleted(&self.listed_missing);
-        let Some(chain) = self.state.chain.clone().filter(|_| self.is_requested) else { return };
+
+        if !self.is_requested {
+            return;
+        }
+        let Some(chain) = self.state.chain.clone() else { return };
         let run = BackupRun {
             location: objects.location(&chain.end.chain.to_string()),
-
             files: files as u64,
             bytes: bytes as u64,
             ..self.begin_run()

@@ -48,6 +48,7 @@ pub(super) fn decide(
         .filter(covers_period)
         .filter(|chain| !chain.has_uncopied_files && !is_backdated(chain, chains, now));
     let oldest_needed = covering.map(|chain| chain.name.number).max();
+
     let fate = |chain: &Facts| {
         let precedes = |number: Option<u64>| number.is_some_and(|number| chain.name.number < number);
         if Some(chain.name) == current {

@@ -112,7 +112,11 @@ impl Config {
 
     fn is_listed(&self, user: &BareJid, entries: &[String]) -> bool {
         let domain = user.domain().as_str();
-        let Some(name) = user.node().filter(|_| self.serves(domain)) else { return false };
+        if !self.serves(domain) {
+            return false;
+        }
+
+        let Some(name) = user.node() else { return false };
         entries.iter().filter_map(|entry| name_pattern(entry, domain)).any(|pattern| {
             pattern.domain() == user.domain()
                 && pattern.node().is_some_and(|own| wildcard::matches(own.as_str(), name.as_str()))

@@ -347,6 +347,7 @@ impl LdapSource {
         };
         let is_name = is_attribute(&self.name_attribute);
         let filter = self.filter.as_deref().unwrap_or("(objectClass=*)");
+
         mistakes([
             (
                 self.servers.is_empty() || !self.servers.iter().all(is_server),
@@ -393,7 +394,8 @@ impl LdapSource {
 impl JwtSource {
     /// The URL that the server requests for the keys.
     fn url_for_keys(&self) -> Option<&str> {
-        self.keys_url.as_deref().or(self.discovery_url.as_deref().filter(|_| self.keys_file.is_none()))
+        let discovery_url = if self.keys_file.is_none() { self.discovery_url.as_deref() } else { None };
+        self.keys_url.as_deref().or(discovery_url)
     }
 
     /// Whether its tokens need both `iss` and `aud`. Otherwise only the key and the JID tie a token to this source.
@@ -412,6 +414,7 @@ impl JwtSource {
                 "the values used in the tokens; if they have none, list the domain in sources.tokens_without_issuer",
             )];
         }
+
         let has_same_keys =
             |other: &JwtSource| other.keys_file.is_some() && other.keys_file == self.keys_file;
         mistakes([
@@ -466,6 +469,7 @@ impl Config {
         let mut refuse = |key: &str, domain: &str, (what, allowed): InvalidSetting| {
             found.push(finding(key, format!("\"{domain}\": {what}"), allowed));
         };
+
         let mut seen = BTreeSet::new();
         for (key, domain) in sources.domains().chain(sources.oidc.iter().map(|source| (OIDC, &source.domain)))
         {
@@ -480,6 +484,7 @@ impl Config {
                 refuse(key, domain, ("the domain has two sources", allowed));
             }
         }
+
         for source in &sources.ldap {
             source.mistakes().into_iter().for_each(|mistake| refuse(LDAP, &source.domain, mistake));
         }
@@ -497,6 +502,7 @@ impl Config {
         for source in &sources.oidc {
             source.mistakes(self).into_iter().for_each(|mistake| refuse(OIDC, &source.domain, mistake));
         }
+
         for issuer in
             sources.unbound_issuers.iter().filter(|it| !sources.jwt.iter().any(|jwt| jwt.issuer == **it))
         {
@@ -510,6 +516,7 @@ impl Config {
             let mistake = ("it is not an error code", "a whole code, such as \"AADSTS50173\"");
             refuse("sources.revocation_codes", code, mistake);
         }
+
         for source in &sources.jwt {
             for mistake in source.mistakes().into_iter().chain(source.mistakes_without_issuer(self)) {
                 refuse(JWT, &source.domain, mistake);
@@ -533,6 +540,7 @@ impl Config {
                 refuse("sources.tokens_without_issuer", domain, mistake);
             }
         }
+
         for source in sources.http.iter().filter(|source| !is_web_url(&source.url)) {
             refuse(HTTP, &source.domain, ("url is invalid", WEB_URL));
         }

@@ -85,8 +85,12 @@ impl Config {
     /// The names that get a certificate each by ACME, in A-labels, the domains first. Empty unless `acme.enabled` is true.
     pub fn acme_names(&self) -> Vec<String> {
         let acme = &self.acme;
+        if !acme.enabled {
+            return Vec::new();
+        }
+
         let mut names = Vec::new();
-        for name in self.tls_names().iter().filter(|_| acme.enabled).filter_map(|name| dns_name(name)) {
+        for name in self.tls_names().iter().filter_map(|name| dns_name(name)) {
             if acme.can_issue(&name) && !acme.skips(&name) && !names.contains(&name) {
                 names.push(name);
             }

@@ -20,8 +20,11 @@ section! {
 
 impl Config {
     pub(super) fn check_api(&self, found: &mut Vec<Finding>) {
-        let is_exposed = |address: &&std::net::SocketAddr| !address.ip().is_loopback();
-        for address in self.listen.api.iter().filter(is_exposed).filter(|_| !self.api.allow_plaintext) {
+        if self.api.allow_plaintext {
+            return;
+        }
+
+        for address in self.listen.api.iter().filter(|address| !address.ip().is_loopback()) {
             found.push(finding(
                 "listen.api",
                 format!("{address} is reachable from other hosts without TLS"),

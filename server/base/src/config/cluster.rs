@@ -168,6 +168,7 @@ impl Config {
             }
             return;
         }
+
         if !is_cluster_name(&self.node.name) {
             found.push(finding(
                 "node.name",
@@ -196,6 +197,7 @@ impl Config {
                 "path of a PEM file; `althing cert cluster` creates it",
             ));
         }
+
         for (key, path) in [("cluster.certificate", &cluster.certificate), ("cluster.key", &cluster.key)] {
             match (path, &cluster.ca_key) {
                 (None, None) => found.push(finding(
@@ -226,6 +228,7 @@ impl Config {
                 ALLOWED,
             ));
         }
+
         let mut names = BTreeSet::new();
         let mut addresses = BTreeSet::new();
         for entry in &cluster.initial {
@@ -246,6 +249,7 @@ impl Config {
                 }
             }
         }
+
         match &cluster.advertise {
             Some(address) => {
                 if let Err(why) = check_address(address) {
@@ -272,29 +276,31 @@ impl Config {
                 format!("at least {}", heartbeat_ms.saturating_mul(3)),
             ));
         }
-        let close_least = suspend_ms.saturating_add(election_ms.saturating_mul(4));
+
+        let min_close_ms = suspend_ms.saturating_add(election_ms.saturating_mul(4));
         if close_ms <= suspend_ms {
             found.push(finding(
                 "cluster.close_ms",
                 format!("{close_ms} is not above cluster.suspend_ms ({suspend_ms})"),
-                format!("at least {close_least}"),
+                format!("at least {min_close_ms}"),
             ));
-        } else if close_ms < close_least {
+        } else if close_ms < min_close_ms {
             found.push(finding(
                 "cluster.close_ms",
                 format!(
                     "{close_ms} leaves no time for two elections of 2 x cluster.election_ms ({election_ms}) after \
                      cluster.suspend_ms ({suspend_ms})"
                 ),
-                format!("at least {close_least}"),
+                format!("at least {min_close_ms}"),
             ));
         }
-        let down_least = close_ms.saturating_add(DOWN_MARGIN_MS);
-        if down_ms < down_least {
+
+        let min_down_ms = close_ms.saturating_add(DOWN_MARGIN_MS);
+        if down_ms < min_down_ms {
             found.push(finding(
                 "cluster.down_ms",
                 format!("{down_ms} is less than {DOWN_MARGIN_MS} above cluster.close_ms ({close_ms})"),
-                format!("at least {down_least}"),
+                format!("at least {min_down_ms}"),
             ));
         }
     }

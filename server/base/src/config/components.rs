@@ -134,6 +134,7 @@ impl Config {
                 format!("at least {}", self.limits.stanza_bytes),
             ));
         }
+
         let mut seen = BTreeSet::new();
         for External { domain, secret, secret_file, privileges, .. } in &components.external {
             let mut refuse = |what: &str, allowed: &str| {
@@ -158,6 +159,7 @@ impl Config {
                 }
                 _ => {}
             }
+
             if privileges.domains.is_empty() && !privileges.is_empty() {
                 refuse("has privileges, but no privileges.domains", "one or more of xmpp.domains");
             }

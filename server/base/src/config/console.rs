@@ -127,6 +127,7 @@ impl Config {
         let is_account = |text: &String| BareJid::new(text).is_ok_and(|jid| jid.node().is_some());
         let is_domain =
             |text: &String| text == WHOLE_SERVER || BareJid::new(text).is_ok_and(|jid| jid.node().is_none());
+
         for (index, grant) in self.console.roles.iter().enumerate() {
             for (what, allowed) in mistakes([
                 (

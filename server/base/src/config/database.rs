@@ -10,7 +10,11 @@ const URL_FORM: &str = "a URL such as \"postgresql://USER@HOST/DATABASE\", or a 
 impl Storage {
     /// The options of the database; `None` for the other backends.
     pub fn postgres(&self) -> Option<PostgresOptions> {
-        let url = self.url.as_ref().filter(|_| self.backend == Backend::Postgres)?;
+        if self.backend != Backend::Postgres {
+            return None;
+        }
+
+        let url = self.url.as_ref()?;
         Some(PostgresOptions {
             password_file: self.password_file.clone(),
             ca: self.ca.clone(),
@@ -38,6 +42,7 @@ impl Config {
             }
             return;
         }
+
         match storage.postgres().map(|options| options.check()) {
             None => found.push(finding(
                 "storage.url",

@@ -110,6 +110,7 @@ impl EffectiveSettings {
             number
                 .ok_or_else(|| invalid(&format!("a whole number from {} to {}", range.start(), range.end())))
         };
+
         match name {
             "registration" => self.registration = flag()?,
             "invitations" => self.invitations = flag()?,

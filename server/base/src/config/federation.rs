@@ -96,7 +96,10 @@ impl HostEntry {
 
 /// The form of a domain in which it is compared. `None` if `text` is no domain.
 fn prepared(text: &str) -> Option<String> {
-    let domain = DomainPart::new(text).ok().filter(|_| !text.starts_with(['*', '.']))?;
+    if text.starts_with(['*', '.']) {
+        return None;
+    }
+    let domain = DomainPart::new(text).ok()?;
     Some(domain.as_str().to_owned())
 }
 

@@ -173,6 +173,7 @@ impl FilterRule {
         if !(1..=MAX_NAME_BYTES).contains(&self.name.len()) || !self.name.chars().all(is_plain) {
             refuse("the name is invalid", "1 to 64 ASCII letters, digits, '-', '.' and '_'");
         }
+
         let addresses = || [&self.from, &self.to].into_iter().flatten();
         if addresses().any(Vec::is_empty) || self.kinds.as_ref().is_some_and(Vec::is_empty) {
             refuse("an empty list matches nothing", "a non-empty list; omit the key to match everything");
@@ -183,6 +184,7 @@ impl FilterRule {
                 "ann@example.org, example.org or *.example.org",
             );
         }
+
         if let Some(reason) = &self.reason {
             if !matches!(self.action, FilterAction::Refuse | FilterAction::Ask) {
                 refuse("reason has no effect", "reason with the actions \"refuse\" and \"ask\"");
@@ -191,6 +193,7 @@ impl FilterRule {
                 refuse("reason has a control character", "one line of text");
             }
         }
+
         if self.action != FilterAction::Ask {
             let has_file = self.secret_file.is_some() || self.ca.is_some();
             let has_limit = self.timeout_ms.is_some() || self.at_once.is_some();
@@ -199,6 +202,7 @@ impl FilterRule {
             }
             return;
         }
+
         if !self.url.as_deref().is_some_and(is_web_url) {
             refuse("url is missing or invalid", WEB_URL);
         }

@@ -213,7 +213,8 @@ impl Config {
 
     /// The domain whose service has this address, unless a served domain or a component has taken its place.
     pub(super) fn service_host<'a>(&'a self, service: DomainService, address: &'a str) -> Option<&'a str> {
-        self.owner_of(service, address).filter(|_| !self.serves(address) && !self.is_component(address))
+        let host = self.owner_of(service, address)?;
+        if self.serves(address) || self.is_component(address) { None } else { Some(host) }
     }
 
     pub(super) fn is_component(&self, address: &str) -> bool {
@@ -322,6 +323,7 @@ impl Config {
         if is_new {
             self.check_address(domain, domain, false)?;
         }
+
         let mut addresses = vec![domain.to_owned()];
         for service in DomainService::ALL {
             let address = host.address(service);
@@ -335,6 +337,7 @@ impl Config {
             }
             addresses.push(address);
         }
+
         let is_account = |admin: &str| {
             jid::parse(admin).is_ok_and(|jid| {
                 jid.as_str() == admin
@@ -349,6 +352,7 @@ impl Config {
         if host.admins.len() > MAX_ADMINS {
             return Err(HostError::TooManyAdmins);
         }
+
         match host.retention_days {
             Some(days) if days > MAX_RETENTION_DAYS => Err(HostError::Retention),
             _ => Ok(()),

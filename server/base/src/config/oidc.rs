@@ -164,8 +164,9 @@ impl Config {
 
     /// The OpenID provider of the domain of `user`, unless the user is in `sources.local_accounts`.
     pub fn oidc_of(&self, user: &BareJid) -> Option<&OidcSource> {
-        let is_local = || self.sources.local_accounts.iter().any(|local| local == user.as_str());
-        self.oidc(user.domain().as_str()).filter(|_| !is_local())
+        let source = self.oidc(user.domain().as_str())?;
+        let is_local = self.sources.local_accounts.iter().any(|local| local == user.as_str());
+        if is_local { None } else { Some(source) }
     }
 
     /// Whether another system decides who gets an account in `domain`, so that users can neither register nor invite.

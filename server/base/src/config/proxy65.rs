@@ -38,7 +38,7 @@ section! {
 impl Config {
     /// The domain whose proxy has the address `domain`, if it is one.
     pub fn proxy65_host<'a>(&'a self, domain: &'a str) -> Option<&'a str> {
-        self.service_host(DomainService::Proxy, domain).filter(|_| self.proxy65.enabled)
+        if self.proxy65.enabled { self.service_host(DomainService::Proxy, domain) } else { None }
     }
 
     /// The address of the proxy of `host`, if there is one.
@@ -52,6 +52,7 @@ impl Config {
         if !proxy.enabled {
             return;
         }
+
         let is_name = |host: &str| {
             !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
         };
@@ -70,6 +71,7 @@ impl Config {
             )),
             _ => {}
         }
+
         if proxy.listen.is_empty() && !self.cluster.enabled {
             let allowed = "an address such as \"[::]:7777\", or proxy65.enabled = false";
             found.push(finding("proxy65.listen", "is empty, so no client can connect to the proxy", allowed));

@@ -34,7 +34,7 @@ section! {
 impl Config {
     /// The domain whose publish-subscribe service has the address `domain`, if it is one.
     pub fn pubsub_host<'a>(&'a self, domain: &'a str) -> Option<&'a str> {
-        self.service_host(DomainService::Pubsub, domain).filter(|_| self.pubsub.service)
+        if self.pubsub.service { self.service_host(DomainService::Pubsub, domain) } else { None }
     }
 
     /// The address of the publish-subscribe service of `host`, if there is one.

@@ -75,7 +75,7 @@ section! {
 impl Config {
     /// The domain whose rooms are at the address `domain`, if it is such an address.
     pub fn rooms_host<'a>(&'a self, domain: &'a str) -> Option<&'a str> {
-        self.service_host(DomainService::Rooms, domain).filter(|_| self.rooms.service)
+        if self.rooms.service { self.service_host(DomainService::Rooms, domain) } else { None }
     }
 
     /// The domain of the rooms of `host`, if it has any.

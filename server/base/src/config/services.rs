@@ -87,6 +87,7 @@ impl Config {
                 let about = format!("{} at \"{}\" {what}", service.kind, service.host);
                 found.push(finding(KEY, about, allowed));
             };
+
             if !is_word(&service.kind) {
                 refuse("has no type", "types such as \"stun\" or \"turn\"");
             }
@@ -100,6 +101,7 @@ impl Config {
             if service.transport.as_deref().is_some_and(|transport| !is_word(transport)) {
                 refuse("has an invalid transport", "\"udp\" or \"tcp\"");
             }
+
             let given = |text: bool, file: bool| usize::from(text) + usize::from(file);
             let secrets = given(service.secret.is_some(), service.secret_file.is_some());
             let passwords = given(service.password.is_some(), service.password_file.is_some());

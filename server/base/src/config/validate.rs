@@ -78,6 +78,7 @@ impl Config {
         self.check_moderation(&mut found);
         self.check_services(&mut found);
         self.check_hosts(&mut found);
+
         if let Err(error) = log_directives(&self.log.filter) {
             found.push(finding(
                 "log.filter",
@@ -188,6 +189,7 @@ impl Config {
         } else {
             None
         };
+
         for (key, path, other) in
             [("tls.certificate", &tls.certificate, &tls.key), ("tls.key", &tls.key, &tls.certificate)]
         {
@@ -217,6 +219,7 @@ impl Config {
                 MECHANISMS.join(", "),
             ));
         }
+
         for domain in self.auth.anonymous_hosts.iter().filter(|domain| !self.xmpp.domains.contains(domain)) {
             let what = format!("\"{domain}\" is not in xmpp.domains");
             found.push(finding("auth.anonymous_hosts", what, self.xmpp.domains.join(", ")));
@@ -243,6 +246,7 @@ impl Config {
                 format!("at least {}", limits.stanza_bytes_before_login),
             ));
         }
+
         // With the markup of an item: a client gets its whole block list in one stanza.
         let list = limits.block_bytes.saturating_add(limits.block_entries.saturating_mul(ITEM_BYTES));
         if limits.outbox_bytes < list {

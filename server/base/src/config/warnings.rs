@@ -46,6 +46,7 @@ impl Config {
             let what = format!("no longer has {}: {DOWNGRADE}", removed.join(", "));
             found.push(finding("auth.mechanisms", what, "the previous list"));
         }
+
         for domain in &self.xmpp.domains {
             if self.sources.has(domain) && !before.sources.has(domain) {
                 let what = format!("disables SCRAM for {domain}: {DOWNGRADE}");
@@ -93,6 +94,7 @@ impl Config {
                     .extend(is_set.then(|| finding(key, what, "an address in listen.web_tls or listen.web")));
             }
         }
+
         if listen.web.is_empty() && listen.api.is_empty() && !web.trusted_proxies.is_empty() {
             let what = "applies to listen.web only, which has no address";
             found.push(finding("web.trusted_proxies", what, "an address in listen.web for the proxy"));
@@ -108,6 +110,7 @@ impl Config {
                 "the address of the proxy, such as \"127.0.0.1\"",
             ));
         }
+
         if components.listen.is_empty() && components.listen_tls.is_empty() && !components.external.is_empty()
         {
             let what = "is set, but no component can connect to this node";
@@ -124,6 +127,7 @@ impl Config {
             found.extend(has_components.then(|| finding("upload.enabled", what, "true")));
             return;
         }
+
         // Uploads are enabled by default, so only these keys show that the operator expects them.
         let is_expected = upload.url.is_some()
             || upload.bucket_url.is_some()
@@ -143,6 +147,7 @@ impl Config {
             obstacles.dedup();
             found.extend(obstacles);
         }
+
         for (key, url) in [("upload.url", &upload.url), ("upload.bucket_url", &upload.bucket_url)] {
             if let Some(url) = url
                 && is_exposed(url)
@@ -168,6 +173,7 @@ fn warn_about_service(service: &ExternalService, found: &mut Vec<Finding>) {
     let mut warn = |what: &str, allowed: &str| {
         found.push(finding("services.external", format!("{kind} at \"{host}\" {what}"), allowed));
     };
+
     let is_name = host.chars().all(|c| c.is_alphanumeric() || "-._".contains(c));
     if !is_name && host.parse::<IpAddr>().is_err() {
         let allowed = "a name or an IP address without scheme, brackets and port; the port has its own key";
@@ -179,6 +185,7 @@ fn warn_about_service(service: &ExternalService, found: &mut Vec<Finding>) {
             "\"stun\", \"stuns\", \"turn\" or \"turns\"",
         );
     }
+
     match transport.as_deref() {
         Some("udp") if kind.ends_with('s') => warn("needs DTLS, which clients do not support", "\"tcp\""),
         Some("udp" | "tcp") => {}
@@ -192,6 +199,7 @@ fn warn_about_service(service: &ExternalService, found: &mut Vec<Finding>) {
     if port.is_none() {
         warn("has no port, so some clients ignore it", "its port, usually 3478, or 5349 with TLS");
     }
+
     let has_credentials =
         service.secret.is_some() || service.secret_file.is_some() || service.username.is_some();
     if kind.starts_with("turn") && !has_credentials {

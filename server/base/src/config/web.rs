@@ -60,6 +60,7 @@ impl Config {
                 allowed,
             ));
         }
+
         if let Some(url) = &web.websocket_url
             && urls::parse(url, &["wss"]).is_none()
         {
@@ -75,6 +76,7 @@ impl Config {
         {
             found.push(finding("web.bosh_url", format!("\"{url}\" cannot be used"), "a URL with https://"));
         }
+
         network::check("web.trusted_proxies", &web.trusted_proxies, found);
         if web.trusted_proxies.is_empty() {
             for address in self.listen.web.iter().filter(|address| !address.ip().is_loopback()) {

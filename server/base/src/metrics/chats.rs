@@ -71,7 +71,10 @@ impl ChatMetrics {
 
     /// Starts to time `stanza` in `stage`, if it is a chat. This continues a timer that was [paused](ChatTimer::pause).
     pub fn begin(&self, stanza: &Stanza, stage: ChatStage) -> ChatTimer {
-        let Some(from) = stanza.from().filter(|_| is_chat(stanza)) else { return ChatTimer::default() };
+        if !is_chat(stanza) {
+            return ChatTimer::default();
+        }
+        let Some(from) = stanza.from() else { return ChatTimer::default() };
         let tables = &self.0;
 
         let mut hasher = tables.hashes.build_hasher();

@@ -181,6 +181,7 @@ impl ClusterCollector {
         let series = &self.series;
         let cluster = &self.cluster;
         let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
+
         series.group_counters.iter().for_each(|(counter, _)| counter.reset());
         for group in cluster.groups() {
             // A node that has left the group `store` may still be a voter in its own old log.
@@ -199,6 +200,7 @@ impl ClusterCollector {
         for (group, lag) in cluster.follower_lags() {
             series.follower_lag.with_label_values(&[group]).set(signed(lag));
         }
+
         series.serving.set(cluster.lease().holds().into());
         series.remaining.set(cluster.lease().remaining().as_secs_f64());
         series.routes.set(signed(cluster.routes().sessions() as u64));
@@ -206,6 +208,7 @@ impl ClusterCollector {
         let members = cluster.members();
         series.members.set(signed(members.len() as u64));
         series.may_fail.set(cluster.may_fail().map_or(-1, |replicas| replicas as i64));
+
         let copies = cluster.copies();
         for label in CopyState::LABELS {
             let count = copies.iter().filter(|copy| copy.state.label() == label).count();
@@ -218,6 +221,7 @@ impl ClusterCollector {
         let tail = cluster.log_tail();
         series.tail_bytes.set(signed(tail.bytes));
         series.tail_age.set(signed(tail.age.as_secs()));
+
         // Nodes join and leave, so only the current members are shown.
         series.link_gauges.iter().for_each(|(gauge, _)| gauge.reset());
         series.link_counters.iter().for_each(|(counter, _)| counter.reset());
@@ -234,6 +238,7 @@ impl ClusterCollector {
                 }
             }
         }
+
         series.frames.reset();
         series.writes.reset();
         for traffic in cluster.links().traffic() {

@@ -887,6 +887,7 @@ pub fn markdown<'a>(modules: impl IntoIterator<Item = (&'a str, &'a str)>) -> St
     CLUSTER_METRICS.iter().for_each(|metric| push_row(&mut out, metric));
     out.push_str("\nAdditional metrics of a node that uses PostgreSQL:\n\n| name | kind | labels | meaning |\n|---|---|---|---|\n");
     DATABASE_METRICS.iter().for_each(|metric| push_row(&mut out, metric));
+
     out.push_str(
         "\nLabel values. Error conditions and SASL mechanisms have the names from their RFCs. A mechanism that the server\n\
          does not support is counted as `other`.\n\n| metric | label | value | meaning |\n|---|---|---|---|\n",
@@ -899,6 +900,7 @@ pub fn markdown<'a>(modules: impl IntoIterator<Item = (&'a str, &'a str)>) -> St
     for (name, title) in modules {
         out.push_str(&format!("| `althing_module_handled_total` | `module` | `{name}` | {title} |\n"));
     }
+
     out.push_str("\nProcess metrics, on Linux only:\n\n| name | meaning |\n|---|---|\n");
     for (name, help) in PROCESS_METRICS {
         out.push_str(&format!("| `{name}` | {help} |\n"));

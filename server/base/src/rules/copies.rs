@@ -22,7 +22,7 @@ pub struct Copies {
 impl Copies {
     /// Copies of the stanza with this number for `count` sessions.
     pub fn new(number: u64, count: usize, is_one_node: bool) -> Arc<Self> {
-        let on_one_node = u32::try_from(count).ok().filter(|_| is_one_node).unwrap_or(0);
+        let on_one_node = if is_one_node { u32::try_from(count).unwrap_or(0) } else { 0 };
         Arc::new(Copies { number, on_one_node, remaining: AtomicUsize::new(count) })
     }
 

@@ -239,6 +239,7 @@ fn weight(child: &Element) -> ContentKind {
     if child.is("body", ns::CLIENT) {
         return ContentKind::Lasting;
     }
+
     match (child.name(), &*namespace_of(child)) {
         // XEP-0424 §5: clients that have already received the message learn from the archive that it was retracted.
         ("received", ns::RECEIPTS) | ("retract", ns::RETRACTION) => ContentKind::Lasting,
@@ -252,6 +253,7 @@ fn weight(child: &Element) -> ContentKind {
             ContentKind::Lasting
         }
         (_, namespace) if alerts::is_conversation_namespace(namespace) => ContentKind::Lasting,
+
         // XEP-0313 §4.2: an archive result is part of a response, and of no use to a later session.
         ("result", ns::MAM | ns::LEGACY_MAM) => ContentKind::None,
         // XEP-0045 §7.5: the mark of a private message in a room.

@@ -189,6 +189,7 @@ impl Rules {
                 first = Some(*rule);
             }
         };
+
         let mut bare = None;
         for (form, hash) in self.hashes(peer) {
             if form == BARE {
@@ -204,6 +205,7 @@ impl Rules {
                 consider(ranked);
             }
         }
+
         if !self.groups.is_empty()
             && let Some(ranked) = bare.and_then(|bare| self.groups.get(&bare))
         {
@@ -213,6 +215,7 @@ impl Rules {
             consider(&ranked[subscription() as usize]);
         }
         consider(&self.any);
+
         match first {
             Some(RankedRule { allow: false, .. }) => Decision::Deny,
             _ => Decision::Allow,
@@ -247,11 +250,12 @@ impl Rules {
         hasher.write(peer.domain().as_str().as_bytes());
         let domain = (DOMAIN, hasher.finish());
         let narrower = self.forms != DOMAIN || !self.groups.is_empty();
-        let bare = peer.node().filter(|_| narrower).map(|node| {
+        let node = if narrower { peer.node() } else { None };
+        let bare = node.map(|node| {
             write_part(&mut hasher, NODE, node.as_str());
             (BARE, hasher.finish())
         });
-        let resource = peer.resource().filter(|_| self.names_resources());
+        let resource = if self.names_resources() { peer.resource() } else { None };
         let narrowest = resource.map(|resource| {
             write_part(&mut hasher, RESOURCE, resource.as_str());
             (if peer.node().is_some() { FULL } else { DOMAIN_RESOURCE }, hasher.finish())

@@ -18,6 +18,7 @@ pub fn tombstone(xml: &[u8], owner: &BareJid, now: Timestamp) -> Stanza {
     let Some(original) = own_xml::read_stanza(xml) else {
         return Stanza::from_parts(Kind::Message(MessageType::Normal), None, None, element);
     };
+
     let kind = match original.kind() {
         Kind::Message(kind @ (MessageType::Chat | MessageType::Groupchat)) => kind,
         _ => MessageType::Normal,
@@ -26,6 +27,7 @@ pub fn tombstone(xml: &[u8], owner: &BareJid, now: Timestamp) -> Stanza {
     if let Some(id) = original.id() {
         element.set(name!("id"), id);
     }
+
     let is_own_id =
         |it: &&Element| it.is("stanza-id", ns::STANZA_ID) && it.attr("by") == Some(owner.as_str());
     for id in original.element().children().filter(is_own_id) {
@@ -40,5 +42,6 @@ pub fn tombstone(xml: &[u8], owner: &BareJid, now: Timestamp) -> Stanza {
     if kind == MessageType::Chat && original.element().has_child("x", ns::MUC_USER) {
         element.append_child(muc::user_element([], &[]));
     }
+
     Stanza::from_parts(Kind::Message(kind), original.from().cloned(), original.to().cloned(), element)
 }

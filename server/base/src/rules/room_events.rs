@@ -225,9 +225,14 @@ pub fn apply(state: &mut Option<Occupancy>, jid: &Jid, publication: &Publication
     for event in publication.events.iter().filter(|event| is_new || !event.is_stored()) {
         match event {
             Event::Broadcast { stanza, for_moderators, except } => {
-                if let Some(state) = state.as_ref().filter(|_| !except.contains(jid)) {
-                    let special = for_moderators.as_ref().filter(|_| state.identity.is_moderator);
-                    stanzas.extend(special.unwrap_or(stanza).copy_for(jid));
+                if let Some(state) = state.as_ref()
+                    && !except.contains(jid)
+                {
+                    let variant = match for_moderators {
+                        Some(variant) if state.identity.is_moderator => variant,
+                        _ => stanza,
+                    };
+                    stanzas.extend(variant.copy_for(jid));
                 }
             }
             Event::Direct { to, notice, .. } if to == jid => {
@@ -252,6 +257,7 @@ pub fn apply(state: &mut Option<Occupancy>, jid: &Jid, publication: &Publication
             Event::Direct { .. } => {}
         }
     }
+
     if let Some(state) = state {
         state.position = state.position.max(publication.number);
     }

@@ -100,7 +100,8 @@ pub fn message_in(event: &Element) -> Option<&Element> {
 
 /// As [`message_in`], unless the event is [silent](NodeEvent::is_silent).
 pub fn alerting_message_in(event: &Element) -> Option<&Element> {
-    message_in(event).filter(|_| !event.has_child("silent", PUSH_HINTS))
+    let message = message_in(event)?;
+    if event.has_child("silent", PUSH_HINTS) { None } else { Some(message) }
 }
 
 /// As [`alerting_message_in`], as a stanza. Anybody can send an event, so the message must come from its sender.

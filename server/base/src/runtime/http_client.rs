@@ -211,11 +211,12 @@ struct Connector {
 
 impl Connector {
     async fn connect(self, url: Uri) -> Result<Box<dyn Stream>, HttpError> {
-        let wrong = || HttpError::Url(url.clone());
+        let invalid_url = || HttpError::Url(url.clone());
         let port = url.port_u16().unwrap_or(if is_https(&url) { 443 } else { 80 });
         // IPv6 addresses have brackets in URLs only.
-        let host = url.host().ok_or_else(wrong)?.trim_matches(['[', ']']);
+        let host = url.host().ok_or_else(invalid_url)?.trim_matches(['[', ']']);
         let to = format!("{host}:{port}");
+
         let proxy = if self.is_direct { None } else { proxy_for(&url)? };
         let socket: Box<dyn Stream> = if let Some(proxy) = proxy {
             self.connect_through(proxy, &url).await.map_err(|error| HttpError::Connect {
@@ -238,10 +239,11 @@ impl Connector {
             })?;
             Box::new(socket.into_inner())
         };
+
         if !is_https(&url) {
             return Ok(socket);
         }
-        let name = ServerName::try_from(host.to_owned()).map_err(|_| wrong())?;
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| invalid_url())?;
         let stream = self.tls.connect(name, socket).await;
         Ok(Box::new(stream.map_err(|error| HttpError::Tls { to, error })?))
     }
@@ -347,11 +349,13 @@ impl HttpClient {
                 roots.add(certificate).map_err(io::Error::other)?;
             }
         }
+
         let authorities = Arc::new(roots);
         let builder = Verifier::new(Some(Arc::clone(&authorities)), true).client(rustls::DEFAULT_VERSIONS);
         let tls = Arc::new(builder.map_err(io::Error::other)?.with_no_client_auth());
         let proxy_tls = TlsConnector::from(Arc::clone(&tls));
         let mut connector = Connector { tls: proxy_tls.clone(), proxy_tls, is_direct: false };
+
         let mut builder = Client::builder(TokioExecutor::new());
         if offers_http2 {
             let mut offering = ClientConfig::clone(&tls);
@@ -368,6 +372,7 @@ impl HttpClient {
         builder.pool_timer(TokioTimer::new()).pool_idle_timeout(idle_timeout);
         // RFC 9112 §5.2.
         builder.http1_allow_obsolete_multiline_headers_in_responses(true);
+
         let pool = Arc::new(builder.pool_max_idle_per_host(MAX_IDLE_CONNECTIONS).build(connector.clone()));
         let unpooled = Arc::new(builder.pool_max_idle_per_host(0).build(connector));
         Ok(HttpClient { tls, authorities, pool, unpooled, gate: offers_http2.then(Arc::default) })
@@ -424,10 +429,13 @@ impl HttpClient {
 
     async fn exchange(&self, mut request: Request<RequestBody>) -> Result<Response<Incoming>, HttpError> {
         let url = request.uri();
-        let authority = url.authority().filter(|_| matches!(url.scheme_str(), Some("http" | "https")));
+        if !matches!(url.scheme_str(), Some("http" | "https")) {
+            return Err(HttpError::Url(url.clone()));
+        }
         // The pool would leave a default port out, but signatures for S3 cover the host as the URL has it.
-        let host = authority.and_then(|authority| HeaderValue::from_str(authority.as_str()).ok());
+        let host = url.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok());
         let host = host.ok_or_else(|| HttpError::Url(url.clone()))?;
+
         // In a tunnel, the header would reach the origin server.
         if !is_https(url)
             && let Some(credentials) = proxy_for(url)?.and_then(Intercept::basic_auth)
@@ -441,9 +449,11 @@ impl HttpClient {
             request.headers_mut().insert(HOST, host);
         }
         request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static("althing"));
+
         if request.body().size_hint().exact().is_none() {
             return Ok(self.unpooled.request(request).await?);
         }
+
         let (head, body) = request.into_parts();
         let content = body.collect().await.map_err(|error| HttpError::Http(error.into()))?.to_bytes();
         let copy = || Request::from_parts(head.clone(), full(content.clone()));
@@ -455,6 +465,7 @@ impl HttpClient {
             Ok(response) if response.status() == StatusCode::REQUEST_TIMEOUT => {}
             result => return Ok(result?),
         }
+
         // All requests on an HTTP/2 connection fail together, so they share its replacement too.
         let was_shared = match &*connection.connection_metadata() {
             Some(connected) if connected.is_negotiated_h2() => {
@@ -477,7 +488,7 @@ impl HttpClient {
         request: Request<RequestBody>,
         connection: CaptureConnection,
     ) -> Result<Response<Incoming>, legacy::Error> {
-        let authority = request.uri().authority().filter(|_| is_https(request.uri())).cloned();
+        let authority = if is_https(request.uri()) { request.uri().authority().cloned() } else { None };
         let response = self.pool.request(request);
         match self.gate.as_ref().zip(authority) {
             Some((gate, authority)) => gate.pass(authority, connection, response).await,

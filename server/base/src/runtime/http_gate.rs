@@ -74,12 +74,15 @@ impl ConnectionGate {
         request: impl Future<Output = T>,
     ) -> T {
         let origin = self.origin(authority);
-        let turn = match origin.is_http1() {
+        let mut turn = match origin.is_http1() {
             true => None,
             false => timeout(self.attempt_delay * MAX_DELAYS, origin.turn.lock()).await.ok(),
         };
-        // The previous request may have found that out.
-        let mut turn = turn.filter(|_| !origin.is_http1());
+        // The previous request may have found out that the origin uses HTTP/1.
+        if turn.is_some() && origin.is_http1() {
+            turn = None;
+        }
+
         let end_turn = async {
             let connected = async { drop(connection.wait_for_connection_metadata().await) };
             if timeout(self.attempt_delay, connected).await.is_err() {

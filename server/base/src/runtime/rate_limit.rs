@@ -123,7 +123,10 @@ impl<K> Default for Buckets<K> {
 impl<K: Hash + Eq> Buckets<K> {
     /// A copy of the bucket of `key`.
     pub fn get(&self, key: &K, rate: Rate) -> Bucket {
-        self.buckets.get(key).filter(|_| self.rate == rate).copied().unwrap_or_default()
+        if self.rate != rate {
+            return Bucket::default();
+        }
+        self.buckets.get(key).copied().unwrap_or_default()
     }
 
     /// The bucket of `key`, which is added if necessary.

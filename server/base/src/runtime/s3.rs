@@ -260,6 +260,7 @@ impl Signer {
         let day = &time[..8];
         let scope = format!("{day}/{}/s3/aws4_request", self.region);
         let names: Vec<&str> = signed.headers.iter().map(|(name, _)| *name).chain(["host"]).collect();
+
         let own = [
             ("X-Amz-Algorithm", "AWS4-HMAC-SHA256".to_owned()),
             ("X-Amz-Credential", format!("{}/{scope}", self.key_id)),
@@ -273,6 +274,7 @@ impl Signer {
         let query: Vec<String> =
             parameters.map(|(name, value)| format!("{name}={}", percent::encode(value))).collect();
         let query = query.join("&");
+
         let mut headers = String::new();
         for (name, value) in
             signed.headers.iter().map(|(name, value)| (*name, value.as_str())).chain([("host", host)])
@@ -282,6 +284,7 @@ impl Signer {
         }
         let request = format!("{method}\n{path}\n{query}\n{headers}\n{}\nUNSIGNED-PAYLOAD", names.join(";"));
         let hash = HEXLOWER.encode(digest::digest(&digest::SHA256, request.as_bytes()).as_ref());
+
         let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{hash}");
         let first = format!("AWS4{}", self.secret.expose()).into_bytes();
         let steps = [day, &self.region, "s3", "aws4_request", &text];

@@ -147,8 +147,8 @@ impl PermitTask {
         loop {
             let now = Instant::now();
             let first = self.0.waiting.lock().front().map(|waiter| waiter.since);
-            let waits = first.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
-            for _ in 0..due(now.saturating_duration_since(last), waits) {
+            let longest_wait = first.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
+            for _ in 0..due(now.saturating_duration_since(last), longest_wait) {
                 let Some(waiter) = self.0.waiting.lock().pop_front() else { break };
                 let before = std::mem::replace(&mut *waiter.ticket.lock(), PermitState::Granted);
                 if let PermitState::Waiting(waker) = before {
@@ -158,6 +158,7 @@ impl PermitTask {
                 }
             }
             last = now;
+
             if granted >= PERMITS_PER_CATCH_UP {
                 granted = 0;
                 yield_to_remote_wakeups().await;

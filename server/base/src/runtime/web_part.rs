@@ -69,6 +69,7 @@ impl RequestedRange {
         let Some((first, last)) = parts.and_then(|(_, range)| range.trim().split_once('-')) else {
             return RequestedRange::Whole;
         };
+
         let (first, last): (Option<u64>, Option<u64>) = match (first, last) {
             ("", last) => match number(last) {
                 Some(0) => return RequestedRange::Nothing,
@@ -79,6 +80,7 @@ impl RequestedRange {
             (first, "") => (number(first), Some(u64::MAX)),
             (first, last) => (number(first), number(last)),
         };
+
         match (first, last) {
             (Some(first), Some(last)) if first <= last => match first < size {
                 true => RequestedRange::Part { first, last: last.min(size - 1) },

@@ -110,14 +110,15 @@ fn certified(
     let signing = rustls::crypto::ring::sign::any_supported_type(private)
         .map_err(|_| TlsError::Content { path: key.to_owned(), what: SUPPORTED_KEYS.to_owned() })?;
     let certified = CertifiedKey::new(chain, signing);
+
     match certified.keys_match() {
         Ok(()) => Ok(Arc::new(certified)),
         Err(rustls::Error::InconsistentKeys(_)) => {
-            let behind = certified.cert.iter().skip(1).any(|other| {
+            let is_later_in_chain = certified.cert.iter().skip(1).any(|other| {
                 CertifiedKey::new(vec![other.clone()], certified.key.clone()).keys_match().is_ok()
             });
             Err(mismatch(
-                match behind {
+                match is_later_in_chain {
                     true => "its certificate is not the first in the file: put it before the CA certificates",
                     false => "the key belongs to a different certificate",
                 }

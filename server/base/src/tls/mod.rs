@@ -248,8 +248,8 @@ impl TlsContext {
     pub fn warnings(&self, config: &Config, now: Timestamp) -> Vec<String> {
         let mut warnings = Vec::new();
         let files = &self.inputs.files;
-        let main =
-            files.main.iter().filter(|_| self.inputs.acme.is_some()).map(|main| ("tls.certificate", main));
+        let main = if self.inputs.acme.is_some() { files.main.as_ref() } else { None };
+        let main = main.into_iter().map(|main| ("tls.certificate", main));
         for (key, file) in main.chain(files.others.iter().map(|other| ("tls.certificates", other))) {
             if !file.is_valid(now) {
                 let from = file.not_before.to_xep0082();
@@ -258,6 +258,7 @@ impl TlsContext {
                 warnings.push(format!("{key}: {path} is only valid from {from} to {until}"));
             }
         }
+
         let uncovered = self.uncovered(&config.federated_services());
         if !uncovered.is_empty() {
             warnings.push(format!(

@@ -180,7 +180,11 @@ impl Certificates {
 
     /// The certificate with this name, or with a wildcard for it, or with the name of its parent, or else the default.
     pub fn choose(&self, name: Option<&str>) -> &Certificate {
-        let Some(name) = name.filter(|_| !self.others.is_empty()) else { return &self.default };
+        if self.others.is_empty() {
+            return &self.default;
+        }
+        let Some(name) = name else { return &self.default };
+
         let name = a_label(name);
         let found = self.by_name.get(name.as_ref()).or_else(|| {
             let (_, parent) = name.split_once('.')?;

@@ -205,12 +205,14 @@ impl<M: Clone> DeviceQueue<M> {
                 entry.has_text = false;
             }
         }
+
         if self.channel == Channel::Browser && !notice.is_alert() {
             return;
         }
         if self.waiting.len() >= most && self.slot_of(&notice).is_none() {
             notice = Notice { position: notice.position, ..Notice::generic(notice.urgency) };
         }
+
         let is_held = is_user_elsewhere && notice.urgency == Urgency::Alert && self.channel != Channel::Xmpp;
         let due = if is_held { now + HOLD } else { now };
         let entry = Entry {
@@ -248,6 +250,7 @@ impl<M: Clone> DeviceQueue<M> {
         let Some(mut entry) = self.current.take() else { return Verdict::Held };
         let position = entry.notice.position;
         let age = now - entry.added;
+
         let is_back =
             |it: Reception| it.state == DeviceState::Connected && receipt(&it, age) == Receipt::Received;
         // A success on another node also settles the ledger, but may name another conversation, so it replaces only a generic alert.
@@ -255,6 +258,7 @@ impl<M: Clone> DeviceQueue<M> {
         if facts.reception.is_some_and(is_back) || entry.is_backing_off && facts.is_settled && is_generic {
             return Verdict::Unneeded(later(position, self.read_through.take()).unwrap_or_default());
         }
+
         let has_text = match facts.reading {
             Reading::Read => {
                 self.read_through = later(self.read_through, position);
@@ -273,6 +277,7 @@ impl<M: Clone> DeviceQueue<M> {
             Reading::Unread { is_retracted, .. } => entry.has_text && !is_retracted,
             Reading::Unknown => entry.has_text && !entry.is_delayed && !entry.notice.is_overdue && age < HOLD,
         };
+
         // The caller has given up, so the phone must not ring.
         let is_missed_call =
             entry.notice.urgency == Urgency::Call && (entry.notice.is_overdue || age > RING_TIME);
@@ -280,8 +285,9 @@ impl<M: Clone> DeviceQueue<M> {
         if entry.notice.is_alert() {
             // An alert wakes the app too.
             self.waiting.retain(|other| other.notice.is_alert());
-            self.read_through = later(self.read_through, position).filter(|_| !settles);
+            self.read_through = if settles { None } else { later(self.read_through, position) };
         }
+
         self.pace.take(PACE, 1, now - self.created);
         self.current = Some(entry);
         Verdict::Send { has_text: has_text && !is_missed_call, settles }

@@ -191,7 +191,9 @@ impl Watch {
     fn forget_acknowledged(&mut self, line: Line) {
         self.alerts = self.alerts.and_then(|alerts| alerts.since(line.oldest));
         self.calls = self.calls.and_then(|calls| calls.since(line.oldest));
-        self.deadline = self.deadline.filter(|_| self.alerts.is_some());
+        if self.alerts.is_none() {
+            self.deadline = None;
+        }
     }
 }
 

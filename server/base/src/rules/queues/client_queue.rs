@@ -210,6 +210,7 @@ impl<T> Queue<T> {
                 self.ready.push_back(piece);
             }
         }
+
         if self.inactive.is_some_and(|most| self.bytes > most) {
             self.release();
         }
@@ -219,7 +220,11 @@ impl<T> Queue<T> {
     /// The keys of the replaceable items that an item must not overtake, in order.
     fn predecessors(&self, entry: Entry<'_>) -> Vec<u64> {
         // Usually nothing is deferred, and no search is needed.
-        let Some(from) = entry.sender().filter(|_| !self.late.is_empty()) else { return Vec::new() };
+        if self.late.is_empty() {
+            return Vec::new();
+        }
+        let Some(from) = entry.sender() else { return Vec::new() };
+
         let mut keys = Vec::new();
         for index in [&self.senders, &self.states] {
             if let Entry::OwnOccupant(_) = entry {

@@ -66,13 +66,12 @@ impl Module for Carbons {
             view.node.metrics.dropped(Dropped::Rule);
             return Verdict::Block(Vec::new());
         }
+
         // The privacy list of this session applies to the copy too. The session that got the message may use another list.
-        let from = original
-            .attr("from")
-            .and_then(|from| jid::parse(from).ok())
-            .filter(|_| way == CopyDirection::Received);
-        let kinds = Kinds::inbound(packet.stanza.kind());
-        if from.is_some_and(|from| session.decide(&from, kinds) != Decision::Allow) {
+        if way == CopyDirection::Received
+            && let Some(from) = original.attr("from").and_then(|from| jid::parse(from).ok())
+            && session.decide(&from, Kinds::inbound(packet.stanza.kind())) != Decision::Allow
+        {
             view.node.metrics.dropped(Dropped::Blocked);
             return Verdict::Block(Vec::new());
         }
@@ -113,13 +112,17 @@ fn asked(packet: &Packet) -> Outcome {
 fn sent(stanza: &Stanza, session: &SessionState, node: &NodeContext) -> Outcome {
     let account = session.account();
     // A message to the own account is copied when it is received, so that each resource gets it once.
-    let to = stanza.to().filter(|to| !is_of_account(to, account));
-    let Some(to) = to.filter(|_| is_eligible(stanza, CopyDirection::Sent)) else { return Outcome::Pass };
+    let Some(to) = stanza.to() else { return Outcome::Pass };
+    if is_of_account(to, account) || !is_eligible(stanza, CopyDirection::Sent) {
+        return Outcome::Pass;
+    }
+
     let mut effects = Effects::new();
     // Stored messages are copied after the commit, in the order of the store (`server/engine/src/core/message_entry.rs`).
     if has_other_session(session, node) && !is_stored(node, stanza) {
         effects = copies(&*node.routes, stanza, CopyDirection::Sent, account, |jid, _| jid == session.jid());
     }
+
     // The message is routed last. If this fails at once, the session already knows that the message was copied, and
     // copies the error too (§6.1).
     effects.extend(hash(to, stanza, node).map(|hash| Effect::Session(SessionChange::Copied(hash))));
@@ -135,12 +138,13 @@ fn has_other_session(session: &SessionState, node: &NodeContext) -> bool {
 
 /// §6.1: copies an error if the message that it answers was copied.
 fn received_error(stanza: &Stanza, session: &SessionState, node: &NodeContext) -> Outcome {
-    let Some(from) = stanza.from().filter(|_| stanza.kind() == Kind::Message(MessageType::Error)) else {
+    let (Kind::Message(MessageType::Error), Some(from)) = (stanza.kind(), stanza.from()) else {
         return Outcome::Pass;
     };
     if copied(stanza).is_some() || !hash(from, stanza, node).is_some_and(|hash| session.was_copied(hash)) {
         return Outcome::Pass;
     }
+
     let mut effects = vec![Effect::Deliver(stanza.clone())];
     let own = |jid: &_, _| jid == session.jid();
     effects.extend(copies(&*node.routes, stanza, CopyDirection::Received, session.account(), own));

@@ -65,6 +65,7 @@ impl Module for Displayed {
         let (Some(session), Some((displayed, stripped))) = (view.session, strip(&packet.stanza)) else {
             return follow_marker(&packet.stanza, view);
         };
+
         let stripped = Packet::new(stripped, Pass::Outbound);
         // This module is the first. It is skipped, or it would publish the message's marker as well.
         let mut effects = vec![Effect::Resume(Box::new(Resumed { packet: stripped, asked: 1 }))];
@@ -107,6 +108,7 @@ fn follow_marker(message: &Stanza, view: &View<'_>) -> Verdict {
     else {
         return Verdict::Pass;
     };
+
     let node = Arc::clone(view.node);
     let user = from.to_bare();
     let with = to.to_bare();
@@ -120,6 +122,7 @@ fn follow_marker(message: &Stanza, view: &View<'_>) -> Verdict {
     if !is_conversation || !is_of_user || is_redundant {
         return Verdict::Pass;
     }
+
     let id = id.to_owned();
     let is_of_application = view.session.is_none();
     Verdict::Later(Box::pin(async move {

@@ -63,6 +63,7 @@ impl Module for Multicast {
             Kind::Message(_) | Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => {}
             Kind::Presence(_) => return Outcome::Pass,
         }
+
         let Some(addresses) = stanza.element().get_child("addresses", ns::ADDRESS) else {
             return Outcome::Pass;
         };
@@ -78,6 +79,7 @@ impl Module for Multicast {
                 "remote users must send a separate stanza to each recipient",
             );
         }
+
         let local = stanza.from().is_some_and(|from| from.node().is_some() && is_here(from, view));
         let most = view.node.config().limits.multicast_addresses;
         let most = if local { most } else { most.min(MAX_STRANGER_ADDRESSES) };
@@ -113,6 +115,7 @@ struct Target {
 /// hidden from the others.
 fn targets(addresses: &Element, most: usize) -> Result<Vec<Target>, StanzaError> {
     let bad = |text: &str| StanzaError::new(StanzaCondition::BadRequest, text);
+
     let mut open = Vec::new();
     let mut blind = Vec::new();
     let all = addresses.children().filter(|child| child.is("address", ns::ADDRESS));
@@ -134,6 +137,7 @@ fn targets(addresses: &Element, most: usize) -> Result<Vec<Target>, StanzaError>
             }
             _ => {}
         }
+
         let jid = jid
             .map(jid::parse)
             .transpose()
@@ -149,6 +153,7 @@ fn targets(addresses: &Element, most: usize) -> Result<Vec<Target>, StanzaError>
             list.push((jid, address));
         }
     }
+
     let mut seen = HashSet::new();
     let open = open.into_iter().map(|(jid, _)| (jid, None));
     let blind = blind.into_iter().map(|(jid, address)| (jid, Some(delivered(address))));
@@ -212,6 +217,7 @@ fn deliver(packet: &Packet, targets: Vec<Target>, view: &View<'_>) -> Outcome {
             Effect::Session(change)
         }));
     }
+
     let open = Broadcast::new(rewritten(stanza, None));
     for target in targets {
         let original = stanza

@@ -91,9 +91,11 @@ impl Module for Offline {
     fn preprocess(&self, packet: &Packet, view: &View<'_>) -> Verdict {
         let node = view.node;
         let per_hour = view.node.config().offline.strangers_per_hour;
-        let Some((sender, receiver)) = to_stranger(packet, view).filter(|_| per_hour > 0) else {
+        let Some((sender, receiver)) = to_stranger(packet, view) else { return Verdict::Pass };
+        if per_hour == 0 {
             return Verdict::Pass;
-        };
+        }
+
         let conversation = node.seen_keys.hash_one((sender.as_str(), receiver.as_str()));
         if node.state::<Mutex<Conversations>>().lock().admit(conversation, sender, per_hour) {
             return Verdict::Pass;

@@ -117,6 +117,7 @@ impl BatchRequest {
         if query.is_ns(INFO) {
             return Ok(BatchRequest::Info);
         }
+
         if query.is_ns(START) {
             let page = match query.get_child("pagesize", START) {
                 None => PAGE,
@@ -130,6 +131,7 @@ impl BatchRequest {
                 Ok(BatchRequest::Start(page.min(MOST)))
             };
         }
+
         let items = query.children().filter(|child| child.is("item", ACK));
         let ids: Option<Vec<StanzaId>> = items.map(|item| item.attr("id")?.parse().ok()).collect();
         let ids = ids.filter(|ids| !ids.is_empty()).ok_or_else(|| bad("the ids of messages are missing"))?;
@@ -174,10 +176,12 @@ async fn describe_pending(reader: &Reader) -> Result<Element, StorageError> {
     let mut after = None;
     // An item has about 64 bytes.
     let most = u64::try_from(reader.most_bytes() / 64).unwrap_or(u64::MAX);
+
     loop {
         let page = reader.page(&live, after, MAX_PAGE).await?;
         for entry in &page.entries {
-            (count, size) = (count + 1, size + u64::from(entry.size));
+            count += 1;
+            size += u64::from(entry.size);
             if count <= most {
                 let item = Element::builder("item", INFO_RESULT).set(name!("id"), entry.id.to_string());
                 idset.append_child(item.build());
@@ -188,6 +192,7 @@ async fn describe_pending(reader: &Reader) -> Result<Element, StorageError> {
             None => break,
         }
     }
+
     if count > most {
         idset.set(name!("complete"), "false");
     }
@@ -205,9 +210,10 @@ async fn send(reader: &Reader, packet: &Packet, size: usize) -> Result<Effects, 
     let mut bytes = 0;
     let mut count = 0;
     let mut after = None;
+
     loop {
-        let some = reader.page(&live, after, 8).await?;
-        for (_, stanza) in reader.texts(&some.entries).await? {
+        let batch = reader.page(&live, after, 8).await?;
+        for (_, stanza) in reader.texts(&batch.entries).await? {
             let length = stanza.to_bytes().len();
             if messages.len() == size || (bytes + length > most && !messages.is_empty()) {
                 pages += 1;
@@ -216,14 +222,16 @@ async fn send(reader: &Reader, packet: &Packet, size: usize) -> Result<Effects, 
                     return Ok(Effects::new());
                 }
             }
-            (bytes, count) = (bytes + length, count + 1);
+            bytes += length;
+            count += 1;
             messages.push(stanza.to_element());
         }
-        match some.next {
+        match batch.next {
             Some(next) => after = Some(next),
             None => break,
         }
     }
+
     let end = Element::builder("query", END).set(name!("count"), count.to_string()).build();
     let last = (!messages.is_empty()).then(|| page(packet, pages + 1, messages));
     // If the session has moved to another node in the meantime, neither of the two is sent.

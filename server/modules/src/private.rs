@@ -83,6 +83,7 @@ fn load(packet: &Packet, owner: &BareJid, namespace: String, view: &View<'_>) ->
     let node = Arc::clone(view.node);
     let owner = owner.clone();
     let packet = packet.clone();
+
     Outcome::background(async move {
         match node
             .storage
@@ -105,6 +106,7 @@ fn load(packet: &Packet, owner: &BareJid, namespace: String, view: &View<'_>) ->
                         Err(error) => return storage_failed(&packet, &error),
                     };
                 }
+
                 let query = query.or_else(|| {
                     let asked = packet.stanza.payload()?.children().next()?;
                     let none = Element::bare(asked.name(), asked.ns());

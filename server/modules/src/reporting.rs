@@ -184,6 +184,7 @@ pub(super) async fn take(
             node.metrics.report(metrics::Report::RateLimited);
             continue;
         }
+
         node.metrics.report(match report.reason.as_str() {
             SPAM => metrics::Report::Spam,
             ABUSE => metrics::Report::Abuse,
@@ -191,6 +192,7 @@ pub(super) async fn take(
         });
         tracing::info!(%from, jid = %report.about, reason = %report.reason, "abuse reported");
         effects.extend(readers.iter().map(|reader| Effect::Route(message(&report, from, reader))));
+
         let report = AbuseReport {
             at: node.now(),
             domain: from.domain().to_string(),
@@ -266,6 +268,7 @@ pub async fn list(call: &Call, closes: bool) -> Result<Step, althing_proto::stan
     let more = open.more || earlier.len() + open.rows.len() > SHOWN;
     earlier.truncate(SHOWN);
     open.rows.truncate(SHOWN - earlier.len());
+
     let column = |var: &str, label: &str| Field::text(var).labelled(label);
     let mut table = Form::result()
         .titled("Reports of Abuse")
@@ -300,6 +303,7 @@ pub async fn list(call: &Call, closes: bool) -> Result<Step, althing_proto::stan
             tracing::info!(report = number.to_string(), jid = %reader, "report closed by a reader");
         }
     }
+
     let step = Step::done_with(table);
     Ok(if more {
         step.note(NoteKind::Info, format!("there are more; these are the oldest {SHOWN}"))

@@ -95,6 +95,7 @@ impl Module for RoomSearch {
         else {
             return Outcome::Pass;
         };
+
         let dialect: &'static Dialect = if request.has_ns(SEARCH) { &CURRENT } else { &OLDER };
         let Some(form) = request.get_child("x", ns::DATA_FORMS) else {
             // §4.2.1.
@@ -105,6 +106,7 @@ impl Module for RoomSearch {
             Ok(search) => search,
             Err(error) => return Outcome::refuse(packet, error),
         };
+
         let node = Arc::clone(view.node);
         let packet = packet.clone();
         let service = service.to_bare();
@@ -214,6 +216,7 @@ impl Dialect {
                 .append_all(is_open.then(|| child("is-open", "true")))
                 .build()
         };
+
         let position = |found: &Found| format!("{}/{}", found.occupants, found.room);
         let ends = found.first().map(position).zip(found.last().map(position));
         let mut page = rsm::page(ends.as_ref().map(|(first, last)| (first.as_str(), last.as_str())), None);
@@ -253,6 +256,7 @@ impl Search {
         let answers = dialect.answers(&Form::parse(form).map_err(bad_request)?)?;
         let text = answers.text("q");
         let terms: Vec<_> = text.replace('"', " ").split_whitespace().map(fold).collect();
+
         let refuse = |error_type, detail: &str, text: &str| {
             error(error_type, StanzaCondition::BadRequest, Element::bare(detail, ERRORS), text)
         };
@@ -272,6 +276,7 @@ impl Search {
             }
             _ => {}
         }
+
         let page = PageRequest::find(request).map_err(bad_request)?;
         if page.before.is_some() || page.index.is_some() {
             return Err(StanzaError::new(
@@ -279,6 +284,7 @@ impl Search {
                 "only sequential paging is supported",
             ));
         }
+
         let after = page.after.map(|after| Position::parse(&after).ok_or(StanzaCondition::ItemNotFound));
         let min_occupants = answers.get("min_users").map_or(Ok(0), |number| number.trim().parse());
         let is_on = |var: &str| answers.get(var).is_none() || answers.flag(var);
@@ -325,7 +331,7 @@ impl Search {
         let mut found = Vec::new();
         for _ in 0..MAX_STORE_PAGES {
             let page = node.storage.ask(DescribePublicRooms { after }).await?;
-            let next = page.rows.last().filter(|_| page.more).map(|last| last.room.clone());
+            let next = if page.more { page.rows.last().map(|last| last.room.clone()) } else { None };
             found.extend(page.rows.into_iter().filter_map(|room| self.matching(room)));
             if !self.is_by_address {
                 found.sort_by(|a, b| rank(a.occupants, &a.room).cmp(&rank(b.occupants, &b.room)));

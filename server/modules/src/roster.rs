@@ -93,27 +93,29 @@ fn get(packet: &Packet, owner: &BareJid, version: Option<&str>, view: &View<'_>)
     if let Some((session, groups)) = view.session.and_then(|session| Some((session, session.groups()?))) {
         return get_with_groups(packet, session, groups, version, view);
     }
-    let has: Option<u64> = version.and_then(|version| version.parse().ok());
+
+    let client_version: Option<u64> = version.and_then(|version| version.parse().ok());
     let storage = view.node.storage.clone();
     let owner = owner.clone();
     let packet = packet.clone();
     let Some(session) = view.session else { return Outcome::refuse(&packet, StanzaCondition::Forbidden) };
-    if let Some(version) = has.filter(|version| *version == session.roster_version()) {
+    if let Some(version) = client_version.filter(|version| *version == session.roster_version()) {
         // The session knows the current version of the roster, so the store need not be read.
         return Outcome::Done(vec![
             Effect::Route(packet.stanza.result(None)),
             Effect::Session(SessionChange::Interested { version }),
         ]);
     }
+
     let jid = session.jid().clone();
     // A push costs more than an item of the whole roster: it is a separate stanza, and the client answers it.
     let most = u32::try_from(FEW_CHANGES.max(session.contact_count() / 2)).unwrap_or(u32::MAX);
     Outcome::later(async move {
-        let news = match has {
+        let updates = match client_version {
             Some(version) => storage.ask(GetRosterUpdates { owner: owner.clone(), version, most }).await,
             None => storage.ask(LoadRoster { owner: owner.clone() }).await.map(RosterUpdates::Whole),
         };
-        match news {
+        match updates {
             Ok(RosterUpdates::Whole(roster)) => {
                 let query = roster_element(&roster.items, roster.version);
                 vec![
@@ -139,12 +141,12 @@ fn get_with_groups(
     packet: &Packet,
     session: &SessionState,
     groups: &Groups,
-    has: Option<&str>,
+    client_version: Option<&str>,
     view: &View<'_>,
 ) -> Outcome {
     let with_groups = |version: u64, groups: &Groups| format!("{version}-{:x}", groups.version());
     let version = session.roster_version();
-    if has == Some(with_groups(version, groups).as_str()) {
+    if client_version == Some(with_groups(version, groups).as_str()) {
         let interested = Effect::Session(SessionChange::Interested { version });
         return Outcome::Done(vec![
             Effect::Route(packet.stanza.result(None)),
@@ -152,6 +154,7 @@ fn get_with_groups(
             groups_sent(groups.clone()),
         ]);
     }
+
     let storage = view.node.storage.clone();
     let owner = session.account().clone();
     let groups = groups.clone();
@@ -198,6 +201,7 @@ fn set(packet: &Packet, owner: &BareJid, contact: BareJid, change: RosterChange,
         let text = "this contact is in a group that everyone sees: you can block it, but not remove it";
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::NotAllowed, text));
     }
+
     let node = Arc::clone(view.node);
     let owner = owner.clone();
     let packet = packet.clone();
@@ -250,6 +254,7 @@ pub fn requested(query: &Element) -> Result<(BareJid, RosterChange), StanzaError
     if item.attr("subscription") == Some("remove") {
         return Ok((contact, RosterChange::Remove));
     }
+
     // §2.1.2.5: only the server sets other values of `subscription`, so they are ignored.
     let name = item.attr("name").filter(|name| !name.is_empty()).map(str::to_owned);
     let groups =

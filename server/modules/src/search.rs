@@ -214,6 +214,7 @@ impl SearchRequest {
         if form.as_ref().is_some_and(|form| form.kind != FormKind::Submit) {
             return Err(RequestError::NotSubmitted);
         }
+
         let value = |name: &str| match &form {
             Some(form) => form.value(name).map(str::to_owned),
             None => query.get_child(name, ns::SEARCH).map(Element::text),
@@ -232,6 +233,7 @@ impl SearchRequest {
                 return Err(RequestError::OnlyAsterisk { field: name });
             }
         }
+
         if conditions.is_empty() {
             return Err(RequestError::Empty);
         }
@@ -322,6 +324,7 @@ pub(super) fn listing(owner: &BareJid, vcard: &Element) -> (Vec<Word>, Bytes) {
     if names.given.is_empty() && names.family.is_empty() && full.trim() != names.nick {
         full.trim().clone_into(&mut names.given);
     }
+
     let kept = |text: &str| truncate_to_bytes(text, MAX_TEXT).to_owned();
     let shown = DirectoryEntry {
         first: kept(&names.given),
@@ -329,6 +332,7 @@ pub(super) fn listing(owner: &BareJid, vcard: &Element) -> (Vec<Word>, Bytes) {
         nick: kept(&names.nick),
         email: kept(&names.email),
     };
+
     let local = owner.node().map_or("", |node| node.as_str());
     let texts = FIELDS.iter().map(|field| match field.number {
         1 => Word { field: 1, text: truncate_to_bytes(local, MAX_TEXT).to_owned() },
@@ -373,6 +377,7 @@ async fn candidates(
         limit: CANDIDATES,
     };
     let Condition { field, text, is_prefix } = condition;
+
     let mut lookups = Vec::new();
     let mut accounts = Vec::new();
     if *field == ANY_NAME.number {
@@ -388,6 +393,7 @@ async fn candidates(
     } else {
         lookups.push(lookup(*field, text, *is_prefix));
     }
+
     let listed = storage.ask(lookups).await?.into_iter().flatten();
     let listed = listed.map(|(user, shown)| {
         let entry = decode_entry(&user, &shown);

@@ -172,6 +172,7 @@ impl Service {
                 element.set(attribute, value);
             }
         }
+
         let (username, password) = match &self.access {
             Access::Open => return element,
             Access::Shared(username, password) => (username.clone(), password.expose().to_owned()),
@@ -225,6 +226,7 @@ impl Known {
         if named.is_empty() {
             return Err(bad("no service is named"));
         }
+
         let is_named = |service: &&Service| {
             let config = &service.config;
             named.iter().any(|(host, kind, port)| {
@@ -240,6 +242,7 @@ impl Known {
                 "there are no credentials for this service",
             ));
         }
+
         let found = found.map(|service| service.element(asker, now, self.valid));
         Ok(Element::builder("credentials", ns::EXTERNAL_SERVICES).append_all(found).build())
     }

@@ -145,28 +145,29 @@ pub async fn by_node(node: &NodeContext) -> Vec<(NodeId, Option<Vec<NodeFigure>>
 fn answer(asked: &Stanza, figures: &ClusterStatistics) -> Result<Element, StanzaError> {
     let query = asked.payload().filter(|query| query.is("query", ns::STATS));
     let query = query.ok_or(StanzaCondition::BadRequest)?;
-    let stat = |called: &str| Element::builder("stat", ns::STATS).set(name!("name"), called);
-    let failed = |called: &str, code: &str, text: &str| {
+    let stat = |name: &str| Element::builder("stat", ns::STATS).set(name!("name"), name);
+    let failed = |name: &str, code: &str, text: &str| {
         let error = Element::builder("error", ns::STATS).set(name!("code"), code).append(text);
-        stat(called).append(error).build()
+        stat(name).append(error).build()
     };
-    let asked: Vec<&Element> = query.children().filter(|child| child.is("stat", ns::STATS)).collect();
-    let mut told = Vec::new();
-    if asked.is_empty() {
-        told.extend(figures.by_name.keys().map(|called| stat(called).build()));
+
+    let requested: Vec<&Element> = query.children().filter(|child| child.is("stat", ns::STATS)).collect();
+    let mut stats = Vec::new();
+    if requested.is_empty() {
+        stats.extend(figures.by_name.keys().map(|name| stat(name).build()));
     }
-    for one in asked {
-        let called = one.attr("name").ok_or(StanzaCondition::BadRequest)?;
-        told.push(match figures.by_name.get(called) {
-            None => failed(called, "404", "Not Found"),
+    for request in requested {
+        let name = request.attr("name").ok_or(StanzaCondition::BadRequest)?;
+        stats.push(match figures.by_name.get(name) {
+            None => failed(name, "404", "Not Found"),
             // If a node has not answered, the sum would be wrong.
-            Some(_) if figures.silent > 0 => failed(called, "503", "Service Unavailable"),
+            Some(_) if figures.silent > 0 => failed(name, "503", "Service Unavailable"),
             Some((units, value)) => {
-                stat(called).set(name!("units"), units).set(name!("value"), value.to_string()).build()
+                stat(name).set(name!("units"), units).set(name!("value"), value.to_string()).build()
             }
         });
     }
-    Ok(Element::builder("query", ns::STATS).append_all(told).build())
+    Ok(Element::builder("query", ns::STATS).append_all(stats).build())
 }
 
 fn list_all(call: Call, _: Answers) -> NextStep {

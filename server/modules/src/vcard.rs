@@ -211,6 +211,7 @@ pub(super) async fn edit_document(
         let before = vcard.unwrap_or_else(|| Element::bare("vCard", ns::VCARD));
         let mut after = before.clone();
         change(&mut after);
+
         let old_xml = writer::to_string(&before, ns::CLIENT);
         let new = document(owner, &after);
         if new.content == old_xml.as_bytes() {
@@ -221,6 +222,7 @@ pub(super) async fn edit_document(
         if size > limit.max(old_xml.len()) {
             return Err(StorageError::TooLarge { what: "vCard", size, limit });
         }
+
         let note = new.note.clone();
         let seen = old.map_or(0, |old| old.head.revision);
         if let Some(revision) = node.storage.replace_document(owner, ns::VCARD, new, seen).await? {

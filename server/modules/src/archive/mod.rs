@@ -123,6 +123,7 @@ impl Module for Archive {
         let (Some(payload), Some(session)) = (packet.stanza.payload(), view.session) else {
             return Outcome::Pass;
         };
+
         match (packet.stanza.kind(), payload.name()) {
             (Kind::Iq(IqType::Get), "query") => {
                 Outcome::reply(packet.stanza.result(Some(query::form(query::namespace_of(payload)))))
@@ -149,6 +150,7 @@ fn page(packet: &Packet, query: Query, session: &SessionState, node: &Arc<NodeCo
     let node = Arc::clone(node);
     let packet = packet.clone();
     let jid = session.jid().clone();
+
     Outcome::background(async move {
         let storage = &node.storage;
         let account = jid.to_bare();
@@ -161,6 +163,7 @@ fn page(packet: &Packet, query: Query, session: &SessionState, node: &Arc<NodeCo
             Ok(page) => page,
             Err(busy) => return refusal(&packet, busy),
         };
+
         match page {
             Ok(Ok(mut page)) => {
                 if query.count.is_some() {

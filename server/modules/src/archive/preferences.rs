@@ -51,6 +51,7 @@ pub(super) fn set(
         Ok(preferences) => preferences,
         Err(error) => return Outcome::refuse(packet, error),
     };
+
     let node = Arc::clone(node);
     let account = session.account().clone();
     let packet = packet.clone();
@@ -62,6 +63,7 @@ pub(super) fn set(
         {
             return failed(&packet, &error);
         }
+
         // Sessions that were bound before the change may have loaded the old preferences. After the barrier, the route
         // table contains all of them. If it fails, only the sessions that are known here are notified.
         let _ = node.routes.barrier().await;

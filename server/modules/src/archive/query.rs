@@ -45,6 +45,7 @@ impl Query {
     pub(crate) fn read(query: &Element) -> Result<Self, StanzaError> {
         let bad = |text: String| StanzaError::new(StanzaCondition::BadRequest, text);
         let namespace = namespace_of(query);
+
         let mut archive = ArchiveQuery::default();
         let mut words = Words::default();
         if let Some(form) = Form::find(query).map_err(|error: FormError| bad(error.to_string()))? {
@@ -54,7 +55,9 @@ impl Query {
             }
             filter(&form, &mut archive, &mut words)?;
         }
+
         let count = (archive != ArchiveQuery::default() && words.is_empty()).then(|| archive.clone());
+
         let page = PageRequest::find(query).map_err(|error| bad(error.to_string()))?;
         if page.index.is_some() {
             // XEP-0059 §2.6: pages cannot be requested by their index.
@@ -65,6 +68,7 @@ impl Query {
         archive.backwards = page.before.is_some();
         archive.before.extend(page.before.as_deref().filter(|id| !id.is_empty()).map(StanzaId::named));
         archive.limit = page.max.map_or(PAGE, |max| max.min(PAGE));
+
         Ok(Query {
             namespace,
             id: query.attr("queryid").map(str::to_owned),
@@ -82,6 +86,7 @@ fn filter(form: &Form, archive: &mut ArchiveQuery, words: &mut Words) -> Result<
     let time = |text: &str| {
         Timestamp::from_xep0082(text).ok_or_else(|| bad("a timestamp is not in XEP-0082 format"))
     };
+
     let mut texts = Vec::new();
     for field in &form.fields {
         let Some(var) = field.var.as_deref() else { continue };
@@ -112,6 +117,7 @@ fn filter(form: &Form, archive: &mut ArchiveQuery, words: &mut Words) -> Result<
             }
         }
     }
+
     *words = Words::parse(&texts.join(" ")).map_err(|error| bad(&error.to_string()))?;
     Ok(())
 }

@@ -25,6 +25,7 @@ pub(crate) fn most_bytes(outbox: usize) -> usize {
 pub(crate) fn of(mut page: ArchivePage, query: &Query, to: &Jid, most: usize) -> (Vec<Stanza>, Element) {
     let dropped = truncate_page(&mut page.messages, query.archive.backwards, most);
     let complete = page.complete && !dropped;
+
     // §3.2: if the stored stanza cannot be read, the result is sent without it.
     let read =
         |message: &ArchivedMessage| own_xml::read_stanza(&message.xml).map(|stanza| stanza.to_element());
@@ -32,9 +33,10 @@ pub(crate) fn of(mut page: ArchivePage, query: &Query, to: &Jid, most: usize) ->
     let ids =
         page.messages.iter().zip(&stanzas).map(|(message, stanza)| archived_id(message.id, stanza.as_ref()));
     let ids: Vec<String> = ids.collect();
+
     // The store can end a page early, because it has checked too many messages that do not match. Then the page ends at
     // the last message that was checked, and the client continues from there.
-    let looked = page.looked.filter(|_| !dropped).map(|id| id.to_string());
+    let looked = if dropped { None } else { page.looked.map(|id| id.to_string()) };
     let (first, last) = match query.archive.backwards {
         true => (looked.as_ref().or(ids.first()), ids.last().or(looked.as_ref())),
         false => (ids.first().or(looked.as_ref()), looked.as_ref().or(ids.last())),
@@ -44,6 +46,7 @@ pub(crate) fn of(mut page: ArchivePage, query: &Query, to: &Jid, most: usize) ->
     if complete {
         fin.set(name!("complete"), "true");
     }
+
     let results = page.messages.iter().zip(stanzas).zip(&ids);
     let results = results.map(|((message, stanza), id)| {
         result_element(query.namespace, message, stanza, id, query.id.as_deref())

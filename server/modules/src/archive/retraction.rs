@@ -61,6 +61,7 @@ pub(super) fn retract(packet: &Packet, view: &View<'_>) -> Verdict {
     let (Some(retracted), Some(peer)) = (retracted_id(view.node, &packet.stanza), packet.stanza.to()) else {
         return Verdict::Pass;
     };
+
     let node = Arc::clone(view.node);
     let account = from.to_bare();
     let retracted = retracted.to_owned();
@@ -353,6 +354,7 @@ impl<'a> Chat<'a> {
         let (owner, with) =
             if self.is_received { (self.peer, self.sender) } else { (self.sender, self.peer) };
         query.with = Some(with.clone().into());
+
         for _ in 0..max_pages {
             let page = self.node.storage.ask(ReadArchive { user: owner.clone(), query: query.clone() });
             // The archive does not have an id of the query, or no longer has it.
@@ -361,6 +363,7 @@ impl<'a> Chat<'a> {
                 page.messages.reverse();
             }
             let last = page.looked.or(page.messages.last().map(|message| message.id));
+
             let is_own = |stanza: &Stanza| {
                 stanza.from().is_some_and(|from| is_of_account(from, self.sender))
                     && !(self.is_received && is_from_occupant(stanza))
@@ -369,10 +372,15 @@ impl<'a> Chat<'a> {
             if let ControlFlow::Break(found) = own.try_for_each(&mut visit) {
                 return Ok(Some(found));
             }
-            let Some(last) = last.filter(|_| !page.complete) else { break };
+
+            if page.complete {
+                break;
+            }
+            let Some(last) = last else { break };
             *(if query.backwards { &mut query.before } else { &mut query.after }) = vec![last];
             query.limit = MAX_PAGE as u32;
         }
+
         Ok(None)
     }
 }

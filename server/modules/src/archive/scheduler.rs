@@ -79,6 +79,7 @@ pub(crate) async fn read(
     if query.words.is_empty() {
         return Ok(archive.read(&node.storage, &query.archive, &query.words).await);
     }
+
     let busy = || {
         StanzaError::new(
             StanzaCondition::ResourceConstraint,
@@ -90,11 +91,18 @@ pub(crate) async fn read(
         ArchiveOf::User(_) => &scheduler.users,
         ArchiveOf::Room(_) => &scheduler.rooms,
     };
+
     // A remote server can invent users, so it counts as one account.
-    let server = BareJid::new(reader.domain().as_str()).ok().filter(|_| node.is_remote(reader));
-    let account = server.unwrap_or_else(|| reader.to_bare());
+    let account = if node.is_remote(reader)
+        && let Ok(server) = BareJid::new(reader.domain().as_str())
+    {
+        server
+    } else {
+        reader.to_bare()
+    };
     let lock = queue.admit(&account).ok_or_else(busy)?;
     let rate = node.state::<AccountRates>().register(account, Instant::now());
+
     let turn = async {
         let guard = lock.lock().await;
         // Pausing the account's connections is not enough: they can be on another node than the room.
@@ -104,6 +112,7 @@ pub(crate) async fn read(
         (guard, scheduler.scans.acquire().await)
     };
     let _turn = timeout(QUEUE_TIMEOUT, turn).await.map_err(|_| busy())?;
+
     let started = Instant::now();
     let found = archive.read(&node.storage, &query.archive, &query.words).await;
     rate.charge_work(started.elapsed().min(MAX_CHARGE), node.state(), Instant::now());

@@ -208,6 +208,7 @@ impl ArchiveOf<'_> {
         if query.limit == 0 {
             return Ok(Ok(found));
         }
+
         let deadline = Instant::now() + SCAN_DURATION;
         'pages: loop {
             let mut next = ArchiveQuery { limit: MAX_PAGE as u32, ..query.clone() };
@@ -223,6 +224,7 @@ impl ArchiveOf<'_> {
             if query.backwards {
                 page.messages.reverse();
             }
+
             found.looked =
                 page.looked.or(page.messages.last().map(|message| message.archived.id)).or(found.looked);
             for message in page.messages.into_iter().filter(|message| words.are_in(&message.archived)) {
@@ -233,6 +235,7 @@ impl ArchiveOf<'_> {
                 bytes += message.archived.xml.len();
                 found.messages.push(message);
             }
+
             found.complete = page.complete;
             if found.complete {
                 found.looked = None;
@@ -242,6 +245,7 @@ impl ArchiveOf<'_> {
                 break;
             }
         }
+
         if query.backwards {
             found.messages.reverse();
         }

@@ -84,17 +84,21 @@ impl Module for BlockListModule {
     /// Applies a notification (§7.1.2, §7.2.2, §8.4.2, §8.5.2).
     fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
         let stanza = &packet.stanza;
-        let config = view.node.config();
+        if stanza.kind() == Kind::Message(MessageType::Error) {
+            return Outcome::Pass;
+        }
         let event = stanza.element().get_child("event", ns::PUBSUB_EVENT);
-        let event = event.filter(|_| stanza.kind() != Kind::Message(MessageType::Error));
         let (Some(event), Some(from)) = (event.and_then(|event| event.children().next()), stanza.from())
         else {
             return Outcome::Pass;
         };
+
+        let config = view.node.config();
         let mut lists = config.moderation.lists();
         let list = lists
             .find(|list| list.service.as_str() == from.as_str() && event.attr("node") == Some(&list.node));
         let Some(list) = list else { return Outcome::Pass };
+
         let added = entries_in(event, "item");
         let removed = entries_in(event, "retract");
         let node = Arc::clone(view.node);
@@ -165,6 +169,7 @@ async fn change_copy(
         sorted.sort_unstable();
         sorted
     });
+
     let mut added = added.chunks(MAX_BLOCK_LIST_CHANGES);
     let mut removed = removed.chunks(MAX_BLOCK_LIST_CHANGES);
     let mut refused = 0;
@@ -172,6 +177,7 @@ async fn change_copy(
         let [added, removed] = [added.next(), removed.next()].map(|part| part.unwrap_or_default().to_vec());
         refused += node.storage.run(ChangeBlockList { list: list.to_owned(), added, removed }).await?;
     }
+
     if refused > 0 {
         node.metrics.block_lists.failures.inc();
         node.incidents().report(Incident::BlockListLength, list, "");

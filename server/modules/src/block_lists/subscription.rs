@@ -67,7 +67,8 @@ struct Schedule {
 
 /// Refreshes the lists of this node when they are due. Never returns.
 pub(super) async fn maintain(node: &Arc<NodeContext>) {
-    let (mut known, mut schedules) = (None, HashMap::<String, Schedule>::new());
+    let mut known = None;
+    let mut schedules = HashMap::<String, Schedule>::new();
     loop {
         if node.lease.holds() {
             let config = node.config().moderation.clone();
@@ -86,6 +87,7 @@ pub(super) async fn maintain(node: &Arc<NodeContext>) {
                     }
                 }
             }
+
             let is_due = |list: &BlockListAddress| {
                 is_own_duty(node, list)
                     && schedules.get(&list.uri).is_none_or(|next| next.at <= Instant::now())
@@ -109,6 +111,7 @@ pub(super) async fn maintain(node: &Arc<NodeContext>) {
                 schedules.insert(list.uri, Schedule { at: Instant::now() + delay, failures });
             }
         }
+
         sleep(CHECK_INTERVAL).await;
     }
 }
@@ -191,6 +194,7 @@ async fn read_list(
         let answer = ask(node, list, IqType::Get, vec![about(list, "items"), page.build()]).await?;
         let items = answer.get_child("items", ns::PUBSUB).ok_or(ListError::Malformed)?;
         entries.extend(entries_in(items, "item"));
+
         let found = items.children().count();
         seen += found;
         let of_page = |name: &str| Some(answer.get_child("set", ns::RSM)?.get_child(name, ns::RSM)?.text());
@@ -205,6 +209,7 @@ async fn read_list(
         }
         after = last;
     }
+
     Err(ListError::Incomplete)
 }
 

@@ -142,16 +142,17 @@ fn blocked(packet: &Packet, node: &NodeContext, event: Event<'_>) -> Effects {
 /// Decides whether the server may process the packet for the account. The store checks the default list (XEP-0016 §2.2 rule 2).
 fn for_account(packet: &Packet, account: &BareJid, node: &Arc<NodeContext>) -> Verdict {
     let kind = packet.stanza.kind();
-    let asked = match kind {
+    let is_checked = match kind {
         Kind::Iq(IqType::Get | IqType::Set) | Kind::Message(_) => true,
         // The server ignores answers to an account. For a probe, the list is checked when the probe is answered.
         Kind::Iq(_) | Kind::Presence(PresenceType::Probe) => false,
         Kind::Presence(_) => true,
     };
-    let Some(from) = packet.stanza.from().filter(|_| asked) else { return Verdict::Pass };
-    if packet.is_from_account(account) || is_server(from, account) {
+    let Some(from) = packet.stanza.from() else { return Verdict::Pass };
+    if !is_checked || packet.is_from_account(account) || is_server(from, account) {
         return Verdict::Pass;
     }
+
     let node = Arc::clone(node);
     let account = account.clone();
     let packet = packet.clone();

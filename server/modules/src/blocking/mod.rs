@@ -138,6 +138,7 @@ fn apply(
     let node = Arc::clone(view.node);
     let owner = owner.clone();
     let packet = packet.clone();
+
     Outcome::later(async move {
         match node
             .storage

@@ -57,16 +57,18 @@ impl Module for Commands {
         else {
             return None;
         };
+
         if node == ns::COMMANDS {
             if is_info(packet) {
                 let identity = Identity::new("automation", "command-list").named("Commands");
                 return Some(Discovered::Info(Info { identities: vec![identity], ..Info::default() }));
             }
-            let may = all(view.node).filter(|command| command.may(view.node, asker));
+            let allowed = all(view.node).filter(|command| command.may(view.node, asker));
             let item =
                 |command: &dyn Command| Item::node(server.clone(), command.node(), Some(command.name()));
-            return Some(Discovered::Items(may.map(item).collect()));
+            return Some(Discovered::Items(allowed.map(item).collect()));
         }
+
         let command = find(view.node, node)?;
         if !command.may(view.node, asker) {
             return Some(Discovered::Refused(forbidden()));
@@ -130,6 +132,7 @@ fn begin(node: &Arc<NodeContext>, asked: &Stanza) -> Result<RequestOutcome, Stan
     if !command.may(node, asker) {
         return Err(forbidden());
     }
+
     let call =
         |answers| Call { node: Arc::clone(node), asker: asker.clone(), domain: domain.clone(), answers };
     let Some(session) = request.session else {
@@ -146,6 +149,7 @@ fn begin(node: &Arc<NodeContext>, asked: &Stanza) -> Result<RequestOutcome, Stan
             before: None,
         }));
     };
+
     let now = node.now();
     let waiting = node.state::<CommandSessions>().take(session, asker, now).map_err(|error| match error {
         NoSession::Expired => refused(CommandError::SessionExpired, "the session has ended"),
@@ -170,8 +174,9 @@ fn next_answers(request: &Request<'_>, waiting: &Waiting) -> Result<Option<Vec<A
     if waiting.command != request.node {
         return Err(refused(CommandError::BadSessionId, "the session belongs to another command"));
     }
+
     let mut answers = waiting.answers.clone();
-    let onward = match request.action {
+    let is_offered = match request.action {
         Action::Cancel => return Ok(None),
         Action::Execute => true,
         Action::Next => !waiting.last,
@@ -182,9 +187,10 @@ fn next_answers(request: &Request<'_>, waiting: &Waiting) -> Result<Option<Vec<A
             return back.map(Some).ok_or_else(error);
         }
     };
-    if !onward {
+    if !is_offered {
         return Err(refused(CommandError::BadAction, "that action is not offered at this stage"));
     }
+
     let form = request.form()?;
     if form.kind == FormKind::Cancel {
         // XEP-0004 §3.1: the user has canceled the form.
@@ -205,6 +211,7 @@ async fn run(asked: &Stanza, stage: PendingStage) -> Effects {
     let answers = call.answers.clone();
     let keep = |waiting| node.state::<CommandSessions>().put(session.clone(), &asker, waiting, node.now());
     let told = |step: &Step| asked.result(Some(answer(command.node(), &session, answers.len(), step)));
+
     let span = tracing::info_span!("request", by = %asker);
     let done = match command.next(call).instrument(span).await {
         Ok(step) => {
@@ -230,6 +237,7 @@ async fn run(asked: &Stanza, stage: PendingStage) -> Effects {
             Err(error)
         }
     };
+
     let stanza = done.map_or_else(|error| asked.error(error), Some);
     stanza.map(Effect::Route).into_iter().collect()
 }

@@ -42,7 +42,7 @@ pub(super) struct Request<'a> {
 
 impl<'a> Request<'a> {
     pub(super) fn parse(element: &'a Element) -> Result<Self, StanzaError> {
-        let node = element.attr("node").filter(|_| element.is("command", ns::COMMANDS));
+        let node = if element.is("command", ns::COMMANDS) { element.attr("node") } else { None };
         let node = node.ok_or_else(|| {
             StanzaError::new(StanzaCondition::BadRequest, "the command's 'node' is missing")
         })?;

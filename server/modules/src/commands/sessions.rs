@@ -66,13 +66,16 @@ impl Table {
         if !self.sessions.contains_key(&id) {
             let own = self.sessions.iter().filter(|(_, entry)| entry.owner == owner);
             let oldest = own.clone().min_by_key(|(_, entry)| entry.number).map(|(id, _)| id.clone());
-            if let Some(oldest) = oldest.filter(|_| own.count() >= MAX_SESSIONS_PER_ACCOUNT) {
+            if own.count() >= MAX_SESSIONS_PER_ACCOUNT
+                && let Some(oldest) = oldest
+            {
                 self.sessions.remove(&oldest);
             }
             if self.sessions.len() >= most {
                 return false;
             }
         }
+
         self.begun += 1;
         let entry = Entry { owner, number: self.begun, until: now.after(SESSION_TIMEOUT), waiting };
         self.sessions.insert(id, entry);

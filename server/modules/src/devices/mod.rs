@@ -50,6 +50,7 @@ impl Module for Devices {
         if !allows(view.node, user, Ability::ManageAccount) {
             return Outcome::refuse(packet, StanzaCondition::NotAllowed);
         }
+
         let revoked = match (packet.stanza.kind(), payload.name(), payload.attr("id")) {
             (Kind::Iq(IqType::Get), "list", _) => None,
             (Kind::Iq(IqType::Set), "revoke", Some(id)) => Some(id.to_owned()),
@@ -64,6 +65,7 @@ impl Module for Devices {
             let text = "a device password can only revoke itself: use the account page";
             return Outcome::refuse(packet, StanzaError::new(StanzaCondition::Forbidden, text));
         }
+
         let node = Arc::clone(view.node);
         let user = user.clone();
         let packet = packet.clone();
@@ -85,9 +87,11 @@ async fn answer(
     let Some(id) = revoked else {
         return Ok(vec![Effect::Route(packet.stanza.result(Some(clients(&list))))]);
     };
+
     let is_resource = |resource: &str| list.other_resources.iter().any(|other| other == resource);
-    let text = match DeviceId::parse(id).filter(|_| list.devices.iter().any(|device| device.id == id)) {
-        Some(device) => {
+    let is_listed = list.devices.iter().any(|device| device.id == id);
+    let text = match DeviceId::parse(id) {
+        Some(device) if is_listed => {
             let revoked = revoke(node, user, Some(device)).await?;
             tracing::info!(jid = %user, sessions = revoked.sessions, "devices revoked by their user");
             if device.is_password() {
@@ -95,11 +99,10 @@ async fn answer(
             }
             "the tokens of this client are revoked, but it may have stored the password"
         }
-        None if id.strip_prefix(SESSION_ID_PREFIX).is_some_and(is_resource) => {
-            "this client uses the password"
-        }
-        None => return Ok(refusal(packet, StanzaCondition::ItemNotFound)),
+        _ if id.strip_prefix(SESSION_ID_PREFIX).is_some_and(is_resource) => "this client uses the password",
+        _ => return Ok(refusal(packet, StanzaCondition::ItemNotFound)),
     };
+
     // §3.2: every client has shown the password once.
     let application = Some(Box::new(Element::bare("password-reset-required", CAM)));
     Ok(refusal(

@@ -54,18 +54,20 @@ impl Module for Disco {
             }
             return resources;
         }
-        let host = packet.stanza.to().filter(|_| packet.pass == Pass::Server);
-        let listed = host.map(|host| components::listed(view.node, host.domain().as_str()));
+
+        let (Pass::Server, Some(host)) = (&packet.pass, packet.stanza.to()) else { return Vec::new() };
+        let listed = components::listed(view.node, host.domain().as_str());
         let item = |(domain, name): (String, Option<String>)| {
             Some(Item::entity(BareJid::new(&domain).ok()?, name.as_deref()))
         };
-        listed.into_iter().flatten().filter_map(item).collect()
+        listed.into_iter().filter_map(item).collect()
     }
 
     fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
         let found = ask(packet, view);
         let asked = packet.clone();
         let stored = stored_items(packet, view);
+
         match &packet.pass {
             Pass::Account(account) if !packet.is_from_account(account) => {
                 let Some(asker) = packet.stanza.from().map(|from| from.to_bare()) else {
@@ -113,7 +115,10 @@ fn of_unknown_account(packet: &Packet) -> Discovered {
 
 /// The answer that an unknown account gives. `None` if the packet is not a request of service discovery to an account.
 pub(super) fn answer_for_unknown_account(packet: &Packet) -> Option<Stanza> {
-    let query = packet.stanza.payload().filter(|_| packet.stanza.kind() == Kind::Iq(IqType::Get))?;
+    if packet.stanza.kind() != Kind::Iq(IqType::Get) {
+        return None;
+    }
+    let query = packet.stanza.payload()?;
     let is_discovery = query.has_ns(ns::DISCO_INFO) || query.has_ns(ns::DISCO_ITEMS);
     if !is_discovery || !matches!(packet.pass, Pass::Account(_)) {
         return None;

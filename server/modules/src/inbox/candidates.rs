@@ -96,7 +96,7 @@ impl<'a> Candidates<'a> {
         let mut after = None;
         loop {
             let page = self.storage.ask(ListRoomConversations { user: user.clone(), after }).await?;
-            after = page.rows.last().filter(|_| page.more).map(|head| head.with.clone());
+            after = if page.more { page.rows.last().map(|head| head.with.clone()) } else { None };
             self.add(page.rows);
             while self.found.len() > MAX_CANDIDATES {
                 self.found.pop_first();

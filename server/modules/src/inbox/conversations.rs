@@ -217,6 +217,7 @@ impl Search<'_> {
             totals: Totals { is_exact: true, ..Totals::default() },
             ..Conversations::default()
         };
+
         loop {
             let batch = candidates.next_batch(CONCURRENT_READS).await?;
             let Some(newest) = batch.first() else { break };
@@ -228,6 +229,7 @@ impl Search<'_> {
                 found.is_complete = false;
                 break;
             }
+
             for reading in try_join_all(batch.iter().map(|candidate| self.read(candidate))).await? {
                 match reading {
                     Reading::Found(conversation) => found.add(*conversation, selection),
@@ -236,6 +238,7 @@ impl Search<'_> {
                 }
             }
         }
+
         found.is_complete &= candidates.is_complete;
         found.totals.is_exact &= found.is_complete;
         Ok(found)
@@ -258,6 +261,7 @@ impl Search<'_> {
         if conversation.kind == ConversationKind::Room {
             return Ok(());
         }
+
         let node = self.node;
         let with = &conversation.with;
         let item = GetRosterItem { owner: self.user.clone(), contact: with.clone() };
@@ -266,6 +270,7 @@ impl Search<'_> {
             .ask((item, CheckPeer { owner: with.clone(), peer: self.user.clone().into() }))
             .await?;
         conversation.name = item.and_then(|item| display_name(item.name.as_deref()?));
+
         let domain = with.domain().as_str();
         let is_visible = node.serves(domain)
             && (self.has_domain)(domain)
@@ -291,6 +296,7 @@ impl Search<'_> {
         if !self.is_in_scope(&candidate.head) {
             return Ok(Reading::Nothing);
         }
+
         let mut name = None;
         let mut created = None;
         if kind == ConversationKind::Room {
@@ -302,6 +308,7 @@ impl Search<'_> {
             }
             created = head.map(|head| head.created().min(candidate.bound.time));
         }
+
         let mut tally =
             Tally::new(self.user, kind, Reader::new(self.node, self.user, with).positions().await?);
         let mut before = None;
@@ -321,6 +328,7 @@ impl Search<'_> {
                     tally.add(message);
                 }
             }
+
             if tally.is_finished() || !step.more {
                 break true;
             }
@@ -335,6 +343,7 @@ impl Search<'_> {
             }
             messages = (messages * STEP_GROWTH).min(MAX_PAGE);
         };
+
         let Tally { last, is_edited, unread, .. } = tally;
         let time = match (&last, created) {
             (Some(last), _) => last.archived.stamp,

@@ -56,6 +56,7 @@ impl Module for Inbox {
         if packet.at() == At::INBOUND {
             return activity::screen(&packet.stanza, view);
         }
+
         let config = view.node.config();
         if !is_enabled_for(packet, view) {
             return Outcome::Pass;
@@ -66,11 +67,13 @@ impl Module for Inbox {
         let (Some(payload), Some(session)) = (packet.stanza.payload(), view.session) else {
             return Outcome::Pass;
         };
+
         let Query { selection, has_messages } =
             match Query::read(payload, results::most_bytes(config.limits.outbox_bytes)) {
                 Ok(query) => query,
                 Err(error) => return Outcome::refuse(packet, error),
             };
+
         let node = Arc::clone(view.node);
         let packet = packet.clone();
         let jid = session.jid().clone();
@@ -103,6 +106,7 @@ impl Query {
         if inbox.name() != "inbox" {
             return Err(bad("expected <inbox/>".to_owned()));
         }
+
         let flag = |name: &'static str, default| match inbox.attr(name) {
             None => Ok(default),
             Some("true" | "1") => Ok(true),
@@ -114,6 +118,7 @@ impl Query {
             let text = "only forward paging with <after/> is supported";
             return Err(StanzaError::new(StanzaCondition::FeatureNotImplemented, text));
         }
+
         let after = page.after.map(|after| after.parse()).transpose();
         let selection = Selection {
             after: after.map_err(|_| StanzaCondition::ItemNotFound)?,

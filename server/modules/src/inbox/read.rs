@@ -131,6 +131,7 @@ impl<'a> Reader<'a> {
         if room_id.is_some() && positions.published.as_deref() == room_id {
             return Ok(Reading::Read);
         }
+
         let mut tally = Tally::new(self.user, self.kind, positions);
         let mut before = None;
         let mut is_retracted = None;
@@ -152,8 +153,9 @@ impl<'a> Reader<'a> {
                 // A correction withdraws the text too.
                 let is_corrected =
                     || corrected.iter().any(|id| stanza.as_ref().and_then(Stanza::id) == Some(id.as_str()));
-                (before, is_retracted) =
-                    (Some(id), is_retracted.or(is_found.then(|| retracted || is_corrected())));
+                before = Some(id);
+                is_retracted = is_retracted.or(is_found.then(|| retracted || is_corrected()));
+
                 let unread = tally.unread;
                 tally.add(message);
                 if is_retracted.is_some() && tally.has_reached_read {
@@ -168,6 +170,7 @@ impl<'a> Reader<'a> {
                 break;
             }
         }
+
         Ok(match (is_retracted, oldest_unread) {
             (None, _) => Reading::Unknown,
             (Some(_), None) => Reading::Read,

@@ -80,6 +80,7 @@ impl<'a> Tally<'a> {
         let is_content = !message.archived.retracted && is_content(self.kind, element);
         // Retracting a reply does not make earlier messages unread.
         let is_reply = is_own && (is_content || message.archived.retracted);
+
         // The position can also be a message that does not count, such as a correction.
         self.has_reached_read |= is_reply || self.is_named(&message, &stanza);
         if is_own {
@@ -87,6 +88,7 @@ impl<'a> Tally<'a> {
             self.marked.extend(id.map(str::to_owned));
         }
         self.unread += u64::from(is_content && !self.has_reached_read);
+
         if self.last.is_some() || message.archived.retracted {
             return;
         }

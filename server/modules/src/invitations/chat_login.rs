@@ -92,7 +92,11 @@ pub(super) async fn issue(
 ) -> Option<ChatLogin> {
     // As in any login, this ties the token to the password that the browser knows.
     let check = check_password(node, user, password).await;
-    let stamp = check.stamp.filter(|_| check.verdict == PasswordVerdict::Right)?;
+    if check.verdict != PasswordVerdict::Right {
+        return None;
+    }
+    let stamp = check.stamp?;
+
     let id = HEXLOWER.encode(&node.random::<16>()?);
     let agent = UserAgent::new(&id, "Web chat", "")?;
     let issued = tokens::issue(node, user, &agent, TokenMechanism::Unbound, stamp, LIFETIME).await?;

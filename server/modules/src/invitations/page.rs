@@ -341,6 +341,7 @@ impl LandingPage<'_> {
             Some(name) => frame.text_with(Text::InvitedBy, "name", html! { (name.as_str()) }),
             None => frame.text(Text::Invited),
         };
+
         let is_phone = self.platform.is_phone();
         let lead = html! {
             @if *purpose == InvitationPurpose::Contact {
@@ -359,6 +360,7 @@ impl LandingPage<'_> {
                 (self.existing_account_offer())
             }
         };
+
         let is_for_contact = *purpose == InvitationPurpose::Contact;
         let scan = html! {
             @if let Some(code) = self.links.page.as_deref().filter(|_| !is_phone).and_then(qr_code) {
@@ -376,6 +378,7 @@ impl LandingPage<'_> {
                 (frame.web_chat_offer(&self.contact_link(inviter)))
             }
         };
+
         let content = html! {
             @if frame.leads_with_web_chat() && is_for_contact {
                 (chat_with_inviter) (scan) (frame.install_step(self.platform)) (self.accept_step())

@@ -110,6 +110,7 @@ pub(crate) async fn register(
     if is_reset {
         return reset::set_password(node, preauth, user, password, peer).await.map(|()| Decision::Allow);
     }
+
     let invitation = find_open(node, hash, presented).await?;
     invitation.check_account(user, presented)?;
     // Before the expensive part, so that one invitation cannot make the server derive keys again and again.
@@ -117,6 +118,7 @@ pub(crate) async fn register(
         return Err(InvitationRefusal::NameTaken.into());
     }
     let rooms = team::rooms_of(node, &invitation).await?;
+
     let action = Action::Register { user: user.clone(), address: peer, is_invited: true };
     let decision = Box::pin(decide(node, action)).await;
     if matches!(decision, Decision::Refuse(_)) {
@@ -127,10 +129,12 @@ pub(crate) async fn register(
         Err(AccountLimitError::Reached(_)) => return Ok(Decision::Refuse(domain_is_full())),
         Err(AccountLimitError::Storage(error)) => return Err(error.into()),
     };
+
     let is_disabled = matches!(decision, Decision::AllowDisabled);
     let account = Account { credentials: derive_keys(node, password, salt).await?, created: node.now() };
     let change =
         RegisterInvitee { hash, presented, user: user.clone(), account, limits: node.roster_limits() };
+
     let node = Arc::clone(node);
     // The task continues if a browser closes its connection.
     let task = boxed::spawn(async move {
@@ -205,6 +209,7 @@ async fn commit(
         false => node.storage.run(change).await??,
     };
     tracing::info!(jid = %user, %peer, invitation = id_of(&invitation.hash), "account registered by invitation");
+
     // Clients read the name as soon as they learn of a new contact.
     if let Some(name) = display_name {
         store_name(node, &user, name).await;
@@ -221,6 +226,7 @@ async fn commit(
         }
         (None, _) => {}
     }
+
     for roster_group in &invitation.groups {
         // The account exists, so the registration has succeeded. `althing group add` completes the rest.
         if let Err(error) = Box::pin(standing::join_group(node, invitation, roster_group, &user)).await {

@@ -37,6 +37,7 @@ pub(crate) async fn approve(
         }
     };
     tracing::info!(jid = %inviter, from = %invitee, invitation = id_of(&token.hash()), "contact added by invitation");
+
     let to_invitee = |kind| Effect::Route(subscription_stanza(kind, inviter, invitee));
     // The change causes presence to the invitee, which must arrive after the approval.
     let mut effects = vec![to_invitee(SubscriptionKind::Subscribed)];

@@ -30,6 +30,7 @@ impl RetrievalRequest {
         if payload.name() != "offline" {
             return Err(bad("no <offline/>"));
         }
+
         let has = |name| payload.has_child(name, OFFLINE);
         let items: Vec<&Element> = payload.children().filter(|child| child.is("item", OFFLINE)).collect();
         match (kind, items.is_empty()) {
@@ -38,6 +39,7 @@ impl RetrievalRequest {
             (_, true) => return Err(bad("expected items, <fetch/> in a get, or <purge/> in a set")),
             (_, false) => {}
         }
+
         let action = if kind == IqType::Get { "view" } else { "remove" };
         if items.iter().any(|item| item.attr("action") != Some(action)) {
             return Err(bad("use a get to view items, and a set to remove them"));
@@ -46,6 +48,7 @@ impl RetrievalRequest {
             let text = format!("more than {MAX_ITEMS} items in one request");
             return Err(StanzaError::new(StanzaCondition::NotAcceptable, text));
         }
+
         let position = |item: &&Element| item.attr("node").and_then(|node| node.parse().ok());
         let positions: Option<Vec<InboxPosition>> = items.iter().map(position).collect();
         let positions = positions

@@ -82,20 +82,23 @@ impl Module for OfflineRetrieval {
     }
 
     fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
-        let Some(payload) = packet.stanza.payload().filter(|_| view.node.config().offline.enabled) else {
+        if !view.node.config().offline.enabled {
             return Outcome::Pass;
-        };
+        }
+        let Some(payload) = packet.stanza.payload() else { return Outcome::Pass };
         if !payload.is_ns(OFFLINE) {
             // §2.2: the `disco` module answers. From now on, the client does not get pending messages automatically.
             let asks = payload.attr("node") == Some(OFFLINE);
             return if asks { Outcome::Done(vec![stop_automatic_delivery()]) } else { Outcome::Pass };
         }
+
         if packet.at() != At::OWN_ACCOUNT {
             return Outcome::refuse(packet, StanzaCondition::Forbidden);
         }
         let (Some(session), Kind::Iq(kind)) = (view.session, packet.stanza.kind()) else {
             return Outcome::Pass;
         };
+
         match RetrievalRequest::read(kind, payload) {
             Ok(asked) => perform(packet, asked, session, view.node),
             Err(error) => Outcome::refuse(packet, error),
@@ -181,12 +184,12 @@ fn info(count: usize) -> Info {
 
 /// §2.3: answers with the headers. The list is usually complete. If it would be too large for one answer, or if the
 /// client has asked for a page, the answer says by XEP-0059 where the list ends.
-async fn list(reader: &Reader, Headers { after, max, paged }: Headers) -> Result<Element, StorageError> {
+async fn list(reader: &Reader, Headers { mut after, max, paged }: Headers) -> Result<Element, StorageError> {
     let most = reader.most_bytes();
     let live = reader.live().await?;
     let mut items = Vec::new();
     let mut bytes = 0;
-    let mut after = after;
+
     let complete = 'pages: loop {
         let page = reader.page(&live, after, PAGE).await?;
         for entry in &page.entries {
@@ -202,6 +205,7 @@ async fn list(reader: &Reader, Headers { after, max, paged }: Headers) -> Result
             None => break true,
         }
     };
+
     let mut query = Item::list(Some(OFFLINE), &items);
     if paged || !complete {
         let node = |item: Option<&Item>| item.and_then(|item| item.node.clone());

@@ -65,6 +65,7 @@ impl Module for Presence {
                     let text = format!("broadcast presence may have at most {MAX_BROADCAST_BYTES} bytes");
                     return Outcome::refuse(packet, StanzaError::new(StanzaCondition::PolicyViolation, text));
                 }
+
                 let Some(to) = packet.stanza.to() else {
                     let effects = update::decide(session, &packet.stanza);
                     let is_available = presence == PresenceType::Available;
@@ -77,6 +78,7 @@ impl Module for Presence {
                         None => Outcome::Done(effects),
                     };
                 };
+
                 if presence == PresenceType::Available
                     && let Err(error) = super::rooms::check_joined_limit(view.node, session, to)
                 {
@@ -87,6 +89,7 @@ impl Module for Presence {
                 }
                 Outcome::Done(directed::decide(session, packet, to))
             }
+
             (Pass::Account(account), kind) if kind.is_subscription() => {
                 subscription::inbound(packet, account, kind, view)
             }

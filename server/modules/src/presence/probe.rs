@@ -21,6 +21,7 @@ pub(super) fn of_account(packet: &Packet, account: &BareJid, view: &View<'_>) ->
     if packet.is_from_account(&account) {
         return Outcome::Done(vec![Effect::Notify { account, event: UserEvent::Probe { from } }]);
     }
+
     Outcome::background(async move {
         // Check the subscription before the sessions. Otherwise, strangers could find out whether the user is connected.
         let kind = match node.storage.ask(CheckPeer { owner: account.clone(), peer: from.clone() }).await {
@@ -44,6 +45,7 @@ pub(super) fn of_account(packet: &Packet, account: &BareJid, view: &View<'_>) ->
                 return Vec::new();
             }
         };
+
         // Any server can cause this answer. In the outboxes, it would use up the account's share for all servers.
         let is_unstored = kind == PresenceType::Unsubscribed && node.is_remote(&from);
         let reply = Stanza::presence(kind, account.clone(), Some(from));

@@ -77,9 +77,11 @@ pub(crate) async fn send(
         Ok(changed) => changed,
         Err(error) => return Ok(Err(error)),
     };
+
     if !changed.outcome.route {
         return Ok(Ok(changed_effects(owner, contact, &changed)));
     }
+
     let stanza = vec![Effect::Route(stanza)];
     Ok(Ok(match kind {
         // The contact may approve the request at once (§3.4). So the push for the request is sent before the request itself.
@@ -109,6 +111,7 @@ pub(super) fn inbound(packet: &Packet, owner: &BareJid, kind: PresenceType, view
     if let Err(error) = check_size(kind, &stanza) {
         return Outcome::refuse(packet, error);
     }
+
     let node = Arc::clone(view.node);
     let owner = owner.clone();
     let packet = packet.clone();
@@ -131,11 +134,13 @@ pub(super) fn inbound(packet: &Packet, owner: &BareJid, kind: PresenceType, view
             Ok(None) => return Vec::new(),
             Err(error) => return storage_failed(&packet, &error),
         }
+
         if kind == SubscriptionKind::Subscribe
             && let Some(effects) = invitations::subscription::approve(&node, &owner, &contact, &stanza).await
         {
             return effects;
         }
+
         let request = (kind == SubscriptionKind::Subscribe).then(|| stanza.to_standalone());
         let change =
             RosterChange::Subscription(SubscriptionEvent { direction: Direction::Inbound, kind, request });
@@ -150,6 +155,7 @@ pub(super) fn inbound(packet: &Packet, owner: &BareJid, kind: PresenceType, view
         if is_from_component {
             command.limits.requests += command.limits.items;
         }
+
         let mut result = node.storage.run(command.clone()).await;
         if !is_from_component && matches!(result, Ok(Err(RosterError::TooManyRequests))) {
             // The store counts all requests together, but those of components must not lock other senders out.
@@ -162,6 +168,7 @@ pub(super) fn inbound(packet: &Packet, owner: &BareJid, kind: PresenceType, view
                 Err(error) => result = Err(error),
             }
         }
+
         match result {
             Ok(Ok(changed)) => {
                 let mut effects = Vec::new();

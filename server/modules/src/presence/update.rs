@@ -23,6 +23,7 @@ pub(super) fn decide(session: &SessionState, stanza: &Stanza) -> Effects {
         }
         return effects;
     }
+
     let initial = session.presence().is_none();
     let shown = session.advertised(stanza);
     let announcement = if initial { SessionChange::Arrive } else { SessionChange::Broadcast };
@@ -35,8 +36,9 @@ pub(super) fn decide(session: &SessionState, stanza: &Stanza) -> Effects {
         let to = session.account().clone();
         effects.extend(waiting.map(|request| Effect::Deliver(request.with_to(to.clone()))));
     }
-    let takes = |presence: &Stanza| presence.priority() >= Some(0);
-    if takes(stanza) && !session.presence().is_some_and(takes) {
+
+    let takes_messages = |presence: &Stanza| presence.priority() >= Some(0);
+    if takes_messages(stanza) && !session.presence().is_some_and(takes_messages) {
         effects.push(Effect::Session(SessionChange::Drain));
     }
     effects

@@ -138,6 +138,7 @@ fn change(
         let error = StanzaError::new(StanzaCondition::NotAcceptable, "the request is too large");
         return Outcome::refuse(packet, error);
     }
+
     let node = Arc::clone(view.node);
     let owner = owner.clone();
     let packet = packet.clone();
@@ -152,6 +153,7 @@ fn change(
             }
             Err(error) => return storage_failed(&packet, &error),
         }
+
         let is_active = matches!(change, PrivacyChange::SetActive { .. });
         match node
             .storage

@@ -68,6 +68,7 @@ pub(super) fn wanted(query: &Element) -> Result<SetRequest, StanzaError> {
     let (Some(child), None) = (children.next(), children.next()) else {
         return Err(bad("one of <active/>, <default/> and <list/>"));
     };
+
     if child.is("active", ns::PRIVACY) {
         return Ok(SetRequest::Active(child.attr("name").map(str::to_owned)));
     }
@@ -77,14 +78,15 @@ pub(super) fn wanted(query: &Element) -> Result<SetRequest, StanzaError> {
     if !child.is("list", ns::PRIVACY) {
         return Err(bad("one of <active/>, <default/> and <list/>"));
     }
+
     let name = named(child)?;
     let rules = child.children().map(rule).collect::<Result<Vec<Item>, StanzaError>>()?;
     if rules.is_empty() {
         // §2.8: a list without rules is removed.
         return Ok(SetRequest::NoList(name));
     }
-    let mut places = HashSet::with_capacity(rules.len());
-    if !rules.iter().all(|rule| places.insert(rule.order)) {
+    let mut orders = HashSet::with_capacity(rules.len());
+    if !rules.iter().all(|rule| orders.insert(rule.order)) {
         return Err(bad("two items have the same 'order'"));
     }
     Ok(SetRequest::List(name, rules))
@@ -112,6 +114,7 @@ fn rule(item: &Element) -> Result<Item, StanzaError> {
     if !item.is("item", ns::PRIVACY) {
         return Err(bad("a list may only contain <item/> elements"));
     }
+
     let allow = match item.attr("action") {
         Some("allow") => true,
         Some("deny") => false,
@@ -119,6 +122,7 @@ fn rule(item: &Element) -> Result<Item, StanzaError> {
     };
     let order = item.attr("order").and_then(|order| order.trim().parse().ok());
     let order = order.ok_or_else(|| bad("an item's 'order' must be an unsigned 32-bit integer"))?;
+
     let value = item.attr("value").unwrap_or_default();
     let subject = match item.attr("type") {
         None => Subject::Any,
@@ -133,6 +137,7 @@ fn rule(item: &Element) -> Result<Item, StanzaError> {
         }
         Some(_) => return Err(bad("an item's 'type' is \"jid\", \"group\" or \"subscription\"")),
     };
+
     let mut kinds = Kinds::NONE;
     for child in item.children() {
         // Refuse unknown kinds. If they were ignored, a rule for one kind could become a rule for all kinds.

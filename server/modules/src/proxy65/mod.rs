@@ -67,7 +67,11 @@ impl Module for Proxy65 {
 pub async fn run(node: Arc<NodeContext>) {
     let config = Arc::clone(&node.config());
     let proxy = &config.proxy65;
-    let Some(listen) = proxy.listen.first().filter(|_| proxy.enabled) else { return };
+    if !proxy.enabled {
+        return;
+    }
+    let Some(listen) = proxy.listen.first() else { return };
+
     let port = proxy.port.unwrap_or(listen.port());
     host::for_each_domain(&node, |domain| {
         let own_domain = || idna::domain_to_ascii(&domain).unwrap_or_else(|_| domain.clone());
@@ -112,6 +116,7 @@ impl Service {
         else {
             return stanza.error(StanzaCondition::ServiceUnavailable);
         };
+
         let is_user = |from: &&Jid| {
             node.serves(from.domain().as_str())
                 && from.node().is_some()
@@ -121,6 +126,7 @@ impl Service {
             let text = "only users with an account on this server can use the proxy";
             return stanza.error(StanzaError::new(StanzaCondition::Forbidden, text));
         };
+
         if stanza.kind() == Kind::Iq(IqType::Get) {
             return Some(stanza.result(Some(self.streamhost())));
         }
@@ -147,8 +153,10 @@ async fn activate(node: &NodeContext, requester: &Jid, query: &Element) -> Resul
         return Err(StanzaError::new(StanzaCondition::BadRequest, "an activation needs sid and <activate/>"));
     };
     let target = Jid::new(&target.text()).map_err(|_| StanzaCondition::JidMalformed)?;
+
     let hash = StreamHash::new(sid, requester, &target).0;
     let answers = activate_anywhere(node, &ActivateBytestream { hash, user: requester.to_bare() }).await;
+
     let count = |answer: Option<Activation>| answers.iter().filter(|given| **given == answer).count();
     let (condition, text) = if count(Some(Activation::Activated)) > 0 {
         return Ok(());

@@ -114,6 +114,7 @@ pub fn activate_here(node: &NodeContext, task: &ActivateBytestream) -> Activatio
         Some(1) => return Activation::OneParty,
         Some(_) => {}
     }
+
     let mut counts = streams.transfers.lock();
     let count = counts.entry(task.user.clone()).or_default();
     if *count >= node.config().proxy65.transfers_per_user.max(1) {
@@ -121,6 +122,7 @@ pub fn activate_here(node: &NodeContext, task: &ActivateBytestream) -> Activatio
     }
     *count += 1;
     drop(counts);
+
     let gauge = node.metrics.proxy65.transfers();
     gauge.changed(0, 1);
     let transfer = Arc::new(Transfer {
@@ -129,7 +131,9 @@ pub fn activate_here(node: &NodeContext, task: &ActivateBytestream) -> Activatio
         counts: Arc::clone(&streams.transfers),
         gauge,
     });
-    let ((first, from_first), (second, from_second)) = (oneshot::channel(), oneshot::channel());
+
+    let (first, from_first) = oneshot::channel();
+    let (second, from_second) = oneshot::channel();
     let links = [
         Link { own: first, other: from_second, transfer: Arc::clone(&transfer) },
         Link { own: second, other: from_first, transfer },

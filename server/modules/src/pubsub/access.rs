@@ -89,6 +89,7 @@ impl Requester {
         if self.is_blocked && !self.is_owner {
             return Err(StanzaCondition::ItemNotFound.into());
         }
+
         let (is_allowed, why) = match (self.affiliation(node), node.config.access) {
             (Some(Affiliation::Owner | Affiliation::Publisher | Affiliation::Member), _) => return Ok(()),
             _ if self.is_owner => return Ok(()),
@@ -104,6 +105,7 @@ impl Requester {
             (None, AccessModel::Authorize) => (self.is_subscribed, "not-subscribed"),
             (None, AccessModel::Whitelist) => (false, "closed-node"),
         };
+
         match (is_allowed, self.sees_presence) {
             (true, _) => Ok(()),
             (false, false) => Err(StanzaCondition::ItemNotFound.into()),

@@ -84,7 +84,9 @@ impl Avatar {
 /// PURE: the photo that a vCard has after a change of the avatar. Everybody can read a vCard, so it only gets a picture that everybody
 /// can read (XEP-0398 §5). It keeps a photo that is not the copy of the earlier avatar.
 fn photo_after<'a>(shown: Option<&'a Photo>, before: &Avatar, after: &'a Avatar) -> Option<&'a Photo> {
-    if let Some(photo) = after.photo.as_ref().filter(|_| after.is_open) {
+    if after.is_open
+        && let Some(photo) = &after.photo
+    {
         return Some(photo);
     }
     let is_withdrawn = before.id != after.id
@@ -102,11 +104,12 @@ pub(super) async fn answer(request: &Request) -> Result<Answer, Refused> {
         (Some(METADATA | DATA), "retract" | "purge" | "delete" | "configure") => true,
         _ => false,
     };
-    let wanted = stanza.payload().and_then(|pubsub| pubsub.children().find(changes_avatar));
-    let Some(wanted) = wanted.filter(|_| stanza.kind() == Kind::Iq(IqType::Set) && request.is_from_owner())
-    else {
+    let is_owner_change = stanza.kind() == Kind::Iq(IqType::Set) && request.is_from_owner();
+    let pubsub = if is_owner_change { stanza.payload() } else { None };
+    let Some(wanted) = pubsub.and_then(|pubsub| pubsub.children().find(changes_avatar)) else {
         return Box::pin(request.answer()).await;
     };
+
     let before = Avatar::read(request).await?;
     let mut answer = Box::pin(request.answer()).await?;
     if let Err(error) = to_vcard(request, before, wanted.name() == "publish", &mut answer.effects).await {
@@ -132,6 +135,7 @@ async fn to_vcard(
         if after == before && !is_published {
             break;
         }
+
         let vcard = vcard::load(&request.node.storage, &request.owner).await?;
         let mut vcard = vcard.unwrap_or_else(|| Element::bare("vCard", ns::VCARD));
         let shown = Photo::find(&vcard);
@@ -139,12 +143,14 @@ async fn to_vcard(
         if photo.map(Photo::bytes) == shown.as_ref().map(Photo::bytes) {
             break;
         }
+
         while vcard.remove_child("PHOTO", ns::VCARD).is_some() {}
         if let Some(photo) = photo {
             vcard.append_child(photo.to_element());
         }
         effects.extend(vcard::store(&request.node, &request.owner, &vcard).await?);
-        (before, is_published) = (after, false);
+        before = after;
+        is_published = false;
     }
     Ok(())
 }

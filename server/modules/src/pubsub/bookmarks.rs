@@ -174,6 +174,7 @@ pub(super) async fn answer(request: &Request) -> Result<Answer, Refused> {
             _ => Err(error(StanzaCondition::FeatureNotImplemented, "unsupported").into()),
         };
     }
+
     let changes = |wanted: &Element| matches!(wanted.name(), "publish" | "retract" | "purge" | "delete");
     let is_change = !is_get && !request.is_for_service() && named(NODE).is_some_and(changes);
     let is_read = is_get && named(NODE).is_some_and(|wanted| wanted.name() == "items");
@@ -192,6 +193,7 @@ pub(super) async fn answer(request: &Request) -> Result<Answer, Refused> {
         },
         false => Effects::new(),
     };
+
     let mut answer = Box::pin(names::answer(request)).await?;
     // The changes of the old client were made first, so their notifications come first.
     answer.effects.splice(0..0, taken_over);
@@ -237,6 +239,7 @@ async fn publish_all(request: &Request, list: &Element) -> Result<Effects, Refus
     if listed.len() as u64 > limit {
         return Err(StorageError::Full { what: "items", limit }.into());
     }
+
     let mut known = rooms(&request.node, &request.owner).await?;
     let mut changed = Vec::new();
     let mut effects = Effects::new();
@@ -251,6 +254,7 @@ async fn publish_all(request: &Request, list: &Element) -> Result<Effects, Refus
             changed.push(new_item(request, id, Some(&item)));
         }
     }
+
     // First, because this makes space for the others.
     if !known.is_empty() {
         let gone: Vec<String> = known.into_values().map(|room| room.id).collect();
@@ -258,6 +262,7 @@ async fn publish_all(request: &Request, list: &Element) -> Result<Effects, Refus
         let how = Retraction { publisher: None, notifies: true };
         effects.extend(retract_items(request, (NODE, &state), &gone, how).await?.unwrap_or_default());
     }
+
     if !changed.is_empty() {
         make_private(request).await?;
     }

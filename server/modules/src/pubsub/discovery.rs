@@ -27,7 +27,10 @@ const META_DATA: &str = "http://jabber.org/protocol/pubsub#meta-data";
 
 /// The service of the domain that is asked for its items.
 pub(super) fn service(packet: &Packet, view: &View<'_>) -> Option<Item> {
-    let host = packet.stanza.to().filter(|_| packet.pass == Pass::Server)?;
+    if packet.pass != Pass::Server {
+        return None;
+    }
+    let host = packet.stanza.to()?;
     let service = view.node.config().pubsub_service(host.domain().as_str())?;
     Some(Item::entity(BareJid::new(&service).ok()?, Some(SERVICE_NAME)))
 }

@@ -20,12 +20,12 @@ pub async fn end_separated_subscriptions(node: &NodeContext, owner: &BareJid) ->
         for (name, state) in page.rows.iter().filter(|(_, state)| state.subscriptions > 0) {
             let mut separated = node.storage.list(ListSubscriptions::of(owner, name)).await?;
             separated.retain(|(subscriber, _)| node.separates(owner, subscriber));
-            for some in separated.chunks(MAX_CHANGED_SUBSCRIPTIONS) {
+            for batch in separated.chunks(MAX_CHANGED_SUBSCRIPTIONS) {
                 let change = ChangeSubscriptions {
                     owner: owner.clone(),
                     node: name.clone(),
                     seen: state.revision,
-                    changes: some.iter().map(|(subscriber, _)| (subscriber.clone(), None)).collect(),
+                    changes: batch.iter().map(|(subscriber, _)| (subscriber.clone(), None)).collect(),
                     limit: u32::MAX,
                     bytes: u64::MAX,
                 };
@@ -34,6 +34,7 @@ pub async fn end_separated_subscriptions(node: &NodeContext, owner: &BareJid) ->
                 }
             }
         }
+
         if !page.more {
             return Ok(());
         }

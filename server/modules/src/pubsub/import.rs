@@ -94,6 +94,7 @@ impl ImportedNodes {
         let (fields, others): (Vec<_>, Vec<_>) = fields
             .into_iter()
             .partition(|field| field.var.as_deref().is_some_and(|var| known.field(var).is_some()));
+
         for field in others {
             if let Some(var) = field.var.clone().filter(|var| options::is_added(var)) {
                 match options::with(&node.added, &Form::submit().with(field)) {
@@ -104,6 +105,7 @@ impl ImportedNodes {
                 unused.extend(UnusedOption::unknown(&field));
             }
         }
+
         let mut form = Form { fields, ..Form::submit() };
         form.fields.retain(|field| field.var.as_deref() != Some(FORM_TYPE));
         node.has_limit |= form.value("pubsub#max_items").is_some();
@@ -111,6 +113,8 @@ impl ImportedNodes {
             node.config = config;
             return unused;
         }
+
+        // The form as a whole is invalid, so its fields are applied one by one.
         for field in form.fields {
             let var = field.var.clone().unwrap_or_default();
             match node.config.with(&Form::submit().with(field)) {
@@ -254,6 +258,7 @@ impl ImportedNodes {
                 config.max_items = MAX_ITEMS;
             }
             let excess = items.len().saturating_sub(config.max_items as usize);
+
             let access = config.access;
             let options = config.options;
             let affiliations = affiliations.into_iter().collect();

@@ -158,6 +158,7 @@ impl Client {
             }
             Entry::Vacant(asked) => asked.insert(None),
         };
+
         let server = Jid::from(own_domain(&self.jid.to_bare()));
         let query =
             Element::builder("query", ns::DISCO_INFO).set(name!("node"), &self.capabilities.node).build();
@@ -166,6 +167,7 @@ impl Client {
             node.state::<KnownClients>().asked.lock().remove(&self.index);
             return Effects::new();
         };
+
         let own = Arc::clone(node);
         answer.then(node, move |outcome| {
             let later = own.state::<KnownClients>().asked.lock().remove(&self.index).flatten();
@@ -299,6 +301,7 @@ async fn save(
         limit: u32::MAX,
         most_items: u32::MAX,
     };
+
     let features = nodes.iter().map(|node| format!("{node}{NOTIFY}")).collect();
     let info = Info { features, ..Info::default() };
     let mut payload = Vec::new();
@@ -317,6 +320,7 @@ async fn save(
         limit: u64::MAX,
         most_items: u32::MAX,
     };
+
     let publish = PubsubChange::Publish(publish);
     if !store::change(node, publish.clone()).await?.is_done {
         node.storage.run(create).await?;

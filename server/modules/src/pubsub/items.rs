@@ -179,6 +179,7 @@ async fn read_page(
         if is_from_end {
             found.reverse();
         }
+
         let mut taken = Vec::new();
         let mut bytes = 0;
         for mut item in found {
@@ -191,6 +192,7 @@ async fn read_page(
             }
             taken.push(item);
         }
+
         if is_from_end {
             taken.reverse();
         }
@@ -232,6 +234,7 @@ async fn read_by_ids(
             false => asked.len(),
         };
         ids = ids.get(answered..).unwrap_or_default();
+
         for item in found {
             bytes += payload_bytes(&item);
             if bytes > most && !all.is_empty() {
@@ -280,10 +283,12 @@ pub(super) async fn retract(request: &Request, wanted: &Element) -> Result<Answe
         requester.check_read(&state)?;
         return Err(StanzaCondition::Forbidden.into());
     }
+
     let ids: Vec<String> = wanted.children().filter_map(|item| item.attr("id").map(str::to_owned)).collect();
     if ids.is_empty() {
         return Err(error(StanzaCondition::BadRequest, "item-required").into());
     }
+
     let publisher = (!requester.may_change_all(&state)).then(|| requester.account.clone());
     let is_limited = publisher.is_some();
     let mut unchecked = if is_limited { ids.clone() } else { Vec::new() };
@@ -295,6 +300,7 @@ pub(super) async fn retract(request: &Request, wanted: &Element) -> Result<Answe
         unchecked.drain(..last.map_or(unchecked.len(), |last| last + 1));
         unchecked.retain(|id| items.iter().all(|item| item.id != *id));
     }
+
     let notifies = matches!(wanted.attr("notify"), Some("1" | "true")) || state.config.notifies_retract;
     match retract_items(request, (name, &state), &ids, Retraction { publisher, notifies }).await? {
         Some(effects) => Ok(effects.into()),

@@ -143,6 +143,7 @@ impl Reader {
         if found.is_empty() {
             return Ok(());
         }
+
         let names = found.iter().map(|last| NodeName { owner: last.owner.clone(), node: last.name.clone() });
         let names: Vec<NodeName> = names.collect();
         let mut checks: Vec<_> = found.iter().filter_map(|last| peer_check(&last.owner, &self.to)).collect();
@@ -150,6 +151,7 @@ impl Reader {
         let owners: Vec<BareJid> = checks.iter().map(|check| check.owner.clone()).collect();
         let (options, policies) = store::options_and_policies(&self.node, names, checks).await?;
         let policies: HashMap<_, _> = owners.into_iter().zip(policies).collect();
+
         let mut readable = Vec::with_capacity(found.len());
         for (mut last, options) in found.into_iter().zip(options) {
             last.node.config.options = options;
@@ -185,6 +187,7 @@ pub(super) async fn send_to_session(
         }
         Entry::Vacant(waiting) => waiting.insert(BTreeSet::new()),
     };
+
     let node = Arc::clone(node);
     let mut feed = Box::pin(async move {
         while !nodes.is_empty() {
@@ -202,6 +205,7 @@ pub(super) async fn send_to_session(
             }
         }
     });
+
     if timeout(WORKER_TIMEOUT, &mut feed).await.is_err() {
         tokio::spawn(feed);
     }
@@ -225,12 +229,14 @@ async fn feed(
             ),
         }
     }
+
     while !batch.is_empty() || !reader.is_done() {
         session.pressure().relieved().await;
         if session.pressure().is_ending() {
             debug!(jid = %session.jid, "a session ended before it received all last PEP items");
             break;
         }
+
         if batch.is_empty() {
             batch = reader.read_batch(SESSION_BATCH_BYTES).await?;
         }
@@ -256,6 +262,7 @@ pub(crate) async fn last_items_for(node: &Arc<NodeContext>, owner: &BareJid, con
         // A component knows what its clients want, and asks for it.
         return Effects::new();
     }
+
     let opened = async {
         let nodes = node.storage.list(ListPubsubNodes::of(owner)).await?.into_iter();
         let nodes = nodes.filter(|(_, state)| state.items > 0 && is_sent(&state.config));
@@ -270,6 +277,7 @@ pub(crate) async fn last_items_for(node: &Arc<NodeContext>, owner: &BareJid, con
             &nodes,
         )))
     };
+
     match opened.await {
         Ok(Some(reader)) => batches_for_contact(reader, Duration::ZERO).await,
         Ok(None) => Effects::new(),

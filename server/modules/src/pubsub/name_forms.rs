@@ -160,6 +160,7 @@ impl Form {
         if new == old {
             return false;
         }
+
         let (full, nickname, namespace) = match self {
             Form::Vcard => ("FN", "NICKNAME", ns::VCARD),
             Form::Vcard4 => ("fn", "nickname", VCARD4),
@@ -168,6 +169,7 @@ impl Form {
                 return true;
             }
         };
+
         for (name, old, new) in [(full, old.full, new.full), (nickname, old.nickname, new.nickname)] {
             let field = Element::builder(name, namespace);
             let field = match self {

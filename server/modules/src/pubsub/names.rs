@@ -114,14 +114,18 @@ pub(super) async fn answer(request: &Request) -> Result<Answer, Refused> {
             wanted.name(),
             "publish" | "retract" | "purge" | "delete" | "configure" | "affiliations"
         );
-        let node = wanted.attr("node").filter(|_| is_change)?;
+        if !is_change {
+            return None;
+        }
+        let node = wanted.attr("node")?;
         Form::ALL.into_iter().find(|form| form.node() == Some(node))
     };
-    let form = stanza.payload().and_then(|pubsub| pubsub.children().find_map(changed_form));
-    let Some(form) = form.filter(|_| stanza.kind() == Kind::Iq(IqType::Set) && request.is_from_owner())
-    else {
+    let is_owner_change = stanza.kind() == Kind::Iq(IqType::Set) && request.is_from_owner();
+    let pubsub = if is_owner_change { stanza.payload() } else { None };
+    let Some(form) = pubsub.and_then(|pubsub| pubsub.children().find_map(changed_form)) else {
         return Box::pin(avatars::answer(request)).await;
     };
+
     let _lock = lock(request).await;
     let before = Stored::read(request, form).await?;
     let mut answer = Box::pin(request.answer()).await?;

@@ -145,6 +145,7 @@ pub(super) async fn set_affiliations(request: &Request, wanted: &Element) -> Res
         }
         changes.push((user, affiliation));
     }
+
     let change = |state: &mut PubsubNode| {
         for (user, affiliation) in &changes {
             state.affiliations.retain(|(member, _)| member != user);
@@ -174,6 +175,7 @@ pub(super) async fn own_affiliations(request: &Request, wanted: &Element) -> Res
         });
         found.extend(own);
     };
+
     if let Some(name) = wanted.attr("node") {
         let state = request.find(name).await?;
         if !requester.may_discover(&state) {
@@ -182,6 +184,7 @@ pub(super) async fn own_affiliations(request: &Request, wanted: &Element) -> Res
         add(&[(name.to_owned(), state)]);
         return Ok(for_node(ns::PUBSUB, "affiliations", name, found));
     }
+
     let mut after = None;
     loop {
         let nodes = request.nodes_after(after).await?;

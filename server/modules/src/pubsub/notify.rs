@@ -162,12 +162,15 @@ impl NormalSubscribers {
     /// The effects that send the content of `headline` to each of them. The messages have no position, because a session must not
     /// drop an event that a later one has overtaken.
     fn notify(self, node: &NodeContext, headline: &Stanza) -> Effects {
-        let Some(from) = headline.from().filter(|_| !self.addresses.is_empty()) else {
+        if self.addresses.is_empty() {
             return Effects::new();
-        };
+        }
+        let Some(from) = headline.from() else { return Effects::new() };
+
         let hint = self.is_presence_based.then(|| Element::bare("no-store", ns::HINTS));
         let content = headline.element().children().cloned().chain(hint);
         let message = Stanza::message(MessageType::Normal, from.clone(), None, content);
+
         let (connected, others): (Vec<Jid>, Vec<Jid>) = self.addresses.into_iter().partition(|jid| {
             jid.try_as_full()
                 .is_ok_and(|full| !node.serves(jid.domain().as_str()) || node.routes.locate(full).is_some())
@@ -261,6 +264,7 @@ pub(super) async fn receivers(
     if request.is_for_service() {
         return Ok(subscribers(node, (owner, name), state, with_pending).await?);
     }
+
     let needs_relations =
         request.audience.is_none() || state.subscriptions > 0 || state.config.access == AccessModel::Roster;
     let relations = match needs_relations {
@@ -274,6 +278,7 @@ pub(super) async fn receivers(
         let reader = Requester { is_owner, groups, sees_presence: true, ..Requester::new(user.clone()) };
         reader.check_read(state).is_ok()
     });
+
     let (subscriptions, added) = load_subscriptions(request.stored(name), state).await?;
     // Subscribers are notified whatever their clients ask for, as long as they may read the node.
     let is_notified = |(jid, subscription): &(Jid, SubscriptionState)| {
@@ -281,6 +286,7 @@ pub(super) async fn receivers(
             && relations.subscriber(owner, jid).check_read(state).is_ok()
     };
     let mut others: Vec<Jid> = subscriptions.into_iter().filter(is_notified).map(|(jid, _)| jid).collect();
+
     let known: HashSet<&str> = others.iter().map(Jid::as_str).collect();
     audience.retain(|user| !known.contains(user.as_str()));
     let mut remote = audience.take_remote(node, owner, name).await;

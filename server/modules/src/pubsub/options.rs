@@ -166,6 +166,7 @@ pub(super) fn meta_data_fields(added: &AddedNodeOptions) -> impl Iterator<Item =
 pub(super) fn with(before: &AddedNodeOptions, submission: &Form) -> Result<AddedNodeOptions, FormError> {
     let form = Form { fields: stored_fields(before), ..Form::new(FormKind::Form) };
     let answers = form.read(submission)?;
+
     let mut added = before.clone();
     if let Some(kind) = answers.get(NOTIFICATION_TYPE) {
         added.has_normal_notifications = kind == NORMAL;

@@ -66,7 +66,8 @@ pub(super) fn with_order(message: &Stanza, order: Option<Order>) -> Stanza {
 
 /// The notification as it is sent to `to`. Only sessions of this server know positions.
 pub(super) fn addressed(node: &NodeContext, message: &Stanza, order: Option<Order>, to: Jid) -> Stanza {
-    with_order(message, order.filter(|_| node.serves(to.domain().as_str()))).with_to(to)
+    let order = if node.serves(to.domain().as_str()) { order } else { None };
+    with_order(message, order).with_to(to)
 }
 
 /// In the receiver's session: delivers a notification without its position, unless it is outdated. Other messages pass.
@@ -74,6 +75,7 @@ pub(super) fn deliver(stanza: &Stanza, view: &View<'_>) -> Outcome {
     let Some(order) = Order::find(stanza.element()) else { return Outcome::Pass };
     let from = stanza.from().filter(|from| view.node.is_pubsub_service(from));
     let (Some(from), Some(name)) = (from, notified_node(stanza)) else { return Outcome::Pass };
+
     let session = view.session.and_then(|session| view.node.sessions.get(session.index()));
     let keys = &view.node.seen_keys;
     let node = keys.hash_one((from.as_str(), name));
@@ -87,6 +89,7 @@ pub(super) fn deliver(stanza: &Stanza, view: &View<'_>) -> Outcome {
         }
         is_current
     };
+
     let mut message = stanza.element().clone();
     message.remove_child("position", POSITION);
     let event = message.get_child_mut("event", ns::PUBSUB_EVENT);
@@ -102,6 +105,7 @@ pub(super) fn deliver(stanza: &Stanza, view: &View<'_>) -> Outcome {
         }
         _ => accept(None),
     };
+
     if !is_current {
         view.node.metrics.dropped(Dropped::Outdated);
         return Outcome::Done(Vec::new());

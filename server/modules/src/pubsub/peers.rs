@@ -39,9 +39,11 @@ pub(super) fn peer_with(
     if is_of_account(from, owner) {
         return Requester { is_owner: true, sees_presence: true, ..requester };
     }
-    let Some(policy) = policy.filter(|_| !node.separates(owner, from)) else {
-        return Requester { is_blocked: true, ..requester };
+    let policy = match policy {
+        Some(policy) if !node.separates(owner, from) => policy,
+        _ => return Requester { is_blocked: true, ..requester },
     };
+
     let item = policy.item.as_ref().filter(|item| item.subscription.is_from());
     let sees_presence = item.is_some() && !policy.denied.meets(Kinds::PRESENCE_OUT);
     let is_blocked = policy.denied.meets(Kinds::OTHER);

@@ -29,6 +29,7 @@ pub(super) async fn publish(
     let name = name_of(publish)?;
     let mut item = read_item(request, publish)?;
     let options = preconditions(pubsub)?;
+
     if name == DISPLAYED
         && request.is_from_owner()
         && let Some(item) = &mut item
@@ -40,6 +41,7 @@ pub(super) async fn publish(
             *item = new_item(request, item.id.clone(), Some(&later));
         }
     }
+
     let created = request.default_config(Some(name));
     let announced = publish_item(request, name, item.as_ref(), options.as_ref(), &created).await;
     let effects = announced.map_err(|refused| match refused {
@@ -116,6 +118,7 @@ pub(super) async fn publish_item(
             request.create(name, config, added).await?;
             continue;
         };
+
         let requester = request.requester(name, &state).await?;
         if !requester.may_publish(&state) {
             requester.check_read(&state)?;
@@ -130,8 +133,11 @@ pub(super) async fn publish_item(
         }
         check_event_type(&state.config, item)?;
         check_payload_size(&added, item)?;
+
         let mut position = None;
-        if let Some(item) = item.filter(|_| state.config.persists) {
+        if state.config.persists
+            && let Some(item) = item
+        {
             check_replaced(request, (name, &state), &requester, item).await?;
             let change = PublishItem {
                 owner: request.owner.clone(),
@@ -151,6 +157,7 @@ pub(super) async fn publish_item(
             state.subscriptions = state.subscriptions.max(changed.subscriptions);
             position = changed.position;
         }
+
         if !state.config.notifies {
             return Ok(Effects::new());
         }

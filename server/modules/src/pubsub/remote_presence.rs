@@ -125,6 +125,7 @@ pub(super) fn receive(node: &Arc<NodeContext>, presence: &Stanza) {
         // An occupant of a room is no contact.
         return;
     }
+
     let own = Arc::clone(node);
     let owner = to.to_bare();
     let sender = from.clone();
@@ -159,6 +160,7 @@ fn submit(
         node.metrics.dropped(Dropped::ModuleFull);
         return;
     };
+
     // The queue does not keep the content of the presence, which can be large.
     let stanza = Stanza::presence(PresenceType::Available, from.clone(), Some(owner.clone().into()));
     let packet = Packet::new(stanza, Pass::Account(owner.clone()));
@@ -174,6 +176,7 @@ fn submit(
             Effects::new()
         })
     };
+
     let job = Job::new(Arc::clone(&node.state::<RemotePresence>().queue), packet, Box::pin(work));
     // A full queue is counted there, and presence gets no error.
     let _ = background::submit(node, job, None);
@@ -197,11 +200,13 @@ async fn arrive(
         }
         return Ok(Effects::new());
     }
+
     let judged = node.storage.ask(CheckPeer { owner: owner.clone(), peer: jid.clone().into() }).await?;
     // A request for a subscription alone creates an item that is not listed.
     if !judged.item.is_some_and(|item| item.listed) || judged.denied.meets(Kinds::OTHER) {
         return Ok(Effects::new());
     }
+
     let nodes = match capabilities.as_ref().map(|capabilities| &capabilities.hash) {
         None => Some(Vec::new()),
         Some(None) => None,
@@ -215,6 +220,7 @@ async fn arrive(
         Some(known) if known.capabilities == client.capabilities && client.nodes.is_none() => {}
         Some(_) => rows.put(&jid, &client).await?,
     }
+
     match (client.nodes, capabilities) {
         (Some(mut nodes), _) => {
             let earlier = before.and_then(|before| before.nodes).unwrap_or_default();
@@ -308,6 +314,7 @@ impl Client {
         if !is_first {
             return Effects::new();
         }
+
         let query =
             Element::builder("query", ns::DISCO_INFO).set(name!("node"), &self.capabilities.node).build();
         // Some clients answer only their contacts.
@@ -329,12 +336,14 @@ impl Client {
         let lang = answer.and_then(|answer| answer.element().lang());
         let matches = |hash: &&CapabilityHash| query.is_some_and(|query| hash.is_of(query, lang));
         let proven = self.capabilities.hash.as_ref().filter(matches).zip(nodes.clone());
+
         let mut effects = Effects::new();
         if let Some((hash, nodes)) = &proven {
             effects.push(interests::remember(node, &self.owner, &self.jid, hash.text(), nodes));
         } else {
             debug!(jid = %self.jid, "a client's capabilities could not be verified");
         }
+
         let waiting = {
             let mut queries = node.state::<RemotePresence>().queries.lock();
             let waiting = queries.waiting.remove(subject).unwrap_or_default();

@@ -126,6 +126,7 @@ async fn set_affiliations(
             state.affiliations.retain(|(member, _)| member != user);
             state.affiliations.extend(affiliation.map(|affiliation| (user.clone(), affiliation)));
         }
+
         let change = PutPubsubNode {
             owner: stored.owner.clone(),
             node: stored.name.to_owned(),

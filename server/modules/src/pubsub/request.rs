@@ -131,16 +131,18 @@ impl Request {
         if payload.is_some_and(|query| query.is_ns(ns::DISCO_INFO) || query.is_ns(ns::DISCO_ITEMS)) {
             return Ok(discovery::answer(self).await?.into());
         }
+
         let pubsub = payload.filter(|payload| payload.name() == "pubsub");
         let pubsub = pubsub.ok_or(StanzaCondition::BadRequest)?;
-        // These only add to the element that says what is wanted.
-        let adds = |name| matches!(name, "publish-options" | "options" | "set");
-        let wanted = pubsub.children().find(|child| !adds(child.name()));
+        // These elements only supplement the one that names the operation.
+        let is_supplement = |name| matches!(name, "publish-options" | "options" | "set");
+        let wanted = pubsub.children().find(|child| !is_supplement(child.name()));
         if wanted.is_none() && pubsub.has_child("options", ns::PUBSUB) {
             // §6.3.4: subscriptions have no options that could be read or changed.
             return Err(unsupported("subscription-options"));
         }
         let wanted = wanted.ok_or(StanzaCondition::BadRequest)?;
+
         let is_get = self.packet.stanza.kind() == Kind::Iq(IqType::Get);
         match (is_get, pubsub.is_ns(ns::PUBSUB_OWNER), wanted.name()) {
             (true, false, "items") => items::read(self, pubsub, wanted).await,
@@ -152,6 +154,7 @@ impl Request {
             (true, false, "subscriptions") => subscriptions::own(self, wanted).await,
             (true, false, "affiliations") => nodes::own_affiliations(self, wanted).await,
             (true, _, "default") => Ok(nodes::default_configuration(self, pubsub)),
+
             (true, true, "configure") => nodes::configuration(self, wanted).await,
             (false, true, "configure") => nodes::configure(self, wanted).await,
             (true, true, "affiliations") => nodes::affiliations(self, wanted).await,

@@ -169,6 +169,7 @@ pub(super) async fn subscribe(
     if is_in_guest_domain(&request.node, &request.from) {
         return Err(StanzaCondition::Forbidden.into());
     }
+
     for _ in 0..ATTEMPTS {
         let (requester, state) = request.existing_node(name).await?;
         let needs_approval = state.config.access == AccessModel::Authorize && requester.may_discover(&state);
@@ -177,6 +178,7 @@ pub(super) async fn subscribe(
             (Err(_), true) => SubscriptionState::Pending,
             (Err(error), false) => return Err(error.into()),
         };
+
         let own = request.subscriptions_of(&request.from, vec![name.to_owned()]).await?;
         let answer = || answer(ns::PUBSUB, element(ns::PUBSUB, Some(name), &jid, subscribed));
         match own.iter().find(|own| own.jid == jid).map(|own| own.state) {
@@ -192,6 +194,7 @@ pub(super) async fn subscribe(
         if request.stored(name).added_options().await?.refuses_subscriptions {
             return Err(unsupported("subscribe"));
         }
+
         if request.change_subscriptions(name, &state, vec![(jid.clone(), Some(subscribed))]).await? {
             let mut effects = match subscribed {
                 SubscriptionState::Subscribed => request.last_item(name, &state, &jid).await?,
@@ -268,6 +271,7 @@ pub(super) async fn change(request: &Request, wanted: &Element) -> Result<Answer
         let (Some(user), Some(state)) = (user, state) else { return Err(StanzaCondition::BadRequest.into()) };
         changes.push((user, state));
     }
+
     for _ in 0..ATTEMPTS {
         let node = request.find_own(name).await?;
         let mut changed = Changes::new();
@@ -280,6 +284,7 @@ pub(super) async fn change(request: &Request, wanted: &Element) -> Result<Answer
             }
             changed.extend((before != *state).then(|| (user.clone(), *state)));
         }
+
         if request.change_subscriptions(name, &node, changed.clone()).await? {
             let mut effects = Effects::new();
             for change in changed {
@@ -321,6 +326,7 @@ pub(super) async fn decide(request: &Request) -> Result<Answer, Refused> {
     if message.kind() == Kind::Message(MessageType::Error) {
         return Ok(Answer::default());
     }
+
     let refuse = |text: String| StanzaError::new(StanzaCondition::BadRequest, text);
     let form = Form::find(message.element()).map_err(|error| refuse(error.to_string()))?;
     let form = form.filter(|form| form.form_type() == Some(AUTHORIZATION));
@@ -328,6 +334,7 @@ pub(super) async fn decide(request: &Request) -> Result<Answer, Refused> {
     if form.kind == FormKind::Cancel {
         return Ok(Answer::default());
     }
+
     let name =
         form.value("pubsub#node").ok_or_else(|| error(StanzaCondition::BadRequest, "nodeid-required"))?;
     let jid = form.value("pubsub#subscriber_jid").and_then(|jid| jid::parse(jid).ok());
@@ -337,6 +344,7 @@ pub(super) async fn decide(request: &Request) -> Result<Answer, Refused> {
         Some("0" | "false") => None,
         _ => return Err(refuse("pubsub#allow must be true or false".to_owned()).into()),
     };
+
     for _ in 0..ATTEMPTS {
         let state = request.find_own(name).await?;
         let own = request.subscriptions_of(&jid, vec![name.to_owned()]).await?;

@@ -58,7 +58,11 @@ impl Content {
     ) -> Result<Self, StorageError> {
         let title = if news.is_alert() { PLACEHOLDER } else { "" }.to_owned();
         let unknown = Content { alert: news.is_alert(), title, pending, ..Content::default() };
-        let Some(message) = shown(news).filter(|_| news.is_alert()) else { return Ok(unknown) };
+        if !news.is_alert() {
+            return Ok(unknown);
+        }
+        let Some(message) = shown(news) else { return Ok(unknown) };
+
         let from = &message.from;
         let peer = message.from.to_bare();
         let text = if has_text { message.preview.as_str() } else { PLACEHOLDER }.to_owned();
@@ -66,9 +70,9 @@ impl Content {
         let (title, body) = if is_group {
             let room = public_name(node, &peer).await?;
             // The name of an account would reveal who is behind a nickname.
-            let author = match message.room.author.as_ref().filter(|_| room.reveals_authors) {
-                Some(author) => person_name(node, account, author).await?,
-                None => None,
+            let author = match &message.room.author {
+                Some(author) if room.reveals_authors => person_name(node, account, author).await?,
+                _ => None,
             };
             let author = author.or_else(|| from.resource().map(|nick| nick.as_str().to_owned()));
             let prefix = author.map(|author| format!("{}: ", truncate_to_bytes(&author, MAX_NAME_BYTES)));
@@ -76,6 +80,7 @@ impl Content {
         } else {
             (person_name(node, account, &peer).await?, text)
         };
+
         let title = title.as_deref().unwrap_or(peer.node().map_or(peer.as_str(), |name| name.as_str()));
         let title = truncate_to_bytes(title, MAX_NAME_BYTES).to_owned();
         Ok(Content {

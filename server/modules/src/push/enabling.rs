@@ -35,11 +35,13 @@ pub(super) async fn register(
     let row = registration.encode_with_time(node.now()).map_err(|_| too_large)?;
     let service = PushServiceId::of(owner, &key);
     let device = Device::of(owner, to, &registration.options);
+
     let mut existing = Registrations::read(node, owner).await?;
     existing.delete_revoked(node).await?;
     let earlier = existing.services.extract_if(.., |it| it.id == service).next();
     let earlier = earlier.as_ref();
     let unchanged = earlier.filter(|it| it.registration == registration);
+
     if unchanged.is_none() {
         // Apps for MongooseIM choose a new node for each registration.
         let is_same_device =
@@ -64,6 +66,7 @@ pub(super) async fn register(
             let namespace = PUSH.to_owned();
             node.storage.run(DeletePrivate { user, namespace, key: old.service.key() }).await?;
         }
+
         let rows = u32::try_from(node.config().push.registrations).unwrap_or(u32::MAX);
         let bound = RowQuota { rows, bytes: u64::from(rows) * 16 * 1024 };
         let row = PutPrivate { user: owner.clone(), namespace: PUSH.to_owned(), key, value: row };
@@ -72,6 +75,7 @@ pub(super) async fn register(
             undo_if_revoked(node, session, service).await?;
         }
     }
+
     if let Some(session) = session {
         *session.own_push.lock() = Some(service);
     }

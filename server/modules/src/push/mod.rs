@@ -166,6 +166,7 @@ impl Module for Push {
         if payload.has_ns(WEB_PUSH_KEY) {
             return send_key(packet, view);
         }
+
         match decide(payload) {
             Ok(PushRequest::Enable { to, .. }) if is_somebody_else(view.node, &to, owner) => {
                 let text = format!("{} is another user's address, not a push service", to.jid);
@@ -257,6 +258,7 @@ fn decide(payload: &Element) -> Result<PushRequest, StanzaError> {
         return refuse(StanzaCondition::JidMalformed, "the jid of the push service is invalid");
     };
     let node = payload.attr("node").map(str::to_owned).filter(|node| !node.is_empty());
+
     match payload.name() {
         "disable" => Ok(PushRequest::Disable { service, node }),
         "enable" => {
@@ -338,6 +340,7 @@ fn disable(
 ) -> Outcome {
     let context = Arc::clone(view.node);
     let packet = packet.clone();
+
     Outcome::background(async move {
         let storage = &context.storage;
         let disabled = async {
@@ -358,6 +361,7 @@ fn disable(
             }
             if is_changed { settle(&context, &owner, Vec::new()).await } else { Ok(()) }
         };
+
         match disabled.await {
             Ok(()) => vec![Effect::Route(packet.stanza.result(None))],
             Err(error) => storage_failed(&packet, &error),

@@ -70,6 +70,7 @@ pub(super) fn news_of(account: &BareJid, message: &Stanza, room: RoomFacts) -> N
         true => Urgency::Alert,
         false => Urgency::Silent,
     };
+
     let Some(from) = message.from() else { return Notice::generic(urgency) };
     let conversation = from.to_bare();
     let text = body_of(element);
@@ -86,6 +87,7 @@ pub(super) fn news_of(account: &BareJid, message: &Stanza, room: RoomFacts) -> N
         room,
         fingerprint: fingerprint(message),
     };
+
     Notice {
         conversation: Some(conversation),
         message: Some(Arc::new(summary)),

@@ -209,6 +209,7 @@ async fn distribute(node: &Arc<NodeContext>, mut found: Registrations, services:
         Services::Absent { recipient } => recipient.is_none() || it.registration.resource != *recipient,
         Services::All | Services::Disconnected => true,
     });
+
     // Whether the user is at another device matters only to direct services.
     if !matches!(services, Services::All | Services::Of(_)) || found.has_direct_service() {
         found.look(node).await;
@@ -222,6 +223,7 @@ async fn distribute(node: &Arc<NodeContext>, mut found: Registrations, services:
             found.services.retain(|it| it.route.is_none() || it.state() == Some(DeviceState::Leaving));
         }
     }
+
     for target in found.into_targets() {
         let mut unmuted = Vec::with_capacity(news.len());
         for news in &news {
@@ -238,7 +240,11 @@ async fn distribute(node: &Arc<NodeContext>, mut found: Registrations, services:
 /// The result to record once a connected device has received the messages that are owed to it.
 fn await_receipt(found: &Registrations, device: &Registered) -> Option<Awaited<PushResult>> {
     let is_owed = device.record.as_ref().is_none_or(|record| record.mark() != PushMark::default());
-    let route = device.route.filter(|_| is_owed && device.is_connected())?;
+    let route = device.route?;
+    if !is_owed || !device.is_connected() {
+        return None;
+    }
+
     // Before the result is committed, the device may disconnect and its alert may fail. That retry has to stay.
     let has_failed = device.record.as_ref().is_some_and(|record| record.failure.is_some());
     let outcome = if has_failed { PushOutcome::Done } else { PushOutcome::DoneSilently };

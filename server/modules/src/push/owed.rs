@@ -101,6 +101,7 @@ async fn scan_marks(
         page.rows.retain(|(account, mark)| {
             clock.is_due(*mark) && (share.is_some() || host_of(node, account) == node.node_id)
         });
+
         let send_one = |(account, _)| async move {
             if let Err(error) = send_due(node, &account, clock).await {
                 debug!(jid = %account, %error, "a push notification stays owed");
@@ -121,6 +122,7 @@ async fn send_due(node: &Arc<NodeContext>, account: &BareJid, clock: Clock) -> R
         it.record.as_ref().is_some_and(|record| clock.is_due(record.mark()))
             && !node.state::<Pushes>().queues.is_busy(account, it.id)
     });
+
     let mut unneeded = std::mem::take(&mut due.lost);
     due.look(node).await;
     // Its session alerts a connected device if it falls silent. Until it has acknowledged everything, the alert stays owed.
@@ -128,15 +130,18 @@ async fn send_due(node: &Arc<NodeContext>, account: &BareJid, clock: Clock) -> R
     unneeded.extend(
         connected.filter(|it| it.reception.is_some_and(|it| it.unconfirmed.is_none())).map(|it| it.id),
     );
+
     for target in due.split_off(|_| true).into_targets() {
         let Some(record) = &target.registered.record else { continue };
         let mut news = find_news(node, account, record, target.position.message).await?;
         news.retain(|news| news.is_alert() || !target.registered.is_browser());
         for news in &mut news {
-            (news.is_overdue, news.position) = (true, Some(target.position));
+            news.is_overdue = true;
+            news.position = Some(target.position);
         }
         if news.is_empty() { unneeded.push(target.registered.id) } else { enqueue(node, target, news) }
     }
+
     if unneeded.is_empty() && !has_no_services {
         return Ok(());
     }
@@ -165,6 +170,7 @@ async fn find_news(
         }
         news.retain(Notice::is_alert);
     }
+
     if has_unknown_alert || record.failure.is_some_and(|failure| failure.is_urgent) {
         news.insert(0, Notice::generic(Urgency::Alert));
     } else if news.is_empty() && record.failure.is_some() {

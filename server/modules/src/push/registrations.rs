@@ -197,6 +197,7 @@ impl Registrations {
             let inbox = GetInboxSummary { user: account.clone() };
             queries.push(((ListPrivate::of(account, PUSH, MOST), inbox), status));
         }
+
         let mut all = Vec::new();
         let mut with_keys = Vec::new();
         let mut key_queries = Vec::new();
@@ -222,6 +223,7 @@ impl Registrations {
                 with_keys.push(found);
             }
         }
+
         if !with_keys.is_empty() {
             let statuses = storage.ask(key_queries).await?;
             for (mut found, status) in with_keys.into_iter().zip(statuses) {
@@ -229,6 +231,7 @@ impl Registrations {
                 all.push(found);
             }
         }
+
         let of_providers = Vec::from_iter(all.iter_mut().filter(|it| sign_on::applies_to(node, &it.account)));
         if !of_providers.is_empty() {
             Box::pin(Self::apply_sign_on(node, of_providers)).await?;
@@ -286,6 +289,7 @@ impl Registrations {
                 is_user_elsewhere: false,
             });
         }
+
         let (position, lost, suspended, revoked_keys, expired) = Default::default();
         let account = account.clone();
         Registrations { account, position, services, lost, suspended, pending, revoked_keys, expired }

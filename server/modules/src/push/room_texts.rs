@@ -82,6 +82,7 @@ impl Setting {
     fn of_bookmark(bookmark: &Element, client: ClientType) -> Option<Setting> {
         let extensions = bookmark.get_child("extensions", BOOKMARKS)?;
         let notify = NOTIFICATION_SETTINGS.iter().find_map(|ns| extensions.get_child("notify", *ns))?;
+
         let ranked = notify.children().filter_map(|child| {
             let rank =
                 match ["identity-category", "identity-type", "client-type"].map(|name| child.attr(name)) {
@@ -201,6 +202,7 @@ pub(super) fn notify_sleeper(node: &Arc<NodeContext>, text: &RoomText<'_>) {
     if is_own || !node.config().push.enabled || !is_alert(message.element()) {
         return;
     }
+
     let nick = nick.unwrap_or_default().to_owned();
     let occupant =
         SleepingOccupant { account: account.clone(), resource: resource.to_owned(), room: from.to_bare() };
@@ -209,6 +211,7 @@ pub(super) fn notify_sleeper(node: &Arc<NodeContext>, text: &RoomText<'_>) {
     {
         return;
     }
+
     let own = Arc::clone(node);
     let key = occupant.clone();
     let text = message.clone();
@@ -278,9 +281,11 @@ impl AbsentDevices {
         if accounts.is_empty() {
             return Ok(Default::default());
         }
+
         let mut found = Registrations::read_each(node, &accounts).await?;
         found.iter_mut().for_each(|found| found.services.retain(|it| is_selected(it.id)));
         Registrations::look_at_each(node, &mut found).await;
+
         let mut absent = Vec::new();
         let mut connected = Vec::new();
         for mut phones in found {

@@ -109,6 +109,7 @@ pub(super) fn enqueue(node: &Arc<NodeContext>, target: Target, news: Vec<News>) 
         let queue = || DeviceQueue::new(target.registered.channel(), now);
         devices.slots.entry(key.clone()).or_insert_with(|| Slot { queue: queue(), task: None });
     }
+
     let new_task = devices.change(&key, |slot, has_memory| {
         for mut news in news {
             news.position = news.position.or(news.is_alert().then_some(target.position));
@@ -123,6 +124,7 @@ pub(super) fn enqueue(node: &Arc<NodeContext>, target: Target, news: Vec<News>) 
         None
     });
     drop(devices);
+
     match new_task {
         None => node.metrics.pushed(Pushed::Dropped),
         Some(None) => {}
@@ -142,6 +144,7 @@ async fn run(node: Arc<NodeContext>, key: Key, added: Arc<Notify>, mut fresh: Op
             slot.task.take_if(|_| matches!(next, Next::Idle));
             next
         });
+
         match next {
             None | Some(Next::Idle) => return,
             Some(Next::Wait(time)) => {
@@ -179,18 +182,20 @@ async fn examine(
                 queues.change(key, |slot, _| slot.queue.clear());
                 return Ok(());
             };
-            (facts.reception, facts.is_settled) =
-                (target.registered.reception, target.registered.is_settled());
+            facts.reception = target.registered.reception;
+            facts.is_settled = target.registered.is_settled();
             target
         }
     };
-    if let Some(message) = news.message.as_deref().filter(|_| needs_reading) {
+
+    if needs_reading && let Some(message) = news.message.as_deref() {
         facts.reading = match find_reading(node, &target.account, message).await {
             Err(error) if error.is_transient() => return Err(error),
             // A missing alert is worse than a needless one.
             reading => reading.unwrap_or_default(),
         };
     }
+
     let result = |through, outcome| vec![PushResult { service: key.1, through: Some(through), outcome }];
     let verdict = queues.change(key, |slot, _| slot.queue.decide(facts, Instant::now()));
     let withheld = match verdict {
@@ -284,7 +289,8 @@ impl Target {
             Delivery::Accepted(_) => slot.queue.on_accepted(Instant::now()),
             Delivery::Gone(_) => slot.queue.on_failed(Failure::Passing, None, Instant::now()),
             Delivery::Failed { failure, .. } => {
-                slot.queue.on_failed(failure, retry_delay.filter(|_| has_memory), Instant::now())
+                let retry_delay = if has_memory { retry_delay } else { None };
+                slot.queue.on_failed(failure, retry_delay, Instant::now())
             }
         });
     }
@@ -335,6 +341,7 @@ impl Target {
         let earlier = self.registered.record.as_ref().map(|record| record.failure);
         let now = node.now();
         let mut retry_delay = None;
+
         let outcome = match delivery {
             // The ledger would stay as it is.
             Delivery::Accepted(_) if through.is_none() && earlier == Some(None) => return None,
@@ -350,6 +357,7 @@ impl Target {
                 series.map(PushOutcome::Failed)
             }
         };
+
         match outcome {
             Some(outcome) => {
                 record(

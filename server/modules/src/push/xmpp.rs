@@ -94,7 +94,9 @@ fn is_unknown_node(answer: &Stanza) -> bool {
 pub(super) fn summary(config: &config::Push, pending: u32, news: &News, has_text: bool) -> Form {
     let mut form =
         Form::submit().typed(SUMMARY).with(Field::text("message-count").value(pending.to_string()));
-    if let Some(message) = shown(news).filter(|_| config.sender) {
+    if config.sender
+        && let Some(message) = shown(news)
+    {
         form = form.with(Field::jid("last-message-sender").value(message.from.to_string()));
     }
     if news.is_alert() {

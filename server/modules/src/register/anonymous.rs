@@ -49,6 +49,7 @@ async fn round(node: &Arc<NodeContext>, now: Timestamp) -> Result<(), StorageErr
     let login = config.limits.login_timeout_s.max(config.limits.registration_timeout_s);
     let min_age = CLEANUP_INTERVAL + Duration::from_secs(login);
     let Ok(first) = NodePart::new(PREFIX) else { return Ok(()) };
+
     for domain in &config.xmpp.domains {
         let Ok(domain) = BareJid::new(domain) else { continue };
         let mut after = BareJid::from_parts(Some(&first), domain.domain());
@@ -62,6 +63,7 @@ async fn round(node: &Arc<NodeContext>, now: Timestamp) -> Result<(), StorageErr
                     remove_account(node, user).await?;
                 }
             }
+
             let is_prefixed =
                 |user: &&BareJid| user.node().is_some_and(|node| node.as_str().starts_with(PREFIX));
             match users.last().filter(is_prefixed) {

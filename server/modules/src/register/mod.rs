@@ -81,9 +81,11 @@ impl Module for Register {
     }
 
     fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
-        match view.session.filter(|_| is_offered(&view.node.config())) {
-            Some(session) => owner::process(packet, session.account(), view.node),
-            None => Outcome::Pass,
+        match view.session {
+            Some(session) if is_offered(&view.node.config()) => {
+                owner::process(packet, session.account(), view.node)
+            }
+            _ => Outcome::Pass,
         }
     }
 }
@@ -149,6 +151,7 @@ async fn answer(
         node.metrics.registration(Registration::Refused);
         return stanza.error(StanzaError::new(StanzaCondition::NotAllowed, MANAGED_ELSEWHERE));
     }
+
     let is_get = stanza.kind() == Kind::Iq(IqType::Get);
     if query.is("preauth", ns::PARS) && !is_get {
         return match invited::present(node, query.attr("token").unwrap_or_default(), &domain).await {
@@ -162,6 +165,7 @@ async fn answer(
             }
         };
     }
+
     if !query.is("query", ns::REGISTER) {
         return stanza.error(StanzaCondition::NotAuthorized);
     }
@@ -173,6 +177,7 @@ async fn answer(
     if is_get {
         return Some(stanza.result(Some(form())));
     }
+
     let (answer, counted) = match register(node, query, &domain, peer, preauth.as_deref().copied()).await {
         Ok(()) => (Some(stanza.result(None)), Registration::Created),
         Err((error, counted)) => {
@@ -226,6 +231,7 @@ async fn register(
         };
         text.filter(|text| !text.is_empty())
     };
+
     if query.has_child("remove", ns::REGISTER) {
         // §3.2: only the owner can remove an account, after login.
         return Err(refused(StanzaCondition::UnexpectedRequest, "log in first"));
@@ -234,6 +240,7 @@ async fn register(
         return Err(refused(StanzaCondition::NotAcceptable, "username and password are required"));
     };
     let user = new_address(&username, domain).map_err(|text| refused(StanzaCondition::JidMalformed, text))?;
+
     if let Some(preauth) = preauth {
         // The rate limit does not apply: a family that is invited has one network address.
         let registered = invited::register(node, preauth, &user, Secret::new(password), None, peer).await;
@@ -243,6 +250,7 @@ async fn register(
             Err(error) => Err((invited::stanza_error(&error), invited::counted_as(&error))),
         };
     }
+
     if !node.state::<Limiters>().admit(node, peer) {
         let text = "too many registrations from this address: try again later";
         let error = StanzaError::new(StanzaCondition::ResourceConstraint, text);
@@ -253,6 +261,7 @@ async fn register(
         // names of administrators by trying.
         return Err((StanzaCondition::Conflict.into(), Registration::Conflict));
     }
+
     let created = match is_taken(node, &user).await {
         Ok(false) => {
             let action = Action::Register { user: user.clone(), address: peer, is_invited: false };
@@ -271,6 +280,7 @@ async fn register(
         Ok(true) => Err(CreateError::Exists),
         Err(error) => Err(error),
     };
+
     match created {
         Ok(()) => {
             tracing::info!(jid = %user, %peer, "account registered in band");

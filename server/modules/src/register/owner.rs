@@ -63,6 +63,7 @@ pub(super) fn process(packet: &Packet, account: &BareJid, node: &Arc<NodeContext
         // XEP-0175 §4: nothing in the account of an anonymous user is permanent.
         return Outcome::refuse(packet, StanzaCondition::NotAllowed);
     }
+
     let has_own_password = allows(node, account, Ability::OwnPassword);
     if packet.stanza.kind() != Kind::Iq(IqType::Set) {
         let can_change = has_own_password && node.config().registration.password_change;
@@ -71,6 +72,7 @@ pub(super) fn process(packet: &Packet, account: &BareJid, node: &Arc<NodeContext
     if !has_own_password {
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::NotAllowed, MANAGED_ELSEWHERE));
     }
+
     let settings = &node.config().registration;
     // §3.2, §3.3: refuse what the operator has disabled before checking the user name and the password.
     match packet.stanza.payload().map_or(Err(RequestError::NoQuery), wish) {
@@ -151,6 +153,7 @@ fn change(
         let text = "too many password changes: try again later";
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::ResourceConstraint, text));
     }
+
     let node = Arc::clone(node);
     let account = account.clone();
     let packet = packet.clone();
@@ -159,6 +162,7 @@ fn change(
         if let Some(refused) = refuse_old_password(&node, session, &packet).await {
             return refused;
         }
+
         let by = packet.stanza.from().and_then(|from| from.try_as_full().ok());
         let kept = by.map_or(KeptSessions::None, KeptSessions::Own);
         match set_password(&node, &account, password, kept).await {
@@ -208,10 +212,12 @@ fn cancel(packet: &Packet, account: &BareJid, node: &Arc<NodeContext>) -> Outcom
     let packet = packet.clone();
     let (sender, removed) = oneshot::channel();
     let session = sending_session(&node, &packet);
+
     Outcome::later(async move {
         if let Some(refused) = refuse_old_password(&node, session, &packet).await {
             return refused;
         }
+
         let user = account.clone();
         boxed::spawn(async move {
             let removed = remove(&node, &account).await;
@@ -222,6 +228,7 @@ fn cancel(packet: &Packet, account: &BareJid, node: &Arc<NodeContext>) -> Outcom
                 routing::drive(&node, vec![sessions_end(&account)]).await;
             }
         });
+
         match removed.await.unwrap_or(Err(StorageError::Closed)) {
             // The client gets the answer before its stream ends.
             Ok(true) => vec![Effect::Route(packet.stanza.result(None)), sessions_end(&user)],

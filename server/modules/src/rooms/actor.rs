@@ -167,6 +167,7 @@ pub(super) async fn run(node: &Arc<NodeContext>, jid: &BareJid, mailbox: mpsc::R
         step_load: Load::default(),
         load: None,
     };
+
     while let Err(interruption) = Box::pin(actor.serve()).await {
         debug!(%jid, reason = %interruption, "room processing interrupted");
         match interruption {
@@ -192,6 +193,7 @@ pub(super) async fn run(node: &Arc<NodeContext>, jid: &BareJid, mailbox: mpsc::R
             }
         }
     }
+
     std::mem::take(&mut actor.searches).abort(node);
 }
 
@@ -203,7 +205,9 @@ impl Actor<'_> {
         let placement_index = self.node.routes.placement_index();
         let (mut room, publisher) = self.take_over().await?;
         let result = self.run_steps(&mut room, publisher, node_changes, placement_index).await;
-        self.former_members.extend(room.known_members().filter(|_| result.is_err()).cloned());
+        if result.is_err() {
+            self.former_members.extend(room.known_members().cloned());
+        }
         result
     }
 
@@ -228,6 +232,7 @@ impl Actor<'_> {
                 }
                 return Err(moved);
             }
+
             room.begin_step(self.facts());
             if !room.knows_unlisted() {
                 let unlisted = match room.revision() {
@@ -244,6 +249,7 @@ impl Actor<'_> {
                 self.check_revision(room).await?;
                 next_upkeep = Instant::now();
             }
+
             let is_upkeep = Instant::now() >= next_upkeep;
             if is_upkeep {
                 self.check_occupants(room, &mut publisher, !has_lost_node);
@@ -251,8 +257,10 @@ impl Actor<'_> {
                 room.check_remote_clients();
                 room.forget_absent_accounts();
             }
+
             self.decide(room).await?;
             self.complete_step(room, &mut publisher).await?;
+
             if !is_index_requested && followers::needs_index(room) {
                 is_index_requested = true;
                 followers::ensure_index(self.node, self.jid);
@@ -265,6 +273,7 @@ impl Actor<'_> {
                 publisher
                     .publish(self.node, Publication { is_repeated: true, ..room.unnumbered(Vec::new()) });
             }
+
             let has_requests = !self.envelopes.is_empty() || !self.mailbox.is_empty();
             if room.has_work() || has_requests || self.withheld.has_due() {
                 tokio::task::yield_now().await;
@@ -274,6 +283,7 @@ impl Actor<'_> {
             if !room.is_active() && !is_waiting && (is_upkeep || room.revision().is_none()) {
                 return Ok(());
             }
+
             let wake = if publisher.has_failed() { Instant::now() + RETRY_DELAY } else { next_upkeep };
             let wake = if room.has_activity() { wake.min(next_report) } else { wake };
             tokio::select! {
@@ -323,6 +333,7 @@ impl Actor<'_> {
         let mut room = Room::new(self.jid.clone(), rows, self.facts());
         let occupants = room.occupant_users().into_iter().map(|user| (user, None)).collect();
         self.read_accounts(&mut room, occupants).await?;
+
         if let Some(claim) = room.claim() {
             // The store can be ahead of the route table, which would lack the latest occupants, or the room's new node.
             self.update_routes().await?;
@@ -330,16 +341,19 @@ impl Actor<'_> {
             stored::commit(self.node, claim, None).await?;
             self.node.metrics.rooms.loads.inc();
         }
+
         for user in self.former_members.iter().filter(|user| self.node.serves(user.domain().as_str())) {
             // Others are missing because the step that has added them was not committed.
             if !room.has_affiliation(user) && !search::has_account(self.node, user).await? {
                 room.announce_deleted_member(user.clone());
             }
         }
+
         self.outboxes.take_over(&mut room).await?;
         if room.notifies_followers() {
             followers::take_over(self.node, self.jid, followers::needs_index(&room));
         }
+
         let mut publisher = Publisher::new(self.node, &room);
         self.check_occupants(&mut room, &mut publisher, false);
         publisher.publish(
@@ -509,6 +523,7 @@ impl Actor<'_> {
                 if self.is_outdated_presence(room, jid, *session, stanza) {
                     return Ok(None);
                 }
+
                 room.set_requester(Requester::User(jid.clone()));
                 let mut incoming = Incoming {
                     stanza,
@@ -524,6 +539,7 @@ impl Actor<'_> {
                     // A subscriber's message needs an occupant id, although no presence has preceded it.
                     self.read_accounts(room, [(user.clone(), *session)].into()).await?;
                 }
+
                 incoming.found = search::find(self.node, self.jid, room, &incoming).await?;
                 if needs_commands(stanza) {
                     incoming.found.commands = self.node.state::<CommandSource>().0(self.node, self.jid).await;
@@ -531,12 +547,14 @@ impl Actor<'_> {
                 self.receive(room, &incoming).await?;
                 return Ok(room.rate_lead(&incoming).map(|lead| RateLead(lead).encode()));
             }
+
             Request::Post { stanza, key } => {
                 let refusal = self.post(room, id, stanza, *key).await?;
                 // If the batch is repeated, the record is that of this very request.
                 let is_own = is_repeated && matches!(refusal, Some(PostRefusal::Repeated));
-                return Ok(refusal.filter(|_| !is_own).map(PostRefusal::encode));
+                return Ok(if is_own { None } else { refusal.map(PostRefusal::encode) });
             }
+
             Request::Attendance { jid, session, attendance } => {
                 // The answer has to go to the node to which the session has just moved.
                 if self.current_session(jid) < Some(*session) {
@@ -544,6 +562,7 @@ impl Actor<'_> {
                 }
                 room.record_attendance(jid, *session, *attendance)
             }
+
             Request::Operator(change) => {
                 room.set_requester(Requester::Operator);
                 if let Some(request) = AddedRequest::decode(change) {
@@ -568,6 +587,7 @@ impl Actor<'_> {
                 };
                 return Ok(result.err().map(|error| error.text.clone().unwrap_or(error.to_string())));
             }
+
             Request::DomainLost(domain) if !is_repeated => room.remove_domain(domain),
             Request::Left(user) if !is_repeated => room.end_follower(user),
             Request::DomainLost(_) | Request::Left(_) | Request::Caused(..) => {}
@@ -712,10 +732,12 @@ impl Actor<'_> {
             notes,
             removed,
         } = room.finish_step()?;
+
         let mut foreign = publisher.apply_for_foreign(node, &publication);
         if let Some(commit) = commit {
             foreign = self.outboxes.commit(room, commit, tombstone, foreign, fan_out).await?;
         }
+
         for note in &notes {
             node.record(note.event());
         }
@@ -727,6 +749,7 @@ impl Actor<'_> {
                 }
             });
         }
+
         self.withheld.record_step(node, self.jid, withholding);
         self.refusal = None;
         self.former_members.clear();
@@ -736,6 +759,7 @@ impl Actor<'_> {
         for (request, error) in refused {
             record_refusal(node, &request, &error);
         }
+
         let is_broadcast = publication.is_for_all();
         if publisher.has_failed() {
             publisher.announce_again(node, &publication);
@@ -751,6 +775,7 @@ impl Actor<'_> {
         }
         self.route(mentions::notify(node, mentions).await.into_iter()).await;
         self.answer_reads(room, publisher, reads).await;
+
         for mut envelope in std::mem::take(&mut self.envelopes) {
             envelope.completed = envelope.decided;
             if envelope.completed < envelope.batch.requests.len() {
@@ -760,6 +785,7 @@ impl Actor<'_> {
                 let _ = envelope.reply.send(envelope.refusals);
             }
         }
+
         let pause = PAUSE_PER_OCCUPANT.saturating_mul(u32::try_from(self.counted).unwrap_or(u32::MAX));
         if is_broadcast && pause >= MIN_PAUSE {
             sleep(pause).await;
@@ -826,6 +852,7 @@ impl Actor<'_> {
                 }
             }
         }
+
         // The wait also covers the notification of the receiver's node, which may not answer.
         let deadline = Instant::now() + STORE_TIMEOUT;
         for message in messages {

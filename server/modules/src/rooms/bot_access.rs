@@ -121,6 +121,7 @@ pub async fn is_archive_readable(
     if !options.is_archived || !node.config().settings_of(room.domain().as_str()).archive {
         return Ok(false);
     }
+
     for user in users {
         if is_occupant(node, room, &head, user).await? {
             continue;

@@ -41,6 +41,7 @@ pub(super) async fn store(node: &NodeContext, copies: Vec<BotCopy>) -> Result<Ve
         )
     });
     let results = join_all(storing).await;
+
     let mut entries = Vec::new();
     for (BotCopy { id, bot, .. }, result) in copies.into_iter().zip(results) {
         let number = match result.as_deref() {
@@ -54,6 +55,7 @@ pub(super) async fn store(node: &NodeContext, copies: Vec<BotCopy>) -> Result<Ve
             .mentions
             .with_label_values(&[if number.is_some() { "notified" } else { "skipped" }])
             .inc();
+
         let way = CopyDirection::Received;
         let entry =
             Entry { account: bot, number, id, way, message: None, owed: Vec::new(), is_pending: true };

@@ -222,12 +222,14 @@ async fn erase_state(node: &Arc<NodeContext>, room: &BareJid, user: &BareJid) ->
         sleep(DELETION_DELAY).await;
         return Ok(false);
     }
+
     if settings.as_ref().is_some_and(|it| it.has_subject_of(user))
         || is_occupant(node, room, &head, user).await?
     {
         ask(node, room, Erasure::Presence(user.clone())).await?;
         return Ok(false);
     }
+
     if !head.is_active {
         return Ok(true);
     }

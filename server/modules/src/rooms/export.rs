@@ -36,6 +36,7 @@ impl ExportedSettings {
         if !settings.is_in_use() {
             return Ok(None);
         }
+
         let rules = Some(settings.options.nick_rules).filter(|rules| !rules.is_default());
         let fields =
             settings.options.form().fields.into_iter().chain(rules.into_iter().flat_map(NickRules::fields));
@@ -43,6 +44,7 @@ impl ExportedSettings {
         let fields = fields.chain(logging).chain(settings.options.occupant_rules.fields_in_effect());
         let fields = fields.filter(|field| with_password || field.kind != Some(FieldKind::TextPrivate));
         let fields = fields.map(|field| Field { label: None, options: Vec::new(), ..field }).collect();
+
         let subject = settings.subject.as_ref().map(|subject| {
             Element::builder("subject", ns::CLIENT)
                 .set(name!("nick"), subject.address.resource().as_str())
@@ -50,6 +52,7 @@ impl ExportedSettings {
                 .append(subject.text.as_str())
                 .build()
         });
+
         Ok(Some(ExportedSettings {
             elements: [Form { fields, ..Form::submit() }.to_element()].into_iter().chain(subject).collect(),
             is_persistent: settings.options.is_persistent,

@@ -240,6 +240,7 @@ async fn play(node: &Arc<NodeContext>, room: &BareJid, round: Round) -> Result<C
         let earlier = retry(node, room, || read_texts(node, room, numbers.start..first_known)).await?;
         texts.splice(..0, earlier);
     }
+
     let mut after = None;
     let mut has_more = !texts.is_empty();
     let mut devices = Devices::default();
@@ -256,7 +257,9 @@ async fn play(node: &Arc<NodeContext>, room: &BareJid, round: Round) -> Result<C
             Some(page) => page,
             None => retry(node, room, || node.storage.ask(question.clone())).await?,
         };
-        (after, has_more) = (page.rows.last().map(|follower| follower.user.clone()), page.more);
+        after = page.rows.last().map(|follower| follower.user.clone());
+        has_more = page.more;
+
         let mut followers = page.rows;
         followers.retain(|follower| texts.iter().any(|text| text.author != follower.user));
         alert_in_pages(node, room, &followers, &texts, None, &mut devices).await?;
@@ -346,6 +349,7 @@ async fn alert(
     if absent.is_empty() {
         return Ok(found);
     }
+
     let users: Vec<_> = absent.iter().map(|it| (it.account(), it.client_type())).collect();
     let settings = Setting::read_each(node, &users, room).await?;
     let mut undecided = Vec::new();
@@ -357,6 +361,7 @@ async fn alert(
             undecided.push(Candidate { devices, text, earlier });
         }
     }
+
     // Only members who block an author need a further request.
     while !undecided.is_empty() {
         let messages: Vec<_> = undecided.iter().map(Candidate::addressed).collect();
@@ -373,6 +378,7 @@ async fn alert(
             }
         }
     }
+
     AbsentDevices::alert(node, alerts, selection.is_some()).await?;
     Ok(found)
 }

@@ -61,7 +61,10 @@ impl ForeignOccupants {
                             .filter(|(jid, _)| !except.contains(*jid))
                             .partition(|(_, is_moderator)| **is_moderator && for_moderators.is_some());
                         for (stanza, to) in [(for_moderators.as_ref(), moderators), (Some(stanza), others)] {
-                            let Some(stanza) = stanza.filter(|_| !to.is_empty()).cloned() else { continue };
+                            if to.is_empty() {
+                                continue;
+                            }
+                            let Some(stanza) = stanza.cloned() else { continue };
                             let to = to.into_iter().map(|(jid, _)| jid.clone()).collect();
                             deliveries.push(Delivery { stanza, to, is_last: false, is_oversized: false });
                         }
@@ -117,6 +120,7 @@ impl Outbound {
         let mut stanza_at = HashMap::new();
         let mut outbox_at = HashMap::new();
         let mut receiver_at = HashMap::new();
+
         for delivery in deliveries {
             let Some(domain) = delivery.to.first().map(|first| first.domain()) else { continue };
             let xml = delivery.stanza.xml();
@@ -129,6 +133,7 @@ impl Outbound {
                 outbound.outboxes.push(RoomCopies { pair, receivers: Vec::new(), rows: Vec::new() });
                 outbound.outboxes.len() - 1
             });
+
             let outbox = &mut outbound.outboxes[at];
             let mut copy = RoomCopy { stanza, to: Vec::new(), is_last: delivery.is_last };
             for jid in &delivery.to {

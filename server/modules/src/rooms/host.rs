@@ -60,12 +60,14 @@ fn find_or_start(node: &Arc<NodeContext>, batch: &Batch) -> Option<mpsc::Sender<
     if let Some(mailbox) = running.get(room) {
         return Some(mailbox.clone());
     }
+
     let limit = 2 * node.config().rooms.per_node + SPARE_ROOMS;
     // Other servers can start only half of the rooms.
     let is_remote = || batch.requests.iter().all(|(_, request)| request.is_from_other_server(node));
     if running.len() >= limit || running.len() >= limit / 2 && is_remote() {
         return None;
     }
+
     let (sender, mailbox) = mpsc::channel(MAILBOX_BATCHES);
     running.insert(room.clone(), sender.clone());
     drop(running);

@@ -166,7 +166,10 @@ impl Module for Rooms {
 
     /// §6.1.
     fn items(&self, packet: &Packet, view: &View<'_>) -> Vec<Item> {
-        let host = packet.stanza.to().filter(|_| packet.pass == Pass::Server);
+        if packet.pass != Pass::Server {
+            return Vec::new();
+        }
+        let host = packet.stanza.to();
         let service = host.and_then(|host| view.node.config().rooms_service(host.domain().as_str()));
         let service = service.and_then(|service| BareJid::new(&service).ok());
         service.map(|service| Item::entity(service, Some(SERVICE_NAME))).into_iter().collect()
@@ -208,12 +211,10 @@ fn describe_service(has_archives: bool) -> Element {
         OLDER_SEARCH,
         subscriptions::MUCSUB,
     ];
+
     let identities = vec![Identity::new("conference", "text").named(SERVICE_NAME)];
-    let features = features
-        .into_iter()
-        .chain([ns::MAM, ns::LEGACY_MAM].into_iter().filter(|_| has_archives))
-        .map(str::to_owned)
-        .collect();
+    let archive: &[&str] = if has_archives { &[ns::MAM, ns::LEGACY_MAM] } else { &[] };
+    let features = features.into_iter().chain(archive.iter().copied()).map(str::to_owned).collect();
     Info { identities, features, forms: Vec::new() }.to_element(None)
 }
 

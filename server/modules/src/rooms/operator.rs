@@ -501,10 +501,8 @@ async fn summarize(
     let rooms = heads.iter().zip(settings).filter_map(|((room, head), settings)| {
         Some(summary(node, room, head, &settings.filter(Settings::is_in_use)?))
     });
-    Ok(RoomPage {
-        rooms: rooms.collect(),
-        next: heads.last().filter(|_| has_more).map(|(room, _)| room.clone()),
-    })
+    let next = if has_more { heads.last().map(|(room, _)| room.clone()) } else { None };
+    Ok(RoomPage { rooms: rooms.collect(), next })
 }
 
 /// Describes a room without reading its lists.
@@ -589,7 +587,8 @@ async fn read_part<T>(
     let mut page = node.storage.ask(rows.after(last.as_ref(), u64::MAX)).await?;
     let has_more = shorten(&mut page.rows, page.more, limit, |_| true);
     let entries = page.rows.iter().map(|row| decode(&row.value)).collect::<Result<_, _>>()?;
-    Ok(Listed { entries, next: page.rows.pop().filter(|_| has_more).map(|row| row.key) })
+    let next = if has_more { page.rows.pop().map(|row| row.key) } else { None };
+    Ok(Listed { entries, next })
 }
 
 /// The options that an operator can set, without the password.
@@ -650,9 +649,11 @@ pub async fn change(
     check_isolation(node, room, &change.new_members())?;
     try_join_all(change.needed_accounts(node).into_iter().map(|user| check_account(node, user))).await?;
     check_bots(node, room, &change.new_members()).await?;
+
     if let Err(text) = requests::ask(node, room, Request::Operator(wire::encode(change)?.into())).await {
         return Err(read_refusal(&text).unwrap_or(RoomError::Unanswered(text)));
     }
+
     let (user, affiliation) = match change {
         Change::Create { owner: user, .. } | Change::SetHats { user, .. } => (Some(user.as_str()), None),
         Change::Affiliate { user, affiliation, .. } => (Some(user.as_str()), Some(affiliation.name())),

@@ -217,6 +217,7 @@ impl Options {
             options.iter().fold(field(kind, name, label), |field, option| field.option(Some(option), *option))
         };
         let senders = PRIVATE_MESSAGES.map(|(name, _)| name);
+
         Form::ask("Room configuration")
             .typed(FORM_TYPE)
             .with(text("roomname", "Name", &self.name))

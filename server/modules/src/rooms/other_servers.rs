@@ -106,6 +106,7 @@ impl Outboxes {
             stored::commit(node, commit, tombstone).await?;
             return Ok(routed);
         }
+
         let Outbound { stanzas, outboxes } = Outbound::new(&self.room, &stored);
         let pairs: Vec<_> = outboxes.iter().map(|outbox| outbox.pair.clone()).collect();
         self.overflows.retain(|pair| room.is_removing(pair.remote().as_str()));
@@ -124,6 +125,7 @@ impl Outboxes {
             true => node.storage.run(command).await?.ok_or(Interruption::Outdated)?,
             false => Box::pin(subscriber_copies::commit(node, command, fan_out)).await?,
         };
+
         for (pair, result) in pairs.into_iter().zip(results) {
             if let Some(number) = result.last {
                 sending::announce_stored(node, &pair, number);

@@ -37,6 +37,7 @@ pub(super) async fn store(
     if copies.is_empty() {
         return Ok(());
     }
+
     node.routing().in_flight.begin_announcement();
     // Each message has its place in the order of the store when the call returns.
     let storing = copies.iter().map(|copy| {
@@ -53,6 +54,7 @@ pub(super) async fn store(
         };
         async move { stored.await.map(|outcomes| (outcomes, sessions)) }
     });
+
     for (copy, result) in copies.iter().zip(join_all(storing).await) {
         match result {
             Ok((outcomes, sessions)) => {
@@ -78,6 +80,7 @@ pub(super) async fn store(
             }
         }
     }
+
     node.routing().in_flight.end_announcement();
     Ok(())
 }
@@ -172,12 +175,14 @@ async fn retract_earlier(node: &NodeContext, room: &BareJid, copy: &PrivateCopy)
     let Ok(page) = node.storage.ask(ReadArchive { user: copy.account.clone(), query }).await? else {
         return Ok(());
     };
+
     // By the occupant id, because another user can have had the nickname.
     let author = id_in(&copy.message, "occupant-id", ns::OCCUPANT_ID);
     let is_by_author = |stanza: &Stanza| id_in(stanza, "occupant-id", ns::OCCUPANT_ID) == author;
     let earlier = page.messages.into_iter().take_while(|message| message.id != copy.id);
     let earlier: Vec<_> = earlier.filter_map(|message| Version::in_chat(message, is_by_author)).collect();
     let Some(named) = earlier.iter().rfind(|it| it.is_named(id)).map(|it| it.id) else { return Ok(()) };
+
     let marks = [retraction_mark(copy.message.id(), node.now()), muc::user_element([], &[])];
     let tombstone = |original: &Stanza| tombstone_of(original, room, &marks);
     match store_tombstones(node, room, named, &versions_of(named, earlier), tombstone).await {

@@ -56,6 +56,7 @@ pub async fn purge(
 ) -> Result<Purged, RoomError> {
     let Purge { room, author, reason, mut before } = purge;
     operator::overview(node, &room).await?;
+
     let deadline = Instant::now() + WORK_TIME;
     let mut removed = 0;
     loop {
@@ -69,6 +70,7 @@ pub async fn purge(
                 role,
             )
             .await?;
+
             // The room stops when its own step is full.
             let left = read_unretracted(node, &room, &step).await?;
             removed += (step.len() - left.len()) as u64;
@@ -81,6 +83,7 @@ pub async fn purge(
                 return Ok(Purged { removed, next: Some(next) });
             }
         }
+
         before = next;
         if before.is_none() || Instant::now() >= deadline {
             return Ok(Purged { removed, next: before });
@@ -111,9 +114,11 @@ pub async fn find(
     let Ok(page) = node.storage.ask(ReadRoomArchive { room: room.clone(), query }).await? else {
         return Ok((Vec::new(), None));
     };
+
     let wanted = page.messages.iter().rev().filter(|it| is_from_domain(it, author) && is_wanted(it));
     let oldest = page.looked.or(page.messages.first().map(|oldest| oldest.archived.id));
-    Ok((wanted.map(|message| message.archived.id).collect(), oldest.filter(|_| !page.complete)))
+    let next = if page.complete { None } else { oldest };
+    Ok((wanted.map(|message| message.archived.id).collect(), next))
 }
 
 /// Whether the author of a message has the domain of `address`.
@@ -123,14 +128,16 @@ fn is_from_domain(message: &RoomMessage, address: &BareJid) -> bool {
 
 /// Whether a message is neither a tombstone nor a mere marker or receipt.
 pub fn has_content(message: &RoomMessage) -> bool {
-    let stanza = own_xml::read_stanza(&message.archived.xml).filter(|_| !message.archived.retracted);
-    stanza.is_some_and(|stanza| {
-        let element = stanza.element();
-        let is_marker = element.children().any(|child| {
-            child.name() != "markable" && child.has_ns(ns::CHAT_MARKERS) || child.is("received", ns::RECEIPTS)
-        });
-        !is_marker || element.has_child("body", ns::CLIENT) || element.has_child("subject", ns::CLIENT)
-    })
+    let Some(stanza) = own_xml::read_stanza(&message.archived.xml) else { return false };
+    if message.archived.retracted {
+        return false;
+    }
+
+    let element = stanza.element();
+    let is_marker = element.children().any(|child| {
+        child.name() != "markable" && child.has_ns(ns::CHAT_MARKERS) || child.is("received", ns::RECEIPTS)
+    });
+    !is_marker || element.has_child("body", ns::CLIENT) || element.has_child("subject", ns::CLIENT)
 }
 
 /// Those of the first [`MAX_MODERATED`] messages that the room still has, and has not retracted. Both lists begin with the newest.

@@ -379,6 +379,7 @@ impl Room {
             rates: Rates::default(),
             draft: Draft::default(),
         };
+
         rows.members.into_iter().for_each(|member| room.put_member(member));
         rows.occupants.into_iter().for_each(|occupant| room.put_occupant(occupant));
         rows.messages.into_iter().for_each(|message| room.add_to_history(message));
@@ -386,6 +387,7 @@ impl Room {
         room.restore_speakers();
         room.draft = Draft::default();
         room.listing = room.public_name();
+
         // The previous node may have ended in the middle of a review.
         room.review_all();
         room.review_registrations();
@@ -448,6 +450,7 @@ impl Room {
         if let Err(error) = self.limit_remote_rate(incoming) {
             return self.refuse(incoming.stanza, error);
         }
+
         let handled = match (incoming.stanza.kind(), incoming.nick()) {
             (Kind::Presence(PresenceType::Available), _) => self.receive_presence(incoming),
             // Invitations, forwarded requests and the answers to queries are not committed, so these are handled again.
@@ -473,6 +476,7 @@ impl Room {
             }
             (Kind::Message(_), None) => self.forward_invitations(incoming),
         };
+
         if let Err(error) = handled {
             self.refuse(incoming.stanza, error);
         }
@@ -681,6 +685,7 @@ impl Room {
         let mut draft = std::mem::take(&mut self.draft);
         draft.has_new_settings |= self.settings.non_posts.take_unsaved(self.occupants.is_empty());
         let mut changes = self.encode_changes(&mut draft)?;
+
         let mut publication = self.unnumbered(draft.events);
         if publication.is_for_all() || draft.has_private_messages || !changes.is_empty() {
             changes.extend(self.store_events(&mut publication, draft.fingerprints)?);
@@ -692,6 +697,7 @@ impl Room {
                 }
             }
         }
+
         changes.extend(self.delete_old_messages());
         self.journal.expire(
             self.facts.now,
@@ -699,11 +705,12 @@ impl Room {
             &mut self.head,
             &mut changes,
         );
+
         let is_changed = !changes.is_empty()
             || !draft.fan_out.events.is_empty()
             || self.head.is_active != self.is_active();
         let commit = is_changed.then(|| self.commit(changes));
-        let tombstone = self.tombstone.as_ref().filter(|_| draft.has_new_tombstone).cloned();
+        let tombstone = if draft.has_new_tombstone { self.tombstone.clone() } else { None };
         Ok(Step {
             commit,
             tombstone,
@@ -732,12 +739,14 @@ impl Room {
                 changes.push(RoomChange::Listing(self.listing.clone()));
             }
         }
+
         // Before the affiliations, whose end deletes these rows.
         let unlisted = std::mem::take(&mut draft.unlisted);
         changes
             .extend(unlisted.into_iter().map(|(user, is_unlisted)| RoomChange::Unlisted(user, is_unlisted)));
         let followers = std::mem::take(&mut draft.followers);
         changes.extend(followers.into_iter().map(|(user, nick)| RoomChange::Follower(user, nick)));
+
         for user in std::mem::take(&mut draft.changed_members) {
             let member = self.members.get(&user);
             let value = member.map(Membership::to_row).transpose()?.map(Into::into);

@@ -130,9 +130,11 @@ async fn find_evicted(
         crowding.candidates.iter().filter_map(|clients| clients.iter().map(locate).collect()).collect();
     let mut holders = eviction::keep_disconnected(node, holders).await;
     holders.truncate(MAX_PUSH_LOOKUPS);
-    let Some(joining) = joining.try_as_full().ok().filter(|_| holders.len() >= crowding.excess) else {
+    if holders.len() < crowding.excess {
         return Ok(Vec::new());
-    };
+    }
+    let Ok(joining) = joining.try_as_full() else { return Ok(Vec::new()) };
+
     // An evicted phone is woken and joins again. If it could evict another one, the phones would wake each other forever.
     let may_evict_push = !sleepers::can_wake(node, joining).await?;
     let evicted = eviction::choose(node, holders, crowding.excess, may_evict_push).await?;
@@ -196,6 +198,7 @@ async fn find_versions(
     let named = Version::in_room(message.clone());
     let mut wanted = named.replaces.clone();
     let mut messages = vec![named];
+
     if wanted.is_some() {
         let query = ArchiveQuery { before: vec![id], backwards: true, ..messages_of(author) };
         stored::read_pages(node, room, query, MAX_VERSION_PAGES, |earlier| {
@@ -207,12 +210,14 @@ async fn find_versions(
         .await?;
         messages.reverse();
     }
+
     let query = ArchiveQuery { after: vec![id], ..messages_of(author) };
     stored::read_pages(node, room, query, MAX_VERSION_PAGES, |later| {
         messages.push(Version::in_room(later));
         ControlFlow::Continue(())
     })
     .await?;
+
     // A correction by the next holder of the author's address is no version of the message.
     let holder = author_id(message);
     let versions = versions_of(id, messages).into_iter().filter(|it| it.id != id).map(|it| it.message);

@@ -138,9 +138,13 @@ pub(super) async fn read_pages(
         if query.backwards {
             page.messages.reverse();
         }
+
         let last = page.looked.or(page.messages.last().map(|message| message.archived.id));
         let is_done = page.messages.into_iter().try_for_each(&mut visit).is_break() || page.complete;
-        let Some(last) = last.filter(|_| !is_done) else { break };
+        if is_done {
+            break;
+        }
+        let Some(last) = last else { break };
         *(if query.backwards { &mut query.before } else { &mut query.after }) = vec![last];
         query.limit = MAX_PAGE as u32;
     }
@@ -261,6 +265,7 @@ async fn read_stanzas(node: &NodeContext, room: &BareJid, read: &Read) -> Result
             }
         }
     };
+
     stanzas.push(read.request.result(Some(payload)));
     Ok(stanzas)
 }

@@ -56,6 +56,7 @@ pub(super) async fn commit(
         sessions.entry(user).or_insert_with(|| most_available(node, user));
     }
     let command = command(node, step, &events, &sessions)?;
+
     let in_flight = &node.routing().in_flight;
     in_flight.begin_announcement();
     let quota = node.config().offline.quota();
@@ -69,6 +70,7 @@ pub(super) async fn commit(
         Ok(None) | Err(_) => {}
     }
     in_flight.end_announcement();
+
     result?.map(|RoomCopied { outboxes, .. }| outboxes).ok_or(Interruption::Outdated)
 }
 
@@ -117,6 +119,7 @@ fn command(
         }
         Ok(CopiedText { parts: parts_of(event)?, copies })
     };
+
     let mut tombstones = Vec::new();
     let mut messages = Vec::new();
     for event in events {
@@ -127,6 +130,7 @@ fn command(
             tombstones.push(text_of(event)?);
         }
     }
+
     let offline = &config.offline;
     let inbox = offline.enabled.then(|| InboxDelivery {
         sessions: Vec::new(),
@@ -160,6 +164,7 @@ fn deliver(
     let mut stored = stored.iter().copied();
     let mut deliveries = Deliveries::default();
     let has_inboxes = node.config().offline.enabled;
+
     for event in events.iter().filter(|event| matches!(event.purpose, Purpose::Message(_))) {
         let policy = storage_of(event);
         // Push notifications do not show the recipient, so all absent subscribers share this stanza.
@@ -173,13 +178,16 @@ fn deliver(
             if number.is_none() && owed.is_empty() {
                 continue;
             }
+
             let is_pending =
                 has_inboxes && number.is_some() && !is_inbox_full && policy.is_some_and(|it| it.is_pending);
             let message = (!owed.is_empty()).then(|| stanza_for(event, user));
             let way = CopyDirection::Received;
             deliveries
                 .add(node, Entry { account: user.clone(), number, id: *id, way, message, owed, is_pending });
-            if let Some(alert) = alert.as_ref().filter(|_| number.is_some()) {
+            if number.is_some()
+                && let Some(alert) = &alert
+            {
                 node.modules.modules().for_each(|module| module.on_delivered(node, user, alert));
             }
         }

@@ -68,6 +68,7 @@ pub async fn put(
     if node.separates(owner, contact) {
         return Err(ContactError::Separated(contact.clone()));
     }
+
     let mut stanzas = Vec::new();
     if let Some(wanted) = fields.subscription.take_if(|_| sides == Sides::Foreign) {
         let item = node.storage.ask(GetRosterItem { owner: owner.clone(), contact: contact.clone() }).await?;
@@ -82,6 +83,7 @@ pub async fn put(
         ];
         stanzas.extend(steps.into_iter().filter_map(|(is_due, kind)| is_due.then_some(kind)));
     }
+
     let is_changed = set(node, owner, contact, Some(fields), sides).await? || !stanzas.is_empty();
     for kind in stanzas {
         let stanza = subscription_stanza(kind, owner, contact);
@@ -139,6 +141,7 @@ pub async fn withdraw_requests(
             Err(error) => return Err(error),
         }
     }
+
     if !events.is_empty() {
         // After the barrier, the route table has each session that may have loaded the requests.
         let _ = node.routes.barrier().await;

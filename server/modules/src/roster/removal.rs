@@ -48,6 +48,7 @@ async fn end_subscriptions(node: &Arc<NodeContext>, user: &BareJid) -> Result<()
             "cannot update a removed user's groups: some members may not be notified"
         );
     }
+
     // Members of visible groups have no stored subscription to end.
     let mut items = match node.storage.ask(LoadOwnRoster { owner: user.clone() }).await? {
         Some(own) => own.items(&[]),
@@ -55,10 +56,11 @@ async fn end_subscriptions(node: &Arc<NodeContext>, user: &BareJid) -> Result<()
     };
     // Connected contacts come first, because the others have no client to notify.
     items.sort_by_cached_key(|item| !is_here(node, &item.jid));
-    let told = items.iter().flat_map(|item| {
+
+    let cancellations = items.iter().flat_map(|item| {
         item.cancellations().map(|kind| Effect::Route(subscription_stanza(kind, user, &item.jid)))
     });
-    if timeout(NOTIFY_CONTACTS_TIMEOUT, routing::drive(node, told.collect())).await.is_err() {
+    if timeout(NOTIFY_CONTACTS_TIMEOUT, routing::drive(node, cancellations.collect())).await.is_err() {
         tracing::warn!(
             jid = %user,
             "timed out notifying a removed account's contacts: some clients may show a stale roster"

@@ -84,10 +84,12 @@ impl NameSearch {
         if lookups.is_empty() {
             return Ok(Some(Vec::new()));
         }
+
         let rarest = storage.ask(lookups).await?.into_iter().min_by_key(Vec::len).unwrap_or_default();
         if rarest.len() as u64 >= CANDIDATES {
             return Ok(None);
         }
+
         let mut entries = Vec::with_capacity(rarest.len());
         for (user, shown) in rarest {
             let entry = decode_entry(&user, &shown).unwrap_or_default();

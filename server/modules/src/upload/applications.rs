@@ -47,9 +47,11 @@ pub async fn grant_slot(
     media_type: Option<&str>,
 ) -> Result<Granted, FileError> {
     let host = user.domain().as_str();
-    let service =
-        Service::new(&node.config(), host).filter(|_| node.config().upload_obstacle(host).is_none());
-    let service = service.ok_or(FileError::Disabled)?;
+    let service = Service::new(&node.config(), host).ok_or(FileError::Disabled)?;
+    if node.config().upload_obstacle(host).is_some() {
+        return Err(FileError::Disabled);
+    }
+
     let request = Element::builder("request", ns::UPLOAD)
         .set(name!("filename"), file_name)
         .set(name!("size"), size.to_string())
@@ -59,6 +61,7 @@ pub async fn grant_slot(
         Ok(slot) => return Ok(slot),
         Err(error) => error,
     };
+
     // XMPP has one condition for a full quota and for a busy server.
     if error.condition == StanzaCondition::ResourceConstraint
         && let Some(limit) = quota::check(node, &user, size, false).await?

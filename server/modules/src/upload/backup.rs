@@ -54,12 +54,14 @@ pub async fn read_for_backup(
         }
         Ok::<_, Refusal>(bytes)
     };
+
     let (absence, error) = match timeout(STEP_TIMEOUT, read).await {
         Ok(Ok(bytes)) => return Ok(Ok(bytes.into())),
         Ok(Err(Refusal::Lost)) => (Absence::Lost, None),
         Ok(Err(refusal)) => (Absence::Unreachable, Some(refusal.to_string())),
         Err(elapsed) => (Absence::Unreachable, Some(elapsed.to_string())),
     };
+
     if find(node, id).await?.is_none() {
         return Ok(Err(Absence::Deleted));
     }

@@ -166,13 +166,15 @@ async fn drop_too_old(
                 due.push(*id);
             }
         }
+
         if !due.is_empty() && !expiry::is_confirmed(node).await {
             break;
         }
         for ids in due.chunks(FILES_PER_CHANGE) {
             drop_records(node, delete_in_bucket(node, bucket, requests, ids).await?).await?;
         }
-        after = ids.last().copied().filter(|_| page.more);
+
+        after = if page.more { ids.last().copied() } else { None };
         if after.is_none() {
             break;
         }
@@ -237,6 +239,7 @@ async fn settle_slots(
             }
             drop_records(node, unused).await?;
         }
+
         after = due.next;
         if after.is_none() {
             break;

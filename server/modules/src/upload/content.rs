@@ -108,11 +108,13 @@ impl Reader {
                 self.failure = Some(Refusal::HolderDown);
             }
         }
+
         self.source = match remote::locate(&self.node, self.id, self.unread.end, &self.tried).await {
             Location::At(source) => source,
             Location::Unknown => return Err(self.failure.take().unwrap_or(Refusal::HolderDown)),
             Location::Nowhere => return Err(self.failure.take().unwrap_or(Refusal::Lost)),
         };
+
         if is_here && let Some(Refusal::Io(error)) = &self.failure {
             warn!(%error, "cannot read an uploaded file on this node; fetching it from another node");
         }

@@ -139,6 +139,7 @@ async fn copy(
     if exists && files.has_each(&[file]).await == [true] {
         return Ok(writer::digest_of(files, &file.id).await.map_err(Refusal::from)?);
     }
+
     let mut new = FileWriter::begin(node, file).await?;
     let mut from = 0;
     while from < file.size {
@@ -153,6 +154,7 @@ async fn copy(
             sleep(pause).await;
         }
     }
+
     // A copy of the wrong size goes only when the right one is complete.
     Ok(if exists { new.replace(node).await? } else { new.finish(node).await? })
 }
@@ -224,6 +226,7 @@ async fn attempt(
             answers.push(async move { (other, ask_for_copy(node, other, file).await) });
         }
     }
+
     let mut refusal = Refusal::Unavailable;
     // The replicas may change meanwhile.
     while replicas(node).is_some_and(|replicas| !is_majority(&replicas, stored)) {

@@ -60,7 +60,7 @@ pub(super) fn is_lowered(node: &NodeContext) -> bool {
 
 /// When a file expires under the current setting. `None`: never.
 pub(super) fn of_file(node: &NodeContext, file: &Upload) -> Option<Timestamp> {
-    let limit = node.config().upload.expires(file.stored).filter(|_| is_lowered(node));
+    let limit = if is_lowered(node) { node.config().upload.expires(file.stored) } else { None };
     file.expires.map(|own| limit.map_or(own, |limit| own.min(limit)))
 }
 

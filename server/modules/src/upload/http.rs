@@ -159,6 +159,7 @@ where
         Method::GET | Method::HEAD => get(node, budget, request).await,
         _ => Err(Refusal::Method),
     };
+
     let kind = match (&result, &method) {
         (Err(_), _) => FileRequest::Refused,
         (Ok(_), &Method::PUT) => FileRequest::Uploaded,
@@ -175,6 +176,7 @@ where
             error => debug!(peer = %client, %error, "file request refused"),
         }
     }
+
     let mut answer = result.unwrap_or_else(|refusal| refusal.answer());
     let headers = answer.headers_mut();
     set(headers, ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
@@ -229,6 +231,7 @@ async fn get<B>(
         .map(|(id, file)| (id, Upload { expires: expiry::of_file(node, &file), ..file }))
         .filter(|(_, file)| file.expires.is_none_or(|expires| expires > now))
         .ok_or(Refusal::NotFound)?;
+
     let mut answer = Response::new(whole(""));
     if file.node == IN_BUCKET {
         let bucket = node.state::<Uploads>().bucket.load_full().ok_or(Refusal::Lost)?;
@@ -238,6 +241,7 @@ async fn get<B>(
         set(answer.headers_mut(), CACHE_CONTROL, HeaderValue::from_static("no-store"));
         return Ok(answer);
     }
+
     *answer.headers_mut() = headers::of_file(&id, &file, now);
     let range = match Selection::of(&request, &headers::etag(&id), file.size) {
         Selection::OtherFile => return Err(Refusal::OtherFile),
@@ -258,6 +262,7 @@ async fn get<B>(
         }
     };
     set(answer.headers_mut(), CONTENT_LENGTH, length.into());
+
     // The body of an answer to `HEAD` is not sent, so one byte shows whether the file is there.
     let wanted = if request.method() == Method::HEAD { length.min(1) } else { length };
     let pieces = content::open(node, budget, id, first..first + wanted).await?;

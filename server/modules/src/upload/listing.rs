@@ -56,7 +56,7 @@ pub async fn list_files(
 ) -> Result<FilePage, StorageError> {
     let Some(owner) = owner else { return read_page(node, after, u64::MAX).await };
     let page = node.storage.ask(ListUploadsOf { user: owner.clone(), after }).await?;
-    let next = page.rows.last().filter(|_| page.more).map(|(id, _)| slot::id_text(id));
+    let next = if page.more { page.rows.last().map(|(id, _)| slot::id_text(id)) } else { None };
     let files = page.rows.into_iter().map(|(id, upload)| OwnedFile::new(node, &id, owner.clone(), upload));
     Ok(FilePage { files: files.collect(), next })
 }
@@ -67,7 +67,7 @@ async fn read_page(
     limit: u64,
 ) -> Result<FilePage, StorageError> {
     let page = node.storage.ask(ListUploadOwners { after, limit }).await?;
-    let next = page.rows.last().filter(|_| page.more).map(|(id, _)| slot::id_text(id));
+    let next = if page.more { page.rows.last().map(|(id, _)| slot::id_text(id)) } else { None };
     let ids: Vec<UploadId> = page.rows.iter().map(|(id, _)| *id).collect();
     let uploads = node.storage.ask(GetUploads { ids }).await?;
     let rows = page.rows.into_iter().zip(uploads);

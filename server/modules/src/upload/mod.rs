@@ -208,7 +208,8 @@ async fn serve(node: &Arc<NodeContext>, domain: String) {
     let mut is_warned = false;
     while node.serves(&domain) {
         let service = Service::new(&node.config(), &domain);
-        if let Some(service) = service.filter(|_| node.config().upload_obstacle(&domain).is_none()) {
+        let is_possible = node.config().upload_obstacle(&domain).is_none();
+        if is_possible && let Some(service) = service {
             let address = service.address.clone();
             let files = &node.state::<Uploads>().files;
             let prepared = files.prepare().await;
@@ -230,6 +231,7 @@ async fn serve(node: &Arc<NodeContext>, domain: String) {
                 Err(_) => {}
             }
         }
+
         sleep(RESTART_DELAY).await;
     }
 }

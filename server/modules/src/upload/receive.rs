@@ -73,6 +73,7 @@ where
     let running = uploads.admission.enter(slot).await?;
     let body = pin!(request.into_body());
     let mut incoming = Incoming { node, body, running, left: slot.size };
+
     let is_recorded = find(node, slot.id).await?.is_some();
     if is_recorded || uploads.files.exists(&slot.id).await? {
         // RFC 9110 §9.2.2: a client that has not got the answer repeats the request, and gets the same answer.
@@ -91,6 +92,7 @@ where
             None => record(node, slot).await?,
         }
     }
+
     let mut answer = Response::new(whole(""));
     *answer.status_mut() = StatusCode::CREATED;
     Ok(answer)
@@ -205,6 +207,7 @@ async fn copy_and_record(node: &Arc<NodeContext>, slot: &Slot, digest: Digest) -
             uploads.files.delete(&slot.id).await;
         }
         copied?;
+
         let recorded = record(&node, &slot).await;
         if !copies::is_replica(&node) {
             uploads.repair.request_round();

@@ -124,7 +124,7 @@ struct Round {
 impl Progress {
     fn note_call(&mut self, now: Instant, nodes: (Vec<NodeId>, Vec<NodeId>)) {
         let is_same = std::mem::replace(&mut self.nodes, nodes) == self.nodes;
-        let series = self.calls.filter(|_| is_same && self.is_called_within(SERIES_GAP, now));
+        let series = if is_same && self.is_called_within(SERIES_GAP, now) { self.calls } else { None };
         self.calls = Some(Calls { first: series.map_or(now, |calls| calls.first), last: now });
     }
 
@@ -212,6 +212,7 @@ pub(super) async fn run(node: &Arc<NodeContext>) {
     if node.storage.engine.replicas().is_none() {
         return;
     }
+
     let repair = &node.state::<Uploads>().repair;
     let mut seen = None;
     let mut delay = FIRST_DELAY;
@@ -223,14 +224,20 @@ pub(super) async fn run(node: &Arc<NodeContext>) {
         let began = Instant::now();
         if repair.is_requested.swap(false, Ordering::Relaxed) || view != seen {
             seen.clone_from(&view);
-            (delay, due_at) = (FIRST_DELAY, rested_at);
+            delay = FIRST_DELAY;
+            due_at = rested_at;
         }
+
         let is_awaited = {
             let progress = repair.progress.lock();
             progress.is_called_within(SERIES_GAP, began)
                 && (progress.fresh_round().is_none() || began >= rested_at)
         };
-        let Some(view) = view.filter(|_| is_awaited || began >= due_at) else { continue };
+        if !is_awaited && began < due_at {
+            continue;
+        }
+        let Some(view) = view else { continue };
+
         let result = round(node, &view, began).await;
         rested_at = Instant::now() + (began.elapsed() * 4).clamp(MIN_ROUND_PAUSE, MAX_ROUND_PAUSE);
         due_at = rested_at.max(Instant::now() + delay);
@@ -305,6 +312,7 @@ async fn copy_missing(node: &Arc<NodeContext>) -> Result<(), RoundError> {
         files.into_iter().for_each(|file| missing.add(file));
     }
     change_missing(node, |known| *known = missing);
+
     let mut copied = 0_u64;
     let mut unavailable = 0_u64;
     let mut failed = Amount::default();
@@ -327,6 +335,7 @@ async fn copy_missing(node: &Arc<NodeContext>) -> Result<(), RoundError> {
             change_missing(node, |missing| missing.remove(file));
         }
     }
+
     change_missing(node, |missing| *missing = failed);
     if copied > 0 {
         info!(files = copied, "uploaded files were copied from other nodes");
@@ -390,7 +399,11 @@ async fn discard_copies(node: &NodeContext, replicas: &[NodeId]) -> Result<(), R
         return Ok(());
     }
     let ids = files.list().await?;
-    let Some(id) = node.random().filter(|_| !ids.is_empty()) else { return Ok(()) };
+    if ids.is_empty() {
+        return Ok(());
+    }
+    let Some(id) = node.random() else { return Ok(()) };
+
     // In a directory on a common file system, the copy of a replica is this very file. An empty file with a new id shows that.
     files.finish(files.create(&id, 0).await?).await?;
     let result = discard_unless_shared(node, replicas, &ids, DiskFile { id, size: 0 }).await;
@@ -422,6 +435,7 @@ async fn discard_unless_shared(
             debug!("this node shares upload.directory with a replica");
             break;
         }
+
         // While the seats change, a node may count another one as a replica that is about to delete its copies too.
         let is_safe = answers.len() == replicas.len() && answers.iter().all(|(_, found)| found.is_replica);
         for (index, file) in files.iter().enumerate().skip(1) {

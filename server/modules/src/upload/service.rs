@@ -73,11 +73,12 @@ impl Service {
             };
         }
 
-        let payload = stanza.payload().filter(|_| stanza.kind() == Kind::Iq(IqType::Get));
+        let payload = if stanza.kind() == Kind::Iq(IqType::Get) { stanza.payload() } else { None };
         let is_legacy = payload.is_some_and(|payload| payload.has_ns(ns::LEGACY_UPLOAD));
         let Some(request) = payload.filter(|payload| is_legacy || payload.has_ns(ns::UPLOAD)) else {
             return stanza.error(StanzaCondition::ServiceUnavailable);
         };
+
         let granted = match owner(stanza.from(), node) {
             Some(owner) => self.grant(&legacy::current_request(request), owner, node).await,
             None => {
@@ -109,6 +110,7 @@ impl Service {
         let expiry_days = Some(node.config().upload_days(owner.domain().as_str()));
         let settings = Settings { max_file_bytes, expiry_days, ..self.settings.clone() };
         let request = SlotRequest::read(request, &settings, now)?;
+
         let busy = |text: &str| StanzaError::new(StanzaCondition::ResourceConstraint, text);
         let (Some(secret), Some(id)) = (node.stream_secret.get(), node.random()) else {
             return Err(busy("the server has just started: try again soon"));
@@ -121,6 +123,7 @@ impl Service {
         if let Some(limit) = exceeded.map_err(|error| unavailable(&error))? {
             return Err(slot::quota_reached(limit.bytes, limit.retry_at));
         }
+
         let slot = request.grant(id, owner, now);
         let get = format!("{}{}", self.url, slot::path(&slot.id, &slot.name));
         let Some(bucket) = node.state::<Uploads>().bucket.load_full() else {
@@ -129,6 +132,7 @@ impl Service {
             let query = key.seal(&slot).ok_or(StanzaCondition::InternalServerError)?;
             return Ok(Granted { put: format!("{get}?{query}"), authorization: Some(key.sign(&slot)), get });
         };
+
         // The server does not see the upload, so the file counts until the cleanup finds that it is missing.
         let put = bucket.upload_url(&slot, now);
         match quota::record(node, &slot, IN_BUCKET).await {

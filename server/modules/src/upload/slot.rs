@@ -232,7 +232,10 @@ impl SlotKey {
     /// Reads a signed slot. `None` if this server has not signed it.
     pub(super) fn verify(&self, authorization: &str) -> Option<Slot> {
         let (scheme, token) = authorization.split_once(' ')?;
-        let (fields, tag) = token.trim().split_once('.').filter(|_| scheme.eq_ignore_ascii_case("bearer"))?;
+        if !scheme.eq_ignore_ascii_case("bearer") {
+            return None;
+        }
+        let (fields, tag) = token.trim().split_once('.')?;
         let fields = URL_SAFE_NO_PAD.decode(fields).ok()?;
         let tag = URL_SAFE_NO_PAD.decode(tag).ok()?;
         hmac::verify(&self.for_headers, &fields, &tag).ok()?;

@@ -116,7 +116,10 @@ impl Subscription {
 
 /// The origin of a browser's push service. `None` for other devices.
 pub(super) fn service_origin(device: &Device) -> Option<String> {
-    origin_of(&device.token.parse().ok().filter(|_| device.service == WEB_PUSH)?)
+    if device.service != WEB_PUSH {
+        return None;
+    }
+    origin_of(&device.token.parse().ok()?)
 }
 
 fn has_topics(origin: &str) -> bool {
@@ -224,11 +227,13 @@ pub(super) async fn deliver(
     let holder =
         Holder { sender: node.seen_keys.hash_one(account), group: Some(node.seen_keys.hash_one(&origin)) };
     let _share = web.requests.take(holder).await;
+
     let key = load_key(node).await?;
     let contact = contact(&node.config(), account);
     let public_key = URL_SAFE_NO_PAD.encode(key.public_key());
     let scope = TokenScope { origin: origin.clone(), contact, public_key };
     let body = keys.encrypt(payload(account, content).as_bytes()).map_err(|_| SubscriptionError::Keys)?;
+
     let mut request = Request::post(endpoint);
     if has_topics(&origin) {
         // §5.4: a browser that comes online gets only the latest alert of each conversation.
@@ -242,6 +247,7 @@ pub(super) async fn deliver(
         .header("ttl", TIME_TO_LIVE_S)
         .header("urgency", "high")
         .body(full(body.into()))?;
+
     let client = web.client.get().await?;
     Ok(interpret(&origin, &client.fetch(request, REQUEST_TIMEOUT, MAX_RESPONSE_BYTES).await?, node.now()))
 }

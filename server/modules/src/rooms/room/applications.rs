@@ -138,6 +138,7 @@ impl Room {
             let change = AffiliationChange::new(sender.user.clone(), Affiliation::None);
             return self.change_affiliations(&[AffiliationChange { is_own: true, ..change }], None);
         }
+
         // §7.10: the condition for a user who is not allowed to register.
         require(
             !self.settings.options.nick_rules.forbids_registration,
@@ -146,6 +147,7 @@ impl Room {
         )?;
         let answers = registration_form(None).read(&form_in(query)?).map_err(bad_request)?;
         let nick = answers.text(NICK);
+
         let options = &self.settings.options;
         let is_open = !options.is_members_only && !options.is_moderated && options.password.is_none();
         // Membership brings voice, so it must not be a way around a moderator's decision.
@@ -162,6 +164,7 @@ impl Room {
             self.list_for(&sender.user);
             return Ok(());
         }
+
         let address = self.address_for(&nick)?;
         let is_free = !self.reserved.contains_key(address.resource().as_str());
         require(is_free, StanzaCondition::Conflict, "another user has reserved this nickname")?;

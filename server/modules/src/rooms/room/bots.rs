@@ -28,8 +28,10 @@ pub(crate) struct BotCopy {
 
 /// The users whom a request makes members, admins or owners (§9.3, §10.3, §10.6). Some clients send one before an invitation.
 pub(crate) fn appointees(stanza: &Stanza) -> Vec<BareJid> {
-    let is_change = stanza.kind() == Kind::Iq(IqType::Set);
-    let query = stanza.element().get_child("query", ns::MUC_ADMIN).filter(|_| is_change);
+    if stanza.kind() != Kind::Iq(IqType::Set) {
+        return Vec::new();
+    }
+    let query = stanza.element().get_child("query", ns::MUC_ADMIN);
     let items = query.into_iter().flat_map(Element::children).take(MAX_ITEMS);
     let grants = items.filter(|item| matches!(item.attr("affiliation"), Some("member" | "admin" | "owner")));
     grants.filter_map(|item| Some(Jid::new(item.attr("jid")?).ok()?.into_bare())).collect()
@@ -80,6 +82,7 @@ impl Room {
         {
             return Vec::new();
         }
+
         let kind = Kind::Message(MessageType::Groupchat);
         let message = Stanza::from_parts(kind, Some(address.clone()), None, element.clone());
         // XEP-0461 §3: the author's address is optional.
@@ -87,6 +90,7 @@ impl Room {
             element.get_child("reply", REPLY).and_then(|reply| reply.attr("id")?.parse::<StanzaId>().ok());
         let replied = self.history.iter().find(|earlier| Some(earlier.archived.id) == replied);
         let body = MessageText::of(element).body;
+
         let copies = present.filter_map(|bot| {
             let is_addressed = is_call(&body, bot.nick())
                 || is_reference(&message, &bot.user, bot.nick())

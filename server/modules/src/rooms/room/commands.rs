@@ -67,11 +67,13 @@ impl Room {
         let Some(command) = known_commands(incoming)?.iter().find(|command| command.name == name) else {
             return Ok(false);
         };
+
         self.check_speaker(incoming.stanza.element(), role)?;
         // It would otherwise either run again, or be published.
         if incoming.stanza.element().has_child("replace", CORRECTION) {
             return Err(bad_request("an edit cannot run a command: send it as a new message"));
         }
+
         self.send_privately(incoming, address.clone(), &incoming.sender.jid)?;
         let call = CommandCall {
             room: self.jid.clone(),

@@ -39,7 +39,11 @@ impl Room {
             Erasure::Messages { user, occupant_id, tombstones } => {
                 self.check_disk()?;
                 let is_same_room = self.settings.occupant_ids(&user).contains(&occupant_id);
-                for tombstone in tombstones.into_iter().filter(|_| is_same_room) {
+                if !is_same_room {
+                    return Ok(());
+                }
+
+                for tombstone in tombstones {
                     self.history.retain(|other| other.number() != tombstone.number());
                     self.retracted.retain(|other| other.number() != tombstone.number());
                     // A withheld event has the original, and would bring it back into the accounts of subscribers.

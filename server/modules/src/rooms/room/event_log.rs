@@ -81,15 +81,19 @@ impl Room {
         let was_in_use = replace(&mut self.was_in_use, is_in_use);
         let affiliations = take(&mut self.draft.log.affiliations);
         let occupants = take(&mut self.draft.log.occupants);
+
         let room = || self.jid.clone();
         let mut facts = Vec::from_iter((is_in_use && !was_in_use).then(|| Fact::RoomCreated(room())));
         // The end of a room ends all its affiliations.
-        for (user, before) in affiliations.into_iter().filter(|_| is_in_use) {
-            let affiliation = self.own_affiliation(&user);
-            if affiliation != before {
-                facts.push(Fact::RoomAffiliation { room: room(), user, affiliation });
+        if is_in_use {
+            for (user, before) in affiliations {
+                let affiliation = self.own_affiliation(&user);
+                if affiliation != before {
+                    facts.push(Fact::RoomAffiliation { room: room(), user, affiliation });
+                }
             }
         }
+
         let mut joined = Vec::new();
         for (nick, before) in occupants {
             let now = self.occupants.get(&nick).map(|occupant| &occupant.user);

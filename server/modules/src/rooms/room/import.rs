@@ -109,6 +109,7 @@ impl ImportedRoom {
             .fields()
             .into_iter()
             .fold(settings.options.accepted_form(), Form::with);
+
         // The flag for the password is valid only after the password.
         fields.sort_by_key(|field| field.var != Some(format!("{PREFIX}roomsecret")));
         for field in fields {
@@ -134,7 +135,10 @@ impl ImportedRoom {
                 }
             }
         }
-        (settings.phase, settings.secret, settings.options.is_persistent) = (Phase::Open, secret, true);
+
+        settings.phase = Phase::Open;
+        settings.secret = secret;
+        settings.options.is_persistent = true;
         settings.imported_password = password_digest(&settings.options);
         (
             ImportedRoom {
@@ -442,6 +446,7 @@ impl ImportedRoom {
             message.element().get_child("x", ns::MUC_USER).and_then(|x| x.get_child("item", ns::MUC_USER));
         let named = item.and_then(|item| althing_proto::jid::parse(item.attr("jid")?).ok());
         let author = author.or(named.map(|jid| jid.into_bare()));
+
         // The original occupant id tells the author from other holders of the name.
         let keeps_id = author.is_none() || self.old_secret == Some(self.settings.secret);
         let mut element = filtered(message, |child| {
@@ -450,10 +455,11 @@ impl ImportedRoom {
             !(child.has_ns(ns::MUC_USER) || names_sender || child.has_ns(ns::OCCUPANT_ID) && !keeps_id)
         });
         element.set(name!("type"), MessageType::Groupchat.name());
-        if let Some(author) = author.as_ref().filter(|_| !keeps_id) {
+        if !keeps_id && let Some(author) = &author {
             element.append_child(self.settings.occupant_ids(author).element(AccountId::default()));
         }
         element.append_child(stanza_id);
+
         let is_history =
             element.has_child("body", ns::CLIENT) || element.has_child("retract", ns::RETRACTION);
         let nick = message.from().filter(|from| from.to_bare() == self.jid).and_then(|from| from.resource());

@@ -65,6 +65,7 @@ impl Room {
         self.limit_rate(incoming)?;
         limit_size("a message in a room", incoming.bytes, MAX_MESSAGE_BYTES)?;
         self.check_invitation_sender(incoming)?;
+
         let mut missing = Vec::new();
         for (request, to) in requests {
             let reason = reason_in(request)?;
@@ -92,6 +93,7 @@ impl Room {
                 self.route_for(incoming, to, vec![muc::user_element([forwarded], &[])]);
             }
         }
+
         let Some((_, condition)) = missing.first() else { return refuse_excluded_bots(incoming) };
         let addresses: Vec<_> = missing.iter().map(|(to, _)| to.as_str()).collect();
         Err(StanzaError::new(*condition, format!("nobody can be invited at {}", addresses.join(", "))))

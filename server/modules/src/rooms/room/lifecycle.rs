@@ -256,6 +256,7 @@ impl Room {
             self.destroy_on_request(destruction, Some(&sender.user));
             return Ok(());
         }
+
         let form = form_in(query)?;
         match (form.kind, &self.settings.phase) {
             // §10.1.3.
@@ -420,6 +421,7 @@ impl Room {
                 self.set_requester(Requester::Erasure);
                 self.erase(erasure)?;
             }
+
             _ if !self.settings.is_in_use() => return Err(not_found()),
             Change::Update(update) => self.update(update, None)?,
             Change::UpdateWithNick(update, mut nick) => {
@@ -484,6 +486,7 @@ impl Room {
         if is_configured {
             self.check_persistence(&options)?;
         }
+
         let mut changes = Vec::new();
         let mut added = Vec::new();
         let mut invited = Vec::new();
@@ -508,6 +511,7 @@ impl Room {
             self.check_owner_stays(&changes)?;
         }
         self.check_affiliations(&changes)?;
+
         if creates {
             self.create_managed()?;
         }
@@ -518,6 +522,7 @@ impl Room {
             self.configure(options);
         }
         added.iter().for_each(|user| self.record_added_follower(user));
+
         for to in invited {
             let invitation = Element::builder("invite", ns::MUC_USER)
                 .set(name!("from"), self.jid.as_str())

@@ -45,8 +45,10 @@ fn candidates(text: &str) -> Vec<String> {
 impl Room {
     /// The user that a reference names, by its own address or by its reserved nickname.
     fn referenced_user(&self, reference: &Element) -> Option<BareJid> {
-        let uri = reference.attr("uri").filter(|_| reference.attr("type") == Some("mention"))?;
-        let address = uri.strip_prefix("xmpp:")?.split('?').next()?;
+        if reference.attr("type") != Some("mention") {
+            return None;
+        }
+        let address = reference.attr("uri")?.strip_prefix("xmpp:")?.split('?').next()?;
         let jid = Jid::new(&percent_decode_str(address).decode_utf8().ok()?).ok()?;
         match jid.to_bare() {
             room if room == self.jid => self.reserved.get(jid.resource()?.as_str()).cloned(),
@@ -61,6 +63,7 @@ impl Room {
         if limit == 0 || !element.has_child("body", ns::CLIENT) || !crate::push::is_alert(element) {
             return;
         }
+
         let references = element.children().filter(|child| child.is("reference", REFERENCE));
         let mut users: Vec<_> =
             references.take(MAX_REFERENCES).filter_map(|it| self.referenced_user(it)).collect();
@@ -68,6 +71,7 @@ impl Room {
             let body = MessageText::of(element).body;
             users.extend(candidates(&body).iter().filter_map(|nick| self.reserved.get(nick)).cloned());
         }
+
         let mut members = Vec::new();
         for user in users {
             if members.len() < limit
@@ -82,6 +86,7 @@ impl Room {
         if self.notifies_followers() {
             members.retain(|member| self.is_remote(&member.clone().into()));
         }
+
         for member in members {
             let Some(message) = self.message_for(&member, message) else { continue };
             self.draft.mentions.push(Mention { member, author: author.jid.clone(), message });
@@ -95,8 +100,11 @@ impl Room {
             let element = filtered(message, |_| can_read);
             return Some(Stanza::from_parts(message.kind(), message.from().cloned(), None, element));
         }
+
         // XEP-0452 §2: only for users who have registered a nickname.
-        self.members.get(member)?.nick.as_ref().filter(|_| can_read)?;
+        if !can_read || self.members.get(member)?.nick.is_none() {
+            return None;
+        }
         let forwarded = Element::builder("forwarded", ns::FORWARD)
             .append(delay(&self.jid, self.facts.now))
             .append(message.with_to(self.jid.clone()).to_element());

@@ -64,7 +64,10 @@ pub(crate) fn fits_history(message: &RoomMessage) -> bool {
 /// The subject of a message that changes the subject of the room (§8.1).
 pub(super) fn new_subject(message: &Element) -> Option<&Element> {
     let has = |name| message.has_child(name, ns::CLIENT);
-    message.get_child("subject", ns::CLIENT).filter(|_| !has("body") && !has("thread"))
+    if has("body") || has("thread") {
+        return None;
+    }
+    message.get_child("subject", ns::CLIENT)
 }
 
 /// A message with the real address of its author (XEP-0313 §6.1.2).
@@ -97,6 +100,7 @@ impl Room {
             StanzaCondition::Forbidden,
             "only the room announces that a message was moderated",
         )?;
+
         let is_owner = self.affiliation(&incoming.sender.user) == Affiliation::Owner;
         let is_other = |address: Option<&str>| {
             address.and_then(|address| Jid::new(address).ok()).is_some_and(|jid| jid.to_bare() != self.jid)
@@ -154,6 +158,7 @@ impl Room {
         self.limit_copies(incoming)?;
         self.limit_fan_out(incoming)?;
         self.check_disk()?;
+
         let mut has_lost_subject = false;
         if let Some(subject) = new_subject(&element) {
             let text = subject.text();
@@ -174,6 +179,7 @@ impl Room {
         } else {
             has_lost_subject = self.retract_own(incoming)?;
         }
+
         if element.has_child("body", ns::CLIENT) || new_subject(&element).is_some() {
             self.show_speaker(&address);
         }
@@ -244,6 +250,7 @@ impl Room {
         let limit = self.facts.config.rooms.archive_messages;
         let has_space = is_post || is_history || self.settings.non_posts.count() < limit;
         let is_stored = is_wanted && has_space && (is_required || is_archived_in_room(&element));
+
         let id = match is_stored {
             true => RoomMessage::id_for(self.head.messages.end, self.unique_id().as_bytes()),
             false => self.unique_id(),
@@ -259,6 +266,7 @@ impl Room {
         if is_stored || is_history && !self.is_archived() {
             element.append_child(stanza_id(&self.jid, id));
         }
+
         let nick = from.resource().map(|nick| nick.as_str().to_owned()).unwrap_or_default();
         let message = Stanza::from_parts(Kind::Message(MessageType::Groupchat), Some(from), None, element);
         let shared = SharedStanza::from(message.clone());
@@ -271,10 +279,13 @@ impl Room {
         if !is_stored {
             return id;
         }
+
         // XEP-0313 §6.1.2. The address is stored only if it is public now, so a later change of the room reveals nobody.
-        let xml = match author.filter(|_| self.settings.options.is_non_anonymous) {
-            Some(author) => with_author(message, author.jid.as_str()).to_standalone().into(),
-            None => shared.xml().clone(),
+        let xml = match author {
+            Some(author) if self.settings.options.is_non_anonymous => {
+                with_author(message, author.jid.as_str()).to_standalone().into()
+            }
+            _ => shared.xml().clone(),
         };
         let stamp = self.last_stamp.map_or(self.facts.now, |last| last.max(self.facts.now));
         self.last_stamp = Some(stamp);
@@ -322,6 +333,7 @@ impl Room {
         let seconds = number("seconds") as u64;
         let is_recent =
             |stamp| Some(stamp) > since && self.facts.now.since(stamp) < Duration::from_secs(seconds);
+
         let mut stanzas = Vec::new();
         let mut characters = 0;
         let latest = self.history.iter().rev().take(number("maxstanzas").min(self.history_limit()));

@@ -208,21 +208,26 @@ impl Room {
         if !is_available {
             element.set(name!("type"), kind.name());
         }
-        if let Some(id) = cause.id.filter(|_| cause.codes.contains(&Status::OwnPresence)) {
+        if cause.codes.contains(&Status::OwnPresence)
+            && let Some(id) = cause.id
+        {
             element.set(name!("id"), id);
         }
+
         let destruction = self.settings.phase.destruction();
         let affiliation =
             if destruction.is_some() { Affiliation::None } else { self.affiliation(&occupant.user) };
+        let shown_address = if shows_address { device.map(|device| device.jid.as_str()) } else { None };
         let item = Element::builder("item", ns::MUC_USER)
             .set(name!("affiliation"), affiliation.name())
             .set(name!("role"), occupant.role.name())
-            .attr(name!("jid").to_owned(), device.filter(|_| shows_address).map(|device| device.jid.as_str()))
+            .attr(name!("jid").to_owned(), shown_address)
             .attr(name!("nick").to_owned(), cause.new_nick)
             .append_all(
                 cause.actor.map(|nick| Element::builder("actor", ns::MUC_USER).set(name!("nick"), nick)),
             )
             .append_all(cause.reason.map(|reason| text_element("reason", ns::MUC_USER, reason)));
+
         element.append_child(muc::user_element([item.build()].into_iter().chain(destruction), &cause.codes));
         element.append_child(self.occupant_id(&occupant.user));
         if let Some(hats) = self.members.get(&occupant.user).and_then(|member| member.hats_element()) {

@@ -44,6 +44,7 @@ impl Room {
         if *user == self.jid {
             return Ok((self.jid.clone().into(), Role::Moderator));
         }
+
         let affiliation = self.affiliation(user);
         let role = self.default_role(user);
         require(
@@ -53,6 +54,7 @@ impl Room {
         )?;
         let is_admitted = role != Role::None;
         require(is_admitted, StanzaCondition::RegistrationRequired, "only members can write to this room")?;
+
         if let Some(occupant) = self.occupants.values().find(|occupant| occupant.user == *user) {
             return Ok((occupant.address.clone().into(), occupant.role));
         }
@@ -62,6 +64,7 @@ impl Room {
             StanzaCondition::NotAuthorized,
             "the room has a password, and the sender is not a member",
         )?;
+
         let reserved = self.members.get(user).and_then(|member| member.nick.as_deref());
         let name = reserved.or(user.node().map(|name| name.as_str())).unwrap_or_default();
         // Another member must not silence the sender by taking the name. The loop ends, because each attempt that fails has met

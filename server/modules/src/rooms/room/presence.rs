@@ -81,6 +81,7 @@ impl Room {
             let request = self.join_request(stanza);
             return request.map_or(Ok(()), |request| self.welcome_again(sender, &request, &cause));
         }
+
         let address = self.address_for(incoming.nick().unwrap_or_default())?;
         if incoming.nick() != Some(address.resource().as_str()) {
             cause.codes.push(Status::NickModified);
@@ -96,6 +97,7 @@ impl Room {
             };
             return self.enter(incoming, &request, address, device, &cause);
         };
+
         let old_nick = current.nick().to_owned();
         let is_same_nick = current.address == address;
         let is_unchanged = self.device(&sender.jid).is_some_and(|known| known.presence == device.presence);
@@ -121,8 +123,9 @@ impl Room {
                 self.check_capacity(address.resource().as_str(), &sender.user)?;
             }
         }
+
         // §7.2.1: a client that enters again has lost track of the room. Some clients add the element to a change of the nickname.
-        let request = request.filter(|_| is_same_nick || !is_same_session);
+        let request = if is_same_nick || !is_same_session { request } else { None };
         let Some(mut occupant) = self.take_occupant(&old_nick) else { return Ok(()) };
         if !is_same_nick {
             occupant = self.change_nick(occupant, &sender.jid, address);
@@ -202,6 +205,7 @@ impl Room {
         require(has_capacity, StanzaCondition::ResourceConstraint, "the server has too many rooms in use")?;
         // Before the password is checked, so that it limits guesses too.
         self.limit_rate(incoming)?;
+
         if self.settings.phase == Phase::Absent {
             if self.tombstone.as_ref().is_some_and(|it| it.destroyer.as_ref() != Some(&sender.user)) {
                 return Err(self.absence());
@@ -214,6 +218,7 @@ impl Room {
             )?;
             self.create(&sender.user, !sender.is_operator)?;
         }
+
         self.check_admission(sender, request, nick)?;
         for client in &incoming.found.evicted {
             // §11.1: the status code 333 tells a client that resumes that it may join again.
@@ -222,6 +227,7 @@ impl Room {
         self.check_nick(nick, &sender.user)?;
         self.check_capacity(nick, &sender.user)?;
         self.check_remote_capacity(&sender.jid)?;
+
         let role = self.default_role(&sender.user);
         let occupant = self.take_occupant(nick);
         let mut occupant = occupant.unwrap_or_else(|| Occupant::new(address, sender.user.clone(), role));
@@ -282,18 +288,21 @@ impl Room {
         if !is_new || incoming.is_repeated || sender.session.is_none() {
             return None;
         }
+
         let address = self.address_for(incoming.nick()?).ok()?;
         let nick = address.resource().as_str();
         let excess = 1 + match self.occupants.get(nick) {
             Some(occupant) => occupant.devices.len().checked_sub(MAX_DEVICES)?,
             None => self.occupants.len().checked_sub(self.occupant_limit(&sender.user))?,
         };
+
         let request = self.join_request(stanza)?;
         self.check_admission(sender, &request, nick).ok()?;
         let cost = Cost::of(stanza, incoming.bytes);
         if !self.rates.has_credit(sender.user.clone(), cost, &self.facts.config.rooms, self.facts.uptime) {
             return None;
         }
+
         if let Some(occupant) = self.occupants.get(nick) {
             let candidates = occupant.clients().map(|client| vec![client.clone()]).collect();
             return Some(Crowding { excess, candidates });
@@ -384,7 +393,7 @@ impl Room {
     /// §7.14. The presence of a user who is not in the room is ignored (§17.3).
     pub(super) fn exit(&mut self, incoming: &Incoming<'_>) {
         let exit = (incoming.bytes <= MAX_PRESENCE_BYTES).then(|| self.reflected_presence(incoming));
-        let id = incoming.stanza.id().filter(|_| exit.is_some());
+        let id = if exit.is_some() { incoming.stanza.id() } else { None };
         self.remove_client(&incoming.sender.jid, &Cause { exit: exit.as_ref(), id, ..Cause::default() });
     }
 }

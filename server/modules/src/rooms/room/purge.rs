@@ -20,6 +20,7 @@ impl Room {
         if !self.settings.is_in_use() {
             return Err(not_found());
         }
+
         let stanza = Stanza::from_parts(Kind::Iq(IqType::Set), None, None, Element::bare("iq", ns::CLIENT));
         let sender = Sender { is_operator: true, ..sender };
         let found = Found::default();
@@ -32,6 +33,7 @@ impl Room {
             is_repeated: false,
             found,
         };
+
         for message in messages {
             // Each announcement can push the oldest message out of the archive.
             if !self.head.messages.contains(&message.number()) {

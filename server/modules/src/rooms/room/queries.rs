@@ -174,12 +174,14 @@ impl Room {
         if !payload.has_ns(ns::ANY_MAM) || !self.is_archived() {
             return Ok(None);
         }
+
         // XEP-0313 §6.1.2.
         require(
             self.can_read(sender),
             StanzaCondition::Forbidden,
             "you cannot read the archive of this room",
         )?;
+
         match (payload.name(), is_get) {
             ("query", true) => Ok(None),
             ("metadata", true) if payload.has_ns(ns::MAM) => Ok(Some(Wanted::ArchiveEnds)),
@@ -247,8 +249,9 @@ impl Room {
             either(options.is_non_anonymous, "muc_nonanonymous", "muc_semianonymous"),
             either(options.password.is_some(), "muc_passwordprotected", "muc_unsecured"),
         ];
-        let archive =
-            [ns::MAM, ns::LEGACY_MAM, EXTENDED, FULL_TEXT].into_iter().filter(|_| self.is_archived());
+        let archive: &[&str] =
+            if self.is_archived() { &[ns::MAM, ns::LEGACY_MAM, EXTENDED, FULL_TEXT] } else { &[] };
+
         let mut form = Form::result()
             .typed(ROOM_INFO)
             .with(Field::text("muc#roomconfig_roomname").labelled("Name").value(&options.name))
@@ -266,18 +269,21 @@ impl Room {
                 "muc#roomconfig_allowinvites",
                 options.members_invite || !options.is_members_only,
             ));
-        if let Some(subject) = self.settings.subject.as_ref().filter(|_| self.can_read(sender)) {
+        if let Some(subject) = &self.settings.subject
+            && self.can_read(sender)
+        {
             form = form.with(Field::text("muc#roominfo_subject").labelled("Subject").value(&subject.text));
         }
         if let Some(hash) = self.avatar_hash() {
             form = form.with(Field::lines("muc#roominfo_avatarhash").value(hash));
         }
+
         Info {
             identities: vec![Identity::new("conference", "text").named(self.name())],
             features: FEATURES
                 .into_iter()
                 .chain(kind)
-                .chain(archive)
+                .chain(archive.iter().copied())
                 .chain(self.offers_subscriptions().then_some(MUCSUB))
                 .map(str::to_owned)
                 .collect(),

@@ -185,6 +185,7 @@ impl Room {
         if sender.session.is_some() || incoming.is_repeated || !self.is_remote(&sender.jid) {
             return Ok(());
         }
+
         let is_occupant = self.nicks.contains_key(&sender.jid);
         let is_limited = match stanza.kind() {
             Kind::Iq(IqType::Get | IqType::Set) => !is_occupant || incoming.nick().is_none(),
@@ -195,6 +196,7 @@ impl Room {
             Kind::Message(_) => !is_occupant,
             kind => !is_occupant && kind == Kind::Presence(PresenceType::Available),
         };
+
         let mut cost = Cost::of(stanza, *bytes);
         cost.traffic = Traffic::Requests;
         let payer =
@@ -218,6 +220,7 @@ impl Room {
             self.remote.activity.remove(client);
             return false;
         }
+
         let is_pong = matches!(stanza.kind(), Kind::Iq(IqType::Result | IqType::Error))
             && incoming.nick().is_none()
             && stanza.id().is_some_and(|id| id.starts_with(PING_ID));
@@ -244,6 +247,7 @@ impl Room {
             }
             _ => {}
         }
+
         self.remote.activity.insert(client.clone(), Activity::at(now));
         is_pong
     }
@@ -256,6 +260,7 @@ impl Room {
         let answer_timeout = Duration::from_secs(config.rooms.remote_timeout_s.max(config.limits.resume_s));
         let lost_after = Duration::from_secs(config.federation.lost_after_s);
         let is_federated = config.settings_of(self.jid.domain().as_str()).federation;
+
         self.remote.activity.retain(|client, _| self.nicks.contains_key(client));
         for (domain, clients) in &self.remote.by_domain {
             if !is_federated || !config.federation.permits(domain) {

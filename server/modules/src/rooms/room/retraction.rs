@@ -122,10 +122,8 @@ impl Room {
         let request = payload.get_child("moderate", ns::MODERATION_0).unwrap_or(payload);
         let retracts =
             request.has_child("retract", ns::RETRACTION) || request.has_child("retract", RETRACTION_0);
-        let id = payload
-            .attr("id")
-            .filter(|_| retracts)
-            .ok_or_else(|| bad_request("an id and <retract/> are needed"))?;
+        let id = if retracts { payload.attr("id") } else { None };
+        let id = id.ok_or_else(|| bad_request("an id and <retract/> are needed"))?;
         let reason = reason_in(request)?;
         let message = self.retracted(incoming);
         // Without an archive, clients still show messages that the room has forgotten.
@@ -148,6 +146,7 @@ impl Room {
         let older = |action: Element| {
             moderated(ns::MODERATION_0).append(action).append_all(reason(ns::MODERATION_0)).build()
         };
+
         let announcement_id = self.unique_id().to_string();
         let has_lost_subject = message.is_some_and(|message| {
             let marks = [
@@ -172,9 +171,11 @@ impl Room {
     fn replace_by_tombstones(&mut self, retracted: &Retracted, marks: &[Element]) -> bool {
         let mut has_lost_subject = false;
         for message in [&retracted.message].into_iter().chain(&retracted.versions) {
-            let original =
-                own_xml::read_stanza(&message.archived.xml).filter(|_| !message.archived.retracted);
-            let Some(original) = original else { continue };
+            let Some(original) = own_xml::read_stanza(&message.archived.xml) else { continue };
+            if message.archived.retracted {
+                continue;
+            }
+
             has_lost_subject |= self.retract_subject(original.element(), message.author.as_ref());
             if let Some(author) = message.author.clone() {
                 let original = message.archived.clone();

@@ -103,16 +103,12 @@ impl Membership {
     }
 
     fn item(&self, namespace: &str, shows_reason: bool) -> Element {
+        let reason = if shows_reason { self.reason.as_deref() } else { None };
         Element::builder("item", namespace)
             .set(name!("affiliation"), self.affiliation.name())
             .set(name!("jid"), self.user.as_str())
             .attr(name!("nick").to_owned(), self.nick.as_deref())
-            .append_all(
-                self.reason
-                    .as_deref()
-                    .filter(|_| shows_reason)
-                    .map(|text| text_element("reason", namespace, text)),
-            )
+            .append_all(reason.map(|text| text_element("reason", namespace, text)))
             .build()
     }
 }
@@ -291,6 +287,7 @@ impl Room {
             };
             require(is_allowed, StanzaCondition::Forbidden, "you cannot read this list")?;
         }
+
         let members = self.members.values().filter(|member| affiliations.contains(&member.affiliation));
         let occupants =
             self.occupants.values().filter(|occupant| roles.contains(&occupant.role)).map(|occupant| {
@@ -311,6 +308,7 @@ impl Room {
             StanzaCondition::Forbidden,
             "only moderators can change roles and affiliations",
         )?;
+
         let mut roles = Vec::new();
         let mut affiliations = Vec::new();
         for item in items_in(query)? {
@@ -328,6 +326,7 @@ impl Room {
                 "a request can change either the role or the affiliation of a user, not both",
             ));
         }
+
         let actor = self.nicks.get(&sender.jid).cloned();
         self.change_affiliations(&affiliations, actor.as_deref())?;
         if sender.is_operator {
@@ -355,6 +354,7 @@ impl Room {
         let is_only_subscriber = self.subscription_of(target).is_some_and(|it| it.owns_membership);
         let other = if is_only_subscriber { Affiliation::None } else { self.affiliation(target) };
         let own = self.authority(sender);
+
         let is_allowed = match role {
             // §8.2.
             Role::None => other <= own,
@@ -387,6 +387,7 @@ impl Room {
             StanzaCondition::Forbidden,
             "only admins can change affiliations",
         )?;
+
         let (user, nick) = match (item.attr("jid"), item.attr("nick")) {
             (Some(jid), nick) => {
                 (Jid::new(jid).map_err(|_| StanzaCondition::JidMalformed)?.into_bare(), nick)
@@ -394,6 +395,7 @@ impl Room {
             (None, Some(nick)) => (self.user_named(nick)?.clone(), None),
             (None, None) => return Err(bad_request("an affiliation change requires an address")),
         };
+
         let is_separated = self.facts.config.separates(self.jid.domain().as_str(), user.domain().as_str());
         require(
             !is_separated || affiliation < Affiliation::Member,
@@ -413,6 +415,7 @@ impl Room {
                 text,
             )?;
         }
+
         let nick = match nick {
             Some(nick) if !nick.is_empty() => Some(self.address_for(nick)?.resource().as_str().to_owned()),
             other => other.map(str::to_owned),
@@ -514,12 +517,15 @@ impl Room {
             member.nick = nick.clone().or(old.nick).filter(|nick| !nick.is_empty());
             member.hats = old.hats;
             // The membership no longer depends on the subscription, which in turn needs a nickname.
-            member.subscription = old.subscription.filter(|_| member.nick.is_some()).map(|it| Subscription {
-                owns_membership: false,
-                owns_nick: it.owns_nick && nick.is_none(),
-                ..it
-            });
+            if member.nick.is_some() {
+                member.subscription = old.subscription.map(|it| Subscription {
+                    owns_membership: false,
+                    owns_nick: it.owns_nick && nick.is_none(),
+                    ..it
+                });
+            }
         }
+
         if *affiliation != Affiliation::None {
             self.put_member(member.clone());
         }
@@ -531,6 +537,7 @@ impl Room {
         } else if old.affiliation < Affiliation::Member && self.roles_of(user).is_empty() {
             self.unlist_for(user);
         }
+
         // The approval of a registration changes only the role.
         let role = self.default_role(user);
         if old.affiliation == *affiliation && role <= old_role {
@@ -552,6 +559,7 @@ impl Room {
                 &cause,
             );
         }
+
         if !is_shown && old.affiliation.max(*affiliation) >= Affiliation::Member {
             self.announce_affiliation(&member);
             self.queue_affiliation_notice(user, *affiliation);

@@ -40,9 +40,11 @@ fn user_in(request: &Element, sender: &Sender) -> Handled<BareJid> {
 
 /// The user whom a stanza subscribes, and who therefore needs an account.
 pub(crate) fn subscribed_user(incoming: &Incoming<'_>) -> Option<BareJid> {
-    let is_set = incoming.stanza.kind() == Kind::Iq(IqType::Set);
-    let request = is_set.then(|| subscription_request(incoming.stanza))??;
-    user_in(request, &incoming.sender).ok().filter(|_| request.name() == "subscribe")
+    if incoming.stanza.kind() != Kind::Iq(IqType::Set) {
+        return None;
+    }
+    let request = subscription_request(incoming.stanza).filter(|request| request.name() == "subscribe")?;
+    user_in(request, &incoming.sender).ok()
 }
 
 /// The request to join (§7.2.5) with the password of a request to subscribe.
@@ -253,11 +255,15 @@ impl Room {
         let is_muted = self.default_role(&user) > Role::Visitor
             && present.iter().any(|(_, role)| *role == Role::Visitor);
         let is_new = self.affiliation(&user) < Affiliation::Member;
-        let mut member = self.take_member(&user).filter(|_| !is_new).unwrap_or_else(|| Membership {
-            // Only an operator gets this far in a members-only room, where an unapproved membership is void.
-            reason: (!self.settings.options.is_members_only).then(|| UNAPPROVED.to_owned()),
-            ..Membership::new(user.clone(), Affiliation::Member)
-        });
+
+        let mut member = match self.take_member(&user) {
+            Some(member) if !is_new => member,
+            _ => Membership {
+                // Only an operator gets this far in a members-only room, where an unapproved membership is void.
+                reason: (!self.settings.options.is_members_only).then(|| UNAPPROVED.to_owned()),
+                ..Membership::new(user.clone(), Affiliation::Member)
+            },
+        };
         if member.subscription.is_none() {
             let subscriber = Subscriber { user: user.clone(), nick: nick.clone(), nodes: nodes.clone() };
             self.notices.push_back(PendingNotice::Subscribed(subscriber));
@@ -270,6 +276,7 @@ impl Room {
         });
         member.nick = Some(nick);
         self.put_member(member);
+
         match requester {
             Requester::Moderator if is_new && present.is_empty() => self.unlist_for(&user),
             Requester::Moderator => {}
@@ -295,7 +302,7 @@ impl Room {
             self.list_for(user);
             self.reviews.push_back(Review::Affiliation(user.clone()));
         } else {
-            let nick = member.nick.filter(|_| !subscription.owns_nick);
+            let nick = if subscription.owns_nick { None } else { member.nick };
             self.put_member(Membership { nick, subscription: None, ..member });
         }
     }

@@ -228,7 +228,7 @@ impl Keyspace {
 
     /// The user in a key that consists of the kind and the user only.
     pub(crate) fn user(&self, key: &[u8]) -> Result<BareJid, Fault> {
-        let user = user(key).filter(|_| self.has(key));
+        let user = if self.has(key) { user(key) } else { None };
         user.ok_or_else(|| Fault::Row(format!("the row {:?} names nobody", String::from_utf8_lossy(key))))
     }
 }

@@ -89,6 +89,7 @@ impl DiskSpace {
         })?;
         self.free.store(stat.f_bavail.saturating_mul(stat.f_frsize), Ordering::Relaxed);
         let free = self.free();
+
         let mut was = SpaceLevel::Enough;
         let mut now = SpaceLevel::Enough;
         self.level.send_if_modified(|level| {
@@ -97,6 +98,7 @@ impl DiskSpace {
             *level = now;
             was != now
         });
+
         match now {
             _ if now == was => {}
             SpaceLevel::Enough => tracing::info!("the disk has enough space again: new data is accepted"),

@@ -75,6 +75,7 @@ impl Storage {
         let late_messages = (LATE_STEP_MESSAGES / pace.sweepers.max(1)).max(STEP_MESSAGES);
         let mut waiting: VecDeque<_> =
             users.into_iter().map(|user| SweepMessages { user, rules, limit: LIMIT_FACTOR }).collect();
+
         while !waiting.is_empty() {
             let began = Instant::now();
             let is_late = pace.deadline.is_some_and(|deadline| began >= deadline);
@@ -88,11 +89,13 @@ impl Storage {
                 (false, true) => STEP_MESSAGES,
                 (false, false) => GENTLE_STEP_MESSAGES,
             };
+
             let step = take_step(&mut waiting, messages);
             let changes = Vec::from_iter(
                 step.iter().map(|change| self.sweep_one(change.clone(), keeps_only_copies(&change.user))),
             );
             let results = try_join_all(changes).await?;
+
             let mut inbox = 0;
             let mut archive = 0;
             for (change, swept) in step.into_iter().zip(results) {
@@ -104,6 +107,7 @@ impl Storage {
                     waiting.push_front(SweepMessages { limit, ..change });
                 }
             }
+
             if !on_step(Swept { inbox, archive, more: !waiting.is_empty() }) {
                 break;
             }

@@ -292,6 +292,7 @@ impl Lookup for ReadArchive {
                 .map(|plan| count(rows, user, query, plan))
                 .sum::<Result<Option<u64>, Fault>>()?;
         }
+
         if query.backwards {
             plans.reverse();
         }
@@ -303,12 +304,13 @@ impl Lookup for ReadArchive {
                 steps += 1;
             }
         }
+
         let Filling { mut page, full, looked, .. } = filling;
         let more = !full && plans.iter().any(|plan| plan.low <= plan.high);
         if query.backwards {
             page.messages.reverse();
         }
-        let looked = looked.filter(|_| more);
+        let looked = if more { looked } else { None };
         Ok(Ok(ArchivePage { complete: !full && !more, count: matching, looked, ..page }))
     }
 }
@@ -388,12 +390,14 @@ fn plan_part(
     let end = numbers.by_ref().take(query.before.len()).map(position).fold(position(high) + 1, u64::min);
     let (mut low, mut high) = if start < end { (position(start), position(end - 1)) } else { (1, 0) };
     let only: BTreeSet<u64> = numbers.collect();
+
     if let Some(start) = query.start {
         low = first(tree, user, low, high, |stamp| stamp >= start)?;
     }
     if let Some(end) = query.end {
         high = first(tree, user, low, high, |stamp| stamp > end)? - 1;
     }
+
     let mut only = (!query.ids.is_empty()).then_some(only);
     if let Some(name) = query.name {
         let named = named(tree, user, name, (low, high))?;
@@ -411,8 +415,9 @@ fn count(rows: &Rows, user: &BareJid, query: &ArchiveQuery, plan: &Plan) -> Resu
     let with_resource = query.with.as_ref().filter(|with| with.resource().is_some());
     let mut rest = Plan { only: plan.only.clone(), ..*plan };
     let mut count = 0;
+
     for _ in 0..STEPS {
-        let all = rows.between_batches(|tree| {
+        let is_complete = rows.between_batches(|tree| {
             let numbers = numbers(tree, user, &query, &rest, STEP)?;
             for Candidate { seq, .. } in &numbers {
                 rest.low = seq + 1;
@@ -426,7 +431,7 @@ fn count(rows: &Rows, user: &BareJid, query: &ArchiveQuery, plan: &Plan) -> Resu
             }
             Ok(numbers.len() < STEP || rest.low > rest.high)
         })?;
-        if all {
+        if is_complete {
             return Ok(Some(count));
         }
     }
@@ -453,11 +458,11 @@ fn named(
 pub(super) fn first(
     tree: &Tree,
     user: &BareJid,
-    low: u64,
+    mut low: u64,
     high: u64,
     late: impl Fn(Timestamp) -> bool,
 ) -> Result<u64, Fault> {
-    let (mut low, mut end) = (low, high.saturating_add(1).max(low));
+    let mut end = high.saturating_add(1).max(low);
     while low < end {
         tree.stop_if_incomplete()?;
         let middle = low + (end - low) / 2;
@@ -542,6 +547,7 @@ fn numbers(
         // The conditions exclude each other. `BTreeSet::range` would panic.
         return Ok(Vec::new());
     }
+
     let backwards = query.backwards;
     fn taken<T>(items: impl DoubleEndedIterator<Item = T>, backwards: bool, most: usize) -> Vec<T> {
         if backwards { items.rev().take(most).collect() } else { items.take(most).collect() }
@@ -553,6 +559,7 @@ fn numbers(
             most,
         ));
     }
+
     let key = |seq| match &query.with {
         Some(with) => contact_index_key(user, with, seq),
         None => ARCHIVES.numbered(user, seq),

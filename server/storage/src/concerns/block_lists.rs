@@ -67,6 +67,7 @@ impl Apply for ChangeBlockList {
         let mut revisions: BlockListRevisions = rows.read(&revisions_key())?.unwrap_or_default();
         let mut is_changed = !revisions.lists.contains_key(&self.list);
         let mut refused = 0;
+
         let first_bytes: BTreeSet<u8> = self.added.iter().chain(&self.removed).map(|hash| hash[0]).collect();
         for first_byte in first_bytes {
             let key = row_key(&self.list, first_byte);
@@ -87,6 +88,7 @@ impl Apply for ChangeBlockList {
                 rows.put(key, &new)?;
             }
         }
+
         if is_changed {
             revisions.last += 1;
             revisions.lists.insert(self.list, revisions.last);

@@ -70,11 +70,13 @@ impl Apply for PutConsoleLogin {
             }
             others.push((decode::<ConsoleLogin>(&key, &value)?.expires, key));
         }
+
         if let Some(link) = link {
             let Some(index) = others.iter().position(|(_, key)| *key == link) else { return Ok(false) };
             others.swap_remove(index);
             rows.remove(link);
         }
+
         others.sort();
         let excess = (others.len() + 1).saturating_sub(MAX_CONSOLE_LOGINS);
         for (index, (expires, key)) in others.into_iter().enumerate() {
@@ -82,6 +84,7 @@ impl Apply for PutConsoleLogin {
                 rows.remove(key);
             }
         }
+
         rows.put(own, &self.login)?;
         Ok(true)
     }

@@ -80,9 +80,11 @@ impl ListConversations {
         let Some(key) = index.expecting(FETCHED_INDEX_ROWS).keys().next_back().transpose()? else {
             return Ok(None);
         };
+
         // The last byte of the prefix stands for the kind, with which the key of a user begins.
         let with = key.get(prefix.len() - 1..key.len() - size_of::<u64>()).and_then(keyspace::user);
         let with = with.ok_or_else(|| Fault::Row("a row of the index by contact names nobody".to_owned()))?;
+
         let mut numbers = vec![number_in(&key)?];
         if numbers[0] >= FIRST_IMPORTED {
             let others = tree.range(index_key(&with, 0)..index_key(&with, FIRST_IMPORTED));
@@ -90,6 +92,7 @@ impl ListConversations {
                 numbers.push(number_in(&key?)?);
             }
         }
+
         let mut latest = None;
         for number in numbers {
             let row: Option<ArchiveRow> = tree.read(&ARCHIVES.numbered(&self.user, number))?;

@@ -94,6 +94,7 @@ impl Apply for LinkAccount {
         if link.excludes(&entry) && !replaces {
             return Ok(false);
         }
+
         // A new holder of the name does not have the rights of the earlier one until the next round.
         let state_key = state_key(user.domain().as_str());
         if !rows.has_account(&user)?
@@ -103,12 +104,14 @@ impl Apply for LinkAccount {
             state.admins.retain(|admin| *admin != user);
             rows.put(state_key, &state)?;
         }
+
         let account = Account { credentials: Credentials::default(), created: now };
         CreateAccount { user: user.clone(), account }.apply(rows)?;
         let left = link.left.take();
         if left.is_some() && rows.read::<Timestamp>(&DISABLED.of(&user))? == left {
             SetDisabled { user: user.clone(), since: None }.apply(rows)?;
         }
+
         if !entry.is_empty() {
             link.entry = entry;
         }

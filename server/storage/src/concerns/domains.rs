@@ -81,6 +81,7 @@ impl Apply for SwapDomain {
                 others.push(domain);
             }
         }
+
         // The change may be a repetition.
         if stored == self.new {
             return Ok(true);
@@ -88,10 +89,12 @@ impl Apply for SwapDomain {
         if stored != self.old {
             return Ok(false);
         }
+
         let Some(new) = &self.new else {
             rows.remove(domain_key(&self.name));
             return Ok(true);
         };
+
         let mut taken = others.iter().flat_map(StoredDomain::addresses);
         if others.len() >= MAX_DOMAINS || taken.any(|address| new.addresses().contains(&address)) {
             return Ok(false);

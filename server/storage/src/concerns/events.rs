@@ -59,7 +59,8 @@ pub(crate) fn is_on(rows: &Tx<'_, '_>, kind: EventKind) -> Result<bool, Fault> {
 }
 
 fn kinds_on(rows: &Tx<'_, '_>) -> Result<EventKinds, Fault> {
-    Ok(rows.read(EVENT_SWITCH_KEY)?.filter(|_| !rows.is_silent).unwrap_or_default())
+    let kinds: EventKinds = rows.read(EVENT_SWITCH_KEY)?.unwrap_or_default();
+    Ok(if rows.is_silent { EventKinds::default() } else { kinds })
 }
 
 /// Writes an event as a part of any change, if its kind is on.

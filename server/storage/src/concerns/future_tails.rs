@@ -53,6 +53,7 @@ impl Lookup for FindFutureArchives {
 
     fn read(&self, rows: &Rows) -> Result<FutureArchives, Fault> {
         let mut found = FutureArchives::default();
+
         match self.kind {
             ArchiveKind::Account => {
                 let after = self.after.as_ref().map(|user| MAILBOXES.of(user));
@@ -66,7 +67,9 @@ impl Lookup for FindFutureArchives {
             }
             ArchiveKind::Room => {
                 let page = ListRooms { after: self.after.clone() }.read(rows)?;
-                found.next = page.rows.last().filter(|_| page.more).map(|(room, _)| room.clone());
+                if page.more {
+                    found.next = page.rows.last().map(|(room, _)| room.clone());
+                }
                 for (room, head) in page.rows {
                     if rows.between_batches(|tree| ends_in_future(tree, &room, &head, self.now))? {
                         found.owners.push(room);
@@ -74,6 +77,7 @@ impl Lookup for FindFutureArchives {
                 }
             }
         }
+
         Ok(found)
     }
 }

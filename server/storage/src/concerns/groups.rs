@@ -263,9 +263,11 @@ impl Apply for ChangeGroupMember {
             let change = ChangeGroupMembers { name, users: vec![user], is_member, nonce: 0 };
             return Ok(change.apply(rows)?.outcomes.pop().unwrap_or(GroupMemberOutcome::NoGroup));
         }
+
         let Some(mut group) = rows.read::<Group>(&group_key(&name))? else {
             return Ok(GroupMemberOutcome::NoGroup);
         };
+
         let key = member_key(&name, &user);
         let outcome = match rows.read::<GroupMember>(&key)? {
             None if !is_member => return Ok(GroupMemberOutcome::Unchanged),
@@ -285,6 +287,7 @@ impl Apply for ChangeGroupMember {
                 GroupMemberOutcome::Changed
             }
         };
+
         rows.put(key, &GroupMember { user, is_leaving: !is_member, is_complete: false, after: None })?;
         Ok(outcome)
     }
@@ -314,6 +317,7 @@ impl Apply for UpdateGroupRosters {
         let Some(member) = rows.read::<GroupMember>(&key)?.filter(|member| !member.is_complete) else {
             return Ok(updated);
         };
+
         let mut others = match is_derived {
             true => update_settled(rows, &name, &member, &mut updated)?,
             false => update_all(rows, &name, &member, limits, &mut updated)?,
@@ -322,7 +326,7 @@ impl Apply for UpdateGroupRosters {
         if member.is_leaving && !updated.more {
             remove_member(rows, &name, &user)?;
         } else {
-            let after = others.pop().filter(|_| updated.more);
+            let after = if updated.more { others.pop() } else { None };
             rows.put(key, &GroupMember { is_complete: !updated.more, after, ..member })?;
         }
         Ok(updated)
@@ -349,6 +353,7 @@ fn update_all(
             updated.skipped += 1;
             continue;
         }
+
         let own = update_item(rows, name, user, contact, is_shared)?;
         updated.own.extend(own.map(|changed| (contact.clone(), changed)));
         let theirs = update_item(rows, name, contact, user, is_shared)?;

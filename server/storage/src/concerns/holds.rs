@@ -117,9 +117,9 @@ fn write_holds(rows: &mut Tx<'_, '_>, user: &BareJid, holds: Holds) -> Result<()
 
     let deactivated = holds.since(Hold::Scim);
     let binding = read_binding(&*rows, user)?;
-    match deactivated.filter(|_| binding.is_none()) {
-        Some(since) => rows.put(DEACTIVATIONS.of(user), &since)?,
-        None => drop(rows.take(DEACTIVATIONS.of(user))?),
+    match deactivated {
+        Some(since) if binding.is_none() => rows.put(DEACTIVATIONS.of(user), &since)?,
+        _ => drop(rows.take(DEACTIVATIONS.of(user))?),
     }
     if let Some(before) = binding {
         let new_suspension = |since| Suspension { since, reason: SuspensionReason::LoginDue };
@@ -172,13 +172,18 @@ impl Apply for SetHolds {
         if rows.get(&BEING_DELETED.of(&self.user))?.is_some() {
             return Ok(RemainingHolds(self.since.map(|_| holds)));
         }
+
         let is_reactivation = self.since.is_none() && self.holds == [Hold::Scim];
         let deactivated: Option<Timestamp> = rows.read(&DEACTIVATIONS.of(&self.user))?;
         for hold in self.holds {
             holds.0[hold as usize] = self.since.map(|now| holds.since(hold).unwrap_or(now));
         }
         write_holds(rows, &self.user, holds)?;
-        if let Some(since) = deactivated.filter(|_| is_reactivation && !holds.is_disabling()) {
+
+        if is_reactivation
+            && !holds.is_disabling()
+            && let Some(since) = deactivated
+        {
             rows.put(DEACTIVATIONS.of(&self.user), &since)?;
         }
         Ok(RemainingHolds(Some(read_holds(rows, &self.user)?)))

@@ -257,6 +257,7 @@ impl ImportData {
                 rows.put(ACCOUNTS.of(&owner), &Account { credentials: *credentials, ..account })?;
                 Imported::Added
             }
+
             ImportData::Contact(item) => match rosters::add_item(rows, &owner, &item)? {
                 Some(existing) => found(existing == item),
                 None => Imported::Added,
@@ -297,6 +298,7 @@ impl ImportData {
                 let seal = SealDocument { user, document, upload: UPLOAD, parts, last, note, words, shown };
                 added(documents::seal(rows, seal)?.is_some())
             }
+
             ImportData::Node { node, config, options, affiliations } => added(
                 ConfigureNode { node: new_node(&owner, node, config, affiliations), options }.apply(rows)?,
             ),
@@ -312,6 +314,7 @@ impl ImportData {
                         .apply(rows)?,
                 )
             }
+
             ImportData::ArchivePreferences(preferences) => {
                 if let Some(existing) = rows.read::<ArchivePreferences>(&ARCHIVE_PREFERENCES.of(&owner))? {
                     return Ok(found(existing == preferences));
@@ -346,6 +349,7 @@ impl ImportData {
                     &xml,
                 )?
             }
+
             ImportData::Room(data) => data.add(rows, &owner)?,
             ImportData::GroupMember(_) => Imported::Added,
         })
@@ -459,11 +463,13 @@ fn add_archived(
             return Ok(Imported::Conflict);
         }
     }
+
     let key = text_key(row.id);
     let text = BodyHead { retracted: false, owners: vec![(user.clone(), number)] }.join(&key, xml)?;
     rows.put_bytes(key, text);
     rows.put_bytes(contact_index_key(user, &row.with, number), "");
     rows.put(ARCHIVES.numbered(user, number), row)?;
+
     Scope::of(rows, |rows| {
         if let Some(totals) = rows.head(user)? {
             totals.archived += 1;

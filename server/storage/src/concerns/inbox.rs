@@ -212,8 +212,9 @@ impl InboxRow {
         head: &MailboxTotals,
     ) -> Self {
         let bytes = usize::try_from(size).unwrap_or(usize::MAX);
-        let each = inbox.each_device && head.admits(inbox.quota, bytes).is_ok();
-        let devices = head.devices.iter().filter(|_| each).map(|(device, _)| *device);
+        let is_for_each_device = inbox.each_device && head.admits(inbox.quota, bytes).is_ok();
+        let devices = head.devices.iter().map(|(device, _)| *device);
+
         InboxRow {
             id,
             from: if owner.outgoing { owner.owner.clone().into() } else { owner.peer.clone() },
@@ -221,7 +222,7 @@ impl InboxRow {
             expires: inbox.expires,
             size,
             sessions: inbox.sessions.iter().map(|recipient| (*recipient, 0)).collect(),
-            devices: devices.collect(),
+            devices: if is_for_each_device { devices.collect() } else { Vec::new() },
         }
     }
 
@@ -328,7 +329,9 @@ impl InboxCursor {
         rows: &Tx<'_, '_>,
         user: &BareJid,
     ) -> Result<Option<(u64, InboxRow)>, Fault> {
-        if let Some(after) = self.after.filter(|_| self.page.len() == 0) {
+        if self.page.len() == 0
+            && let Some(after) = self.after
+        {
             let page = waiting_after(rows, user, after, Self::PAGE_ROWS)?;
             self.after = page.get(Self::PAGE_ROWS - 1).map(|(seq, _)| *seq);
             self.page = page.into_iter();

@@ -278,7 +278,10 @@ fn delete(rows: &mut Tx<'_, '_>, hash: &[u8]) -> Result<bool, Fault> {
 
 /// Deletes the invitation that a row of a deleted account refers to. Returns whether the row is of this kind.
 pub(crate) fn end_invitation(rows: &mut Tx<'_, '_>, key: &[u8]) -> Result<bool, Fault> {
-    let hash: Option<&InvitationHash> = key.last_chunk().filter(|_| BY_INVITER.has(key));
+    if !BY_INVITER.has(key) {
+        return Ok(false);
+    }
+    let hash: Option<&InvitationHash> = key.last_chunk();
     Ok(hash.map(|hash| delete(rows, hash)).transpose()?.is_some())
 }
 
@@ -327,6 +330,7 @@ impl Apply for CreateInvitation {
         {
             return Ok(Err(InvitationRefusal::NameTaken));
         }
+
         if let Some(inviter) = invitation.inviter() {
             rows.need_account(inviter)?;
             if let Some(limit) = limit {
@@ -341,6 +345,7 @@ impl Apply for CreateInvitation {
             }
             rows.put(inviter_key(inviter, &hash), &limit.map(|_| expires))?;
         }
+
         if let Some(user) = &invitation.user {
             rows.put(reservation_key(user), &Reservation { hash, expires })?;
         }

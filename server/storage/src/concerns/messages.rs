@@ -273,6 +273,7 @@ impl Scope<'_, '_, '_> {
             None => (BodyHead::default(), xml.as_ref()),
         };
         let known = body.owners.len();
+
         let mut outcomes = Vec::with_capacity(owners.len());
         for owner in owners {
             let user = &owner.owner;
@@ -290,6 +291,7 @@ impl Scope<'_, '_, '_> {
                 outcomes.push(OwnerOutcome::Refused);
                 continue;
             }
+
             let inbox =
                 owner.inbox.as_ref().map(|inbox| self.exempt_other_quotas(user, inbox)).transpose()?;
             let Some(head) = self.head(user)? else { continue };
@@ -300,6 +302,7 @@ impl Scope<'_, '_, '_> {
                 outcomes.push(OwnerOutcome::Skipped);
                 continue;
             }
+
             let Some(head) = self.head(user)? else { continue };
             let seq = head.take_number();
             let stamped = archives.then(|| head.archive(*stamp, size));
@@ -308,11 +311,12 @@ impl Scope<'_, '_, '_> {
                 head.wait(&row);
                 row
             });
+
             if let Some(stamp) = stamped {
                 let with = owner.peer.clone();
                 let outgoing = owner.outgoing;
                 self.put_bytes(contact_index_key(user, &with, seq), "");
-                let name = name.filter(|_| owner.is_sender());
+                let name = if owner.is_sender() { *name } else { None };
                 if let Some(name) = name {
                     self.put_bytes(name_index_key(user, name, seq), "");
                 }
@@ -328,9 +332,11 @@ impl Scope<'_, '_, '_> {
             if is_notified && self.owes_push {
                 super::push::owe_message(self, user, seq, *stamp)?;
             }
+
             body.owners.push((user.clone(), seq));
             outcomes.push(OwnerOutcome::At(seq));
         }
+
         if body.owners.len() > known {
             let row = body.join(&key, text)?;
             self.put_bytes(key, row);

@@ -153,10 +153,12 @@ fn summary((archived, waiting): &Found) -> Option<Summary> {
 impl ReadNumbers {
     /// The rows with these numbers, and the last number up to which they are complete.
     fn find(&self, tree: &Tree) -> Result<(BTreeMap<u64, Found>, u64), Fault> {
-        let (mut found, mut through) = (BTreeMap::<u64, Found>::new(), self.last);
+        let mut found = BTreeMap::<u64, Found>::new();
+        let mut through = self.last;
         if self.first > self.last {
             return Ok((found, through));
         }
+
         let rows = |kind: Keyspace| {
             tree.range(kind.numbered(&self.user, self.first)..=kind.numbered(&self.user, self.last))
                 .expecting(MAX_PAGE)
@@ -170,6 +172,7 @@ impl ReadNumbers {
             count += 1;
             through = if count == MAX_PAGE { number } else { through };
         }
+
         count = 0;
         for row in rows(INBOXES) {
             let (key, value) = row?;
@@ -178,6 +181,7 @@ impl ReadNumbers {
             count += 1;
             through = if count == MAX_PAGE { through.min(number) } else { through };
         }
+
         found.retain(|number, _| *number <= through);
         Ok((found, through))
     }

@@ -193,6 +193,7 @@ fn append_stored(
     ) else {
         return Ok(None);
     };
+
     let last = COUNTER.advance(rows, &head_key(pair))?;
     rows.put(total_key, &total)?;
     rows.put(share_key, &share)?;
@@ -251,6 +252,7 @@ impl Apply for StoreOutbound {
                 rows.put(key, &stream)?;
             }
         }
+
         let id = message.id;
         let stamp = message.stamp;
         let xml = message.xml.clone();
@@ -335,6 +337,7 @@ impl Apply for SettleOutbox {
             }
         }
         write_head(rows, &head)?;
+
         let store = |error: StoreMessage| match error.apply(rows) {
             Ok(outcomes) => Ok(outcomes.first().copied().unwrap_or(OwnerOutcome::Skipped)),
             // A full inbox refuses a message with one owner before anything is written.

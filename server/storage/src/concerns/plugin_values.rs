@@ -81,6 +81,7 @@ impl Apply for SwapPluginValue {
         if expected.is_some_and(|expected| expected != old) {
             return Ok(false);
         }
+
         let used = match &owner.user {
             Some(user) if value.is_some() => {
                 rows.need_account(user)?;
@@ -96,6 +97,7 @@ impl Apply for SwapPluginValue {
         if size(&value) > size(&old) && total > quota {
             return Err(StorageError::Full { what: "bytes", limit: quota }.into());
         }
+
         if owner.user.is_none() && total != used {
             rows.put(prefix, &total)?;
         }

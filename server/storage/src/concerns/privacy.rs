@@ -279,6 +279,7 @@ fn policy_for(
     let Some(list) = head.as_ref().and_then(|head| head.numbered(head.default?)) else {
         return Ok(PeerPolicy { item, denied: Kinds::NONE });
     };
+
     if list.entries > 0 {
         for key in keys_of(peer) {
             if rows.get(&entry_key(owner, list.number, &key))?.is_some() {
@@ -286,6 +287,7 @@ fn policy_for(
             }
         }
     }
+
     let subscription = item.as_ref().map(|item| item.subscription).unwrap_or_default();
     let groups = item.as_ref().map(|item| item.groups.as_slice()).unwrap_or_default();
     let mut open = Kinds::ALL;
@@ -358,26 +360,30 @@ fn unblock(
         // Sorted, because the order of a `HashSet` differs between replicas.
         gone.sort();
     }
+
     let before = read_items(rows, owner, number)?;
-    let taken = |item: &Item| item.blocked().is_some_and(|jid| all || wanted.contains(jid));
-    let (out, items): (Vec<Item>, Vec<Item>) = before.into_iter().partition(taken);
-    if gone.is_empty() && out.is_empty() {
+    let is_unblocked = |item: &Item| item.blocked().is_some_and(|jid| all || wanted.contains(jid));
+    let (removed_items, items): (Vec<Item>, Vec<Item>) = before.into_iter().partition(is_unblocked);
+    if gone.is_empty() && removed_items.is_empty() {
         return Ok(Ok(head.unchanged()));
     }
+
     let (entries, bytes) = size(&gone);
     if let Some(list) = head.list(number) {
         list.entries = list.entries.saturating_sub(entries);
         list.bytes = list.bytes.saturating_sub(bytes);
     }
     let mut named: Vec<Jid> = gone.clone();
-    named.extend(out.iter().filter_map(|item| item.blocked().cloned()));
+    named.extend(removed_items.iter().filter_map(|item| item.blocked().cloned()));
     named.sort();
     named.dedup();
+
     gone.iter().for_each(|jid| rows.remove(entry_key(owner, number, jid)));
-    let reload = !out.is_empty();
+    let reload = !removed_items.is_empty();
     if reload {
         write_items(rows, owner, number, &items)?;
     }
+
     let delta = BlockDelta::Unblocked(if all { Vec::new() } else { named });
     Ok(Ok(head.changed(number, None, delta, reload)))
 }

@@ -187,6 +187,7 @@ pub(super) fn write_node(
         _ if used != all => rows.put(key, &used)?,
         _ => {}
     }
+
     match after {
         Some(node) => rows.put(node_key(owner, name), node)?,
         None => rows.remove(node_key(owner, name)),
@@ -627,6 +628,7 @@ impl Lookup for ReadItems {
                 let (key, value) = row?;
                 decode(&key, &value)
             };
+
             // The search begins at the oldest item and ends with the last one, not among the deleted rows around them.
             let of_node = node_key(owner, node);
             let state = tree.read::<PubsubNode>(&of_node)?.unwrap_or_default();
@@ -634,6 +636,7 @@ impl Lookup for ReadItems {
             let count = if tree.has_missed(&of_node) { u32::MAX } else { state.items };
             let oldest = oldest::lower_bound(tree, (owner, node))?;
             let most = |limit: u32| usize::try_from(limit.min(count)).unwrap_or(usize::MAX);
+
             match choice {
                 ItemChoice::Ids(ids) => {
                     let items = ids.iter().filter_map(|id| match number(id) {
@@ -694,7 +697,11 @@ impl ReadLastItems {
     /// The queries for what may have been left out of the answer `found`, in order.
     pub fn rest(self, found: &[LastItem]) -> Vec<ReadLastItems> {
         let is_large = found.iter().map(LastItem::answer_bytes).sum::<usize>() > COMPLETE_ANSWER_BYTES;
-        let Some(last) = found.last().filter(|_| is_large) else { return Vec::new() };
+        if !is_large {
+            return Vec::new();
+        }
+        let Some(last) = found.last() else { return Vec::new() };
+
         let nodes = self.nodes.iter().filter(|name| **name > last.name).cloned().collect();
         let of_last = ReadLastItems { owners: vec![last.owner.clone()], nodes };
         let owners = self.owners.into_iter().skip_while(|owner| *owner != last.owner);

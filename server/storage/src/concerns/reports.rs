@@ -101,9 +101,11 @@ impl Apply for FileReport {
         } else {
             counts.open += 1;
         }
+
         counts.last_number += 1;
         rows.put(report_key(counts.last_number), &report)?;
         rows.put(prefix, &counts)?;
+
         events::record(rows, || Fact::ReportFiled {
             id: counts.last_number.to_string(),
             domain: report.domain,

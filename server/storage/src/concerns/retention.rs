@@ -71,7 +71,8 @@ impl Lookup for FindDue {
         let heads = rows.scan(&MAILBOXES.of_domain(&self.domain), after.as_deref(), look, |key, value| {
             Ok((MAILBOXES.user(&key)?, decode::<MailboxTotals>(&key, &value)?))
         })?;
-        let next = heads.last().filter(|_| heads.len() == look).map(|(user, _)| user.clone());
+        let next = if heads.len() == look { heads.last().map(|(user, _)| user.clone()) } else { None };
+
         let mut users = Vec::new();
         for (user, head) in heads {
             if has_expired_messages(rows, &user, &head, &self.rules)? {

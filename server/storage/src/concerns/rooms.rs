@@ -321,6 +321,7 @@ impl RoomChange {
                 return Ok(());
             }
         };
+
         match value {
             Some(value) => rows.put_bytes(key, value),
             None => rows.remove(key),
@@ -425,6 +426,7 @@ impl Lookup for ReadRoomRows {
             Some(after) => Excluded([prefix.as_slice(), after].concat()),
             None => Included(prefix.clone()),
         };
+
         rows.between_batches(|tree| {
             let mut page = Page { rows: Vec::new(), more: false };
             let mut bytes = 0;

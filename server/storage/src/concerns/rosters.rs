@@ -139,12 +139,14 @@ impl Apply for ChangeRoster {
                 Err(error) => return Ok(Err(error)),
             }
         }
+
         let head = head(rows, &owner)?.unwrap_or_default();
         let before: Option<RosterItem> = rows.read(&item_key(&owner, &contact))?;
         let (new_head, outcome) = match head.change(before.clone(), &contact, change, limits) {
             Ok(changed) => changed,
             Err(error) => return Ok(Err(error)),
         };
+
         let old = (head, before.as_ref());
         let new = (new_head, outcome.item.as_ref());
         put_item(rows, &owner, &contact, old, new)?;
@@ -246,7 +248,9 @@ impl Apply for SetContact {
         if self.is_mutual {
             groups::settle_item(rows, &self.contact, &self.owner)?;
         }
-        let mirrored = self.fields.as_ref().filter(|_| self.is_mutual).map(|fields| ContactFields {
+
+        let mutual_fields = if self.is_mutual { self.fields.as_ref() } else { None };
+        let mirrored = mutual_fields.map(|fields| ContactFields {
             subscription: fields.subscription.map(|own| Subscription::new(own.is_from(), own.is_to())),
             ..ContactFields::default()
         });
@@ -255,6 +259,7 @@ impl Apply for SetContact {
             (Ok(own), Ok(other)) => (own, other),
             (Err(error), _) | (_, Err(error)) => return Ok(Err(error)),
         };
+
         let own = self.write(rows, forth, own)?;
         let other = if self.is_mutual { self.write(rows, back, other)? } else { None };
         Ok(Ok(ContactChanged { own, other }))
@@ -283,12 +288,14 @@ fn put_item(
         rows.put(CHANGES.numbered(owner, version), contact)?;
         rows.take(CHANGES.numbered(owner, version.saturating_sub(HISTORY)))?;
     }
+
     let key = item_key(owner, contact);
     match item {
         Some(item) if old != Some(item) => rows.put(key, item)?,
         None if old.is_some() => rows.remove(key),
         Some(_) | None => return Ok(()),
     }
+
     events::record(rows, || Fact::RosterChanged {
         user: owner.clone(),
         contact: contact.clone(),
@@ -354,9 +361,11 @@ pub(crate) fn replace_item(
     if item == before {
         return Ok(None);
     }
+
     let head =
         RosterHead { version: old_head.version + 1, ..old_head.recounted(before.as_ref(), item.as_ref()) };
     put_item(rows, owner, contact, (old_head, before.as_ref()), (head, item.as_ref()))?;
+
     let [old, new] =
         [&before, &item].map(|item| item.as_ref().map(|item| item.subscription).unwrap_or_default());
     let presence = PresenceChange {
@@ -378,14 +387,19 @@ pub(crate) fn count_contacts(rows: &Rows, owner: &BareJid) -> Result<u32, Fault>
 /// account on this server. So the next owner of the name inherits none.
 pub(crate) fn end_with(rows: &mut Tx<'_, '_>, user: &BareJid, item: &RosterItem) -> Result<(), Fault> {
     let contact = &item.jid;
-    let Some(old_head) = head(rows, contact)?.filter(|_| contact != user) else { return Ok(()) };
+    let Some(old_head) = head(rows, contact)? else { return Ok(()) };
+    if contact == user {
+        return Ok(());
+    }
+
     let old: Option<RosterItem> = rows.read(&item_key(contact, user))?;
     let mut head = old_head;
     let mut now = old.clone();
     for change in ended_with(item) {
         // A change that adds no item is never refused.
         if let Ok((next, outcome)) = head.change(now.clone(), user, change, UNBOUNDED) {
-            (head, now) = (next, outcome.item);
+            head = next;
+            now = outcome.item;
         }
     }
     put_item(rows, contact, user, (old_head, old.as_ref()), (head, now.as_ref()))

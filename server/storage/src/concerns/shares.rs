@@ -240,6 +240,7 @@ fn count(
         senders: Vec::new(),
     };
     let mut tally = before.clone().filter(|tally| !tally.is_outdated(absent, now)).unwrap_or(empty);
+
     let uncounted = waiting_after(rows, user, tally.through, MAX_EXAMINED_ROWS)?;
     tally.is_partial = uncounted.len() == MAX_EXAMINED_ROWS;
     for (seq, row) in uncounted {
@@ -252,6 +253,7 @@ fn count(
         let added = Fill { messages: 1, bytes: row.size.into() };
         tally.add(sender_id(&sender), is_stranger(rows, user, &sender)?, added);
     }
+
     if before.as_ref() != Some(&tally) {
         rows.put(TALLIES.of(user), &tally)?;
     }

@@ -193,10 +193,12 @@ impl StreamRow {
             }
             return Some(StreamRow { record, gone: None, closed, chain });
         }
+
         let mut row = before?;
         if row.record.key.hash != hash {
             return Some(row);
         }
+
         match change {
             StreamChange::Handled(_) if row.is_closed(&hash) => {}
             StreamChange::Handled(Handled { number, position, .. }) => {

@@ -100,6 +100,7 @@ impl Apply for ChangeSubscriptions {
         let of_node = node_key(&self.owner, &self.node);
         let found: Option<PubsubNode> = rows.read(&of_node)?;
         let Some(mut node) = found.filter(|node| node.revision == self.seen) else { return Ok(false) };
+
         let before = node.subscriptions;
         let used = Used::by(Some(&node));
         for (jid, state) in self.changes {
@@ -112,6 +113,7 @@ impl Apply for ChangeSubscriptions {
                 node.subscription_bytes += bytes(&self.node, &jid);
             }
         }
+
         if node.subscriptions > before.max(self.limit) {
             return Err(StorageError::Full { what: "rows", limit: u64::from(self.limit) }.into());
         }

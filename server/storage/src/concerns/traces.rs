@@ -147,6 +147,7 @@ impl Lookup for FindArchivedFrom {
         let owners = rows.tree().rest_of_prefix(&[MAILBOXES.kind()], Included(first));
         let owners = owners.expecting(count).keys().take(count).map(|key| MAILBOXES.user(&key?));
         let owners = owners.collect::<Result<Vec<_>, Fault>>()?;
+
         let mut collected = Collected::default();
         let mut left = MAX_EXAMINED_ROWS;
         for owner in &owners {
@@ -164,6 +165,7 @@ impl Lookup for FindArchivedFrom {
                 }
             }
         }
+
         // No address begins with this byte.
         let after_all = |owner: &BareJid| Bytes::from([ARCHIVES_WITH.of(owner), vec![u8::MAX]].concat());
         Ok(collected.until(owners.get(count - 1).map(after_all)))

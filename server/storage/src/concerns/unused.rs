@@ -71,6 +71,7 @@ impl Lookup for FindAccountUse {
                 return Ok(AccountUse::Used(reason.to_owned()));
             }
         }
+
         let (kind, position) =
             self.after.split_first().map_or((ACCOUNTS.kind(), None), |(kind, rest)| (*kind, Some(rest)));
         let page = |kind: u8| {
@@ -78,6 +79,7 @@ impl Lookup for FindAccountUse {
             rows.scan(&[kind], after.as_deref(), PAGE_ROWS, |key, value| Ok((key, value)))
         };
         let found = page(kind)?;
+
         if kind == ACCOUNTS.kind() {
             // Only accounts have links, so a page of links reaches at least as far as a page of accounts.
             let linked: HashSet<BareJid> =
@@ -98,6 +100,7 @@ impl Lookup for FindAccountUse {
                 }
             }
         }
+
         // The kinds are searched in key order.
         let next_kind = [ARCHIVES_WITH.kind(), INBOXES.kind()].into_iter().find(|next| *next > kind);
         let next = found.get(PAGE_ROWS - 1).map(|(key, _)| key.to_vec()).or(next_kind.map(|next| vec![next]));

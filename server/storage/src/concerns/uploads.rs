@@ -239,6 +239,7 @@ impl Lookup for FindDueUploads {
     fn read(&self, rows: &Rows) -> Result<DueUploads, Fault> {
         let after = self.after.map(|id| owner_key(&id));
         let seen = rows.scan(&[OWNERS.kind()], after.as_deref(), MAX_UPLOADS, |key, _| id_in(&key))?;
+
         let mut ids: Vec<UploadId> = Vec::new();
         for id in &seen {
             let is_current = |upload: &Upload| upload.expires.is_none_or(|expires| expires > self.now);
@@ -249,7 +250,8 @@ impl Lookup for FindDueUploads {
                 ids.push(*id);
             }
         }
-        Ok(DueUploads { ids, next: seen.last().copied().filter(|_| seen.len() == MAX_UPLOADS) })
+
+        Ok(DueUploads { ids, next: seen.get(MAX_UPLOADS - 1).copied() })
     }
 }
 
@@ -365,7 +367,8 @@ impl Lookup for ListUploads {
     fn read(&self, rows: &Rows) -> Result<UploadList, Fault> {
         let after = self.after.map(|id| owner_key(&id));
         let seen = rows.scan(&[OWNERS.kind()], after.as_deref(), MAX_UPLOADS, |key, _| id_in(&key))?;
-        let next = seen.last().copied().filter(|_| seen.len() == MAX_UPLOADS);
+        let next = seen.get(MAX_UPLOADS - 1).copied();
+
         let mut list = UploadList { next, ..UploadList::default() };
         for id in seen {
             if let Some(upload) = find(rows, &id)? {

@@ -109,6 +109,7 @@ impl Lsm {
         let filter = Arc::new(growing.clone());
         let filters = Arc::new(move |name: &str| Generation::of_keyspace(name).map(|_| filter.clone() as _));
         let database = builder.with_compaction_filter_factories(filters).open()?;
+
         let generations = Generations::recover(&database, path)?;
         let current = generations.current();
         let rows = current.open(&database)?;
@@ -120,6 +121,7 @@ impl Lsm {
             let count = <[u8; 8]>::try_from(&*count).map(u64::from_be_bytes);
             count.map_err(|_| Fault::Row("its count of batches is not a number".to_owned()))
         })?;
+
         Ok(Lsm {
             database,
             folder: path.to_owned(),
@@ -157,9 +159,11 @@ impl Lsm {
                 }
             }
         }
+
         let count = self.batches.load(Ordering::SeqCst) + 1;
         writes.insert(keyspace, keys::BATCHES, count.to_be_bytes());
         let inserted = batch.iter().filter(|(_, value)| value.is_some()).map(|(key, _)| &**key);
+
         let _locked = lock();
         self.rows.write(inserted, || writes.commit())?;
         self.batches.store(count, Ordering::SeqCst);

@@ -155,11 +155,13 @@ impl Record {
             );
             self.extent.complete_from = None;
         }
+
         // A record that begins now lacks the earlier changes of the current revision.
         self.extent.complete_from = self
             .demand
             .map(|demand| self.extent.complete_from.unwrap_or(demand.revision + 1).max(demand.record_from));
         self.has_obsolete_rows |= self.extent.complete_from != stored.complete_from;
+
         let changed = self.demand.filter(|demand| Some(demand.revision) >= self.extent.complete_from);
         let changed = changed
             .map(|demand| list_keys(batch, self.is_backed_up).map(|keys| (demand.revision, keys)))
@@ -172,6 +174,7 @@ impl Record {
             self.end += keys.len() as u64;
             batch.insert(key.into(), Some(keys.into()));
         }
+
         if self.extent != stored {
             let extent = wire::encode(&self.extent).map_err(|error| Fault::row(keys::RECORD, &error))?;
             batch.insert(keys::RECORD.into(), Some(extent.into()));

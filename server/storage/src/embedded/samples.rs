@@ -89,6 +89,7 @@ pub(super) fn any_privacy_change() -> impl Strategy<Value = PrivacyChange> {
         (0..).zip(&mut rules).for_each(|(order, rule)| rule.order = order);
         rules
     });
+
     prop_oneof![
         4 => peers(1).prop_map(PrivacyChange::Block),
         2 => peers(0).prop_map(PrivacyChange::Unblock),
@@ -111,6 +112,7 @@ pub(super) fn any_command() -> impl Strategy<Value = Command> {
         subscription(Direction::Inbound, SubscriptionKind::Subscribe),
         subscription(Direction::Outbound, SubscriptionKind::Subscribed),
     ]);
+
     prop_oneof![
         15 => messages::any_command(&["a@example.com", "b@example.com", "c@example.org"]),
         3 => user().prop_flat_map(crate::concerns::streams::tests::any_command),

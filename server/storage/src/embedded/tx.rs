@@ -185,6 +185,7 @@ impl<'a, 'v> Tx<'a, 'v> {
         let mut written = written.take_while(move |(key, _)| key.starts_with(prefix)).peekable();
         let stored = self.view.tree().rest_of_prefix(prefix, start);
         let mut stored = if let Some(count) = count { stored.expecting(count) } else { stored }.peekable();
+
         std::iter::from_fn(move || {
             loop {
                 let order = match (written.peek(), stored.peek()) {

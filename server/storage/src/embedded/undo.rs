@@ -103,6 +103,7 @@ impl Undo {
         if self.done {
             return Ok(());
         }
+
         for key in changed {
             let passed = self.cursor.as_ref().is_some_and(|cursor| key.as_slice() <= cursor.as_ref());
             if passed || keys::is_local(key) || self.held.contains_key(&**key) {
@@ -111,6 +112,7 @@ impl Undo {
             if self.spilled && self.spill.contains_key(self.spill_key(key))? {
                 continue;
             }
+
             let old = before(key)?;
             let size = key.len() + old.as_ref().map_or(0, |old| old.len()) + ENTRY;
             if self.held_bytes + size <= self.max_held {
@@ -152,6 +154,7 @@ impl Undo {
                 bytes = chunk.into_bytes();
             }
         }
+
         self.done = end.is_none() && !is_cut;
         self.pass(last.or_else(|| self.cursor.clone()).unwrap_or_default());
         Ok(bytes)

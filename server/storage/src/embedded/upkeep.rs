@@ -41,12 +41,14 @@ fn run_rounds(rows: &Rows, lsm: &Lsm, space: &DiskSpace, stop: &Receiver<()>) {
     held.update(lsm);
     while stop.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
         held.update(lsm);
+
         // This can fail on a full disk, and is then repeated without further warnings.
         let failure = rows.delete_leftovers().err().map(|fault| rows.explain(fault, "clean up"));
-        if let Some(error) = failure.as_ref().filter(|_| !has_leftovers) {
+        if !has_leftovers && let Some(error) = &failure {
             tracing::warn!(%error, "cannot delete the leftovers of a snapshot yet");
         }
         has_leftovers = failure.is_some();
+
         if let Err(fault) = rows.catch_up_snapshots().and_then(|()| round(lsm, space)) {
             let _remembered = rows.fail(fault);
             return;

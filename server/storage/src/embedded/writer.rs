@@ -170,6 +170,7 @@ fn try_apply_ordered(rows: &Rows, commands: &[Bytes], seal: Seal) -> Result<Vec<
     let mut replies = Vec::with_capacity(commands.len());
     let mut view = View::new(rows);
     let mut has_count = applied_before > 0;
+
     for (number, command) in (1_u64..).zip(commands) {
         let reply = match Command::decode(command) {
             _ if number <= applied_before => Reply::Lost(()),
@@ -188,6 +189,7 @@ fn try_apply_ordered(rows: &Rows, commands: &[Bytes], seal: Seal) -> Result<Vec<
             write(rows, std::mem::replace(&mut view, View::new(rows)))?;
         }
     }
+
     // If more commands were applied before than this call has, the new mark covers only some of them.
     let given = u64::try_from(commands.len()).unwrap_or(u64::MAX);
     let left = applied_before.saturating_sub(given);

@@ -98,6 +98,7 @@ fn open(shared: &Shared, writing: Writing) -> Result<(Connection, Option<Undo>),
                 }
             }
         }
+
         let wanted = Wanted { keys: [keys::RESTORING.to_vec()].into(), ..Wanted::default() };
         let fetched = tables::fetch(
             &connection,
@@ -107,6 +108,7 @@ fn open(shared: &Shared, writing: Writing) -> Result<(Connection, Option<Undo>),
         Writing::check(fetched.answers.last())?;
         Ok(fetched.rows.is_empty().then_some((connection, None)))
     };
+
     open().map_err(|failure| StorageError::from(&failure.error))?.ok_or(StorageError::Restoring)
 }
 
@@ -136,6 +138,7 @@ fn send_rows(
         }
         None => Ok(()),
     };
+
     let mut chunk = Chunk::default();
     // Also the kinds that only a later release knows.
     for kind in 0..u8::MAX {
@@ -149,6 +152,7 @@ fn send_rows(
                     send(std::mem::take(&mut chunk))?;
                 }
             }
+
             scan.range.start = page.range.end;
             let limit = if bytes < MAX_CHUNK { scan.limit * 2 } else { scan.limit / 2 };
             scan.limit = limit.clamp(MIN_PAGE_ROWS, MAX_PAGE_ROWS);

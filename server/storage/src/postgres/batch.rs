@@ -150,8 +150,11 @@ impl<'a> Batch<'a> {
             }
             return Next::Commit(run.writes);
         }
+
         self.fetches += 1;
-        if let Some(index) = run.first_incomplete.filter(|_| self.fetches > MAX_SHARED_FETCHES) {
+        if self.fetches > MAX_SHARED_FETCHES
+            && let Some(index) = run.first_incomplete
+        {
             let is_first = self.is_deferred[..index].iter().all(|is_deferred| *is_deferred);
             self.end = self.end.min(index + usize::from(is_first));
         }
@@ -176,6 +179,7 @@ impl<'a> Batch<'a> {
         let _missed = [keys::RESTORING, undo::MARKER, EVENT_SWITCH_KEY, EVENT_QUEUE_KEY]
             .map(|key| self.remote.get(key));
         run.wanted = self.remote.take_trace().missed;
+
         let mut blocked = self.busy.clone();
         for (index, change) in self.changes[..self.end].iter_mut().enumerate() {
             let is_blocked = |change: &Waiting| change.slots.iter().any(|slot| blocked.contains(slot));
@@ -184,6 +188,7 @@ impl<'a> Batch<'a> {
                 blocked.extend(&change.slots);
                 continue;
             }
+
             let hints = if self.fetches == 0 { change.command.wants() } else { Vec::new() };
             if hints.is_empty() {
                 let result = change.command.clone().apply(&mut view);
@@ -197,12 +202,14 @@ impl<'a> Batch<'a> {
             if let Some(count) = self.slot_count {
                 run.needs_store |= add_locks(change, &trace, count);
                 if is_blocked(change) {
-                    (self.is_deferred[index], run.is_spoiled) = (true, true);
+                    self.is_deferred[index] = true;
+                    run.is_spoiled = true;
                     blocked.extend(&change.slots);
                     continue;
                 }
                 run.slots.extend(change.slots.iter().filter(|slot| !self.held.contains(*slot)));
             }
+
             if !trace.missed.is_empty() {
                 run.first_incomplete.get_or_insert(index);
             }
@@ -215,6 +222,7 @@ impl<'a> Batch<'a> {
                 break;
             }
         }
+
         run.writes = view.into_batch().0;
         run
     }

@@ -98,12 +98,13 @@ impl Connector {
         let first = self.preferred.load(Ordering::Relaxed);
         let mut reasons = Vec::new();
         let mut refusal = None;
+
         for (index, host) in hosts.iter().enumerate().cycle().skip(first).take(hosts.len()) {
             match self.connect_to(host).and_then(|connection| Ok((connection.is_writable()?, connection))) {
                 Ok((true, connection)) => {
                     self.preferred.store(index, Ordering::Relaxed);
-                    let is_unasked = self.target.tls.mode == TlsMode::Prefer && !host.is_local();
-                    if is_unasked
+                    let prefers_tls = self.target.tls.mode == TlsMode::Prefer && !host.is_local();
+                    if prefers_tls
                         && !connection.is_encrypted
                         && !self.has_warned.swap(true, Ordering::Relaxed)
                     {
@@ -122,6 +123,7 @@ impl Connector {
                 Err(other) => refusal = refusal.or(Some(other)),
             }
         }
+
         Err(refusal.unwrap_or_else(|| Failure::away(reasons.join("; "))))
     }
 
@@ -169,6 +171,7 @@ impl Connector {
             }
             config.password(password);
         }
+
         config.application_name(LOGIN_NAME);
         if config.get_connect_timeout().is_none() {
             config.connect_timeout(CONNECT_TIMEOUT);
@@ -316,6 +319,7 @@ impl Connection {
                     None => Either::Right(answer),
                 });
             }
+
             let mut answers = Vec::with_capacity(sent.len());
             for answer in sent {
                 answers.push(answer.await?);

@@ -172,6 +172,7 @@ impl From<tokio_postgres::Error> for Failure {
             }
             .into();
         };
+
         // Without the details, which can quote the data of users.
         let code = refusal.code().code();
         let why = refusal.message().to_owned();
@@ -187,6 +188,7 @@ impl From<tokio_postgres::Error> for Failure {
             "08P01" if why.contains("no more connections") => DatabaseError::TooManyConnections(why),
             _ => DatabaseError::Away(why),
         };
+
         let is_final = matches!(refusal.parsed_severity(), Some(Severity::Fatal | Severity::Panic));
         Failure { error, code: (!is_final).then(|| code.to_owned()), is_timeout: false }
     }

@@ -23,7 +23,10 @@ type Write<'a> = (&'a [u8], Option<&'a [u8]>);
 pub(super) fn take_appended(writes: &mut Vec<Write<'_>>, writing: Writing) -> Option<Call<'static>> {
     let mut rows: Vec<Vec<u8>> = Vec::new();
     for (key, value) in writes.extract_if(.., |(key, value)| EVENT_QUEUE.has(key) && value.is_some()) {
-        let Some(entry) = value.filter(|_| key != EVENT_QUEUE_KEY) else { continue };
+        if key == EVENT_QUEUE_KEY {
+            continue;
+        }
+        let Some(entry) = value else { continue };
         match rows.last_mut() {
             Some(row) if row.len() < ROW_BYTES => row.extend_from_slice(entry),
             _ => rows.push(entry.to_vec()),

@@ -108,14 +108,18 @@ impl ForeignDatabase {
     /// The URL is not valid, or no host accepts the login.
     pub fn open(url: &str, password: Option<&str>) -> Result<Self, ForeignError> {
         let mut connector = Connector::new(&PostgresOptions::new(url))?;
-        if let Some(password) = password.filter(|_| connector.target.config.get_password().is_none()) {
+        if let Some(password) = password
+            && connector.target.config.get_password().is_none()
+        {
             connector.target.config.password(password);
         }
+
         let mut connection = Err(Failure::away("the URL has no host"));
         for host in &connector.target.hosts {
             connection = connection.or_else(|_| connector.connect_to(host));
         }
         let (client, runtime) = connection?.into_parts();
+
         wait(&runtime, TIMEOUT, client.batch_execute(&format!("{BEGIN_SNAPSHOT}; {SETTINGS}")))?;
         let name = format!("postgresql://{}", connector.target);
         Ok(ForeignDatabase { name, cursors: Cell::new(0), closing: RefCell::default(), client, runtime })

@@ -94,6 +94,7 @@ fn report(connection: &Connection, hosts: usize) -> Result<Report, Failure> {
     let began = Instant::now();
     connection.execute("SELECT 1")?;
     let round_trip = began.elapsed();
+
     let meta = Meta::read(connection)?;
     let count = |sql| -> Result<Option<u32>, Failure> {
         Ok(optional(connection.value::<i64>(sql))?.and_then(|count| u32::try_from(count.max(0)).ok()))
@@ -112,11 +113,14 @@ fn report(connection: &Connection, hosts: usize) -> Result<Report, Failure> {
         owner: meta.owner,
         trial: None,
     };
+
     let statements = match report.format {
         Some(format) => (format <= FORMAT).then_some(TRY_TABLES),
         None => report.can_create_tables.then_some(TRY_CREATE),
     };
-    if let Some(statements) = statements.filter(|_| report.is_writable) {
+    if report.is_writable
+        && let Some(statements) = statements
+    {
         let waits_for_standby = optional(connection.value::<bool>(IS_SYNCHRONOUS))?.unwrap_or(false);
         report.trial =
             Some(try_commit(connection, statements, waits_for_standby).map_err(|failure| failure.error));

@@ -35,7 +35,10 @@ impl KeyRange {
 
     /// The tables that can have its rows.
     pub(super) fn tables(&self) -> &'static [Table] {
-        match kind_of(&self.start).filter(|_| self.shares_prefix(1)) {
+        if !self.shares_prefix(1) {
+            return &Table::ALL;
+        }
+        match kind_of(&self.start) {
             Some(kind) if kind.is_cold => &[Table::Cold],
             Some(_) => &[Table::Hot],
             None => &Table::ALL,
@@ -45,10 +48,11 @@ impl KeyRange {
     /// The range of the index that has all its rows. For long keys it has others too.
     pub(super) fn indexed(&self) -> KeyRange {
         let start = self.start.get(..MAX_INDEXED_BYTES).unwrap_or(&self.start).to_vec();
-        match self.end.get(..MAX_INDEXED_BYTES).filter(|_| is_long(&self.end)) {
-            Some(prefix) => KeyRange { start, end: [prefix, &[u8::MAX; SHA256_OUTPUT_LEN + 1]].concat() },
-            None => KeyRange { start, end: self.end.clone() },
+        if !is_long(&self.end) {
+            return KeyRange { start, end: self.end.clone() };
         }
+        let prefix = &self.end[..MAX_INDEXED_BYTES];
+        KeyRange { start, end: [prefix, &[u8::MAX; SHA256_OUTPUT_LEN + 1]].concat() }
     }
 }
 
@@ -64,10 +68,11 @@ pub(super) fn is_long(key: &[u8]) -> bool {
 
 /// The key as the index has it. Long keys with the same beginning are adjacent, but sorted by their hashes.
 pub(super) fn indexed(key: &[u8]) -> Cow<'_, [u8]> {
-    match key.get(..MAX_INDEXED_BYTES).filter(|_| is_long(key)) {
-        Some(prefix) => [prefix, digest(&SHA256, key).as_ref()].concat().into(),
-        None => key.into(),
+    if !is_long(key) {
+        return key.into();
     }
+    let prefix = &key[..MAX_INDEXED_BYTES];
+    [prefix, digest(&SHA256, key).as_ref()].concat().into()
 }
 
 /// A table with rows of the store.

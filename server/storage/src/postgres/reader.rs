@@ -125,6 +125,7 @@ impl<'a> Reader<'a> {
                 // Their callers learn that the store is closed.
                 return drop(queue.take_if(|_| true));
             }
+
             let Err(error) = catch_unwind(AssertUnwindSafe(|| self.step())).unwrap_or_else(|_| {
                 let error = StorageError::Unavailable { why: "a thread of the store panicked".to_owned() };
                 self.reads.drain(..).for_each(|read| read.answer(Err(error.clone())));
@@ -133,6 +134,7 @@ impl<'a> Reader<'a> {
                 failures = 0;
                 continue;
             };
+
             failures = failures.saturating_add(1);
             let now = Instant::now();
             let expired = self.reads.extract_if(.., |read| read.deadline <= now);
@@ -153,6 +155,7 @@ impl<'a> Reader<'a> {
             }
             return Ok(());
         }
+
         let writing = self.shared.writing()?;
         let answered = self.shared.borrow().and_then(|loan| {
             self.answer_all(&loan.connection, writing)?;
@@ -162,7 +165,7 @@ impl<'a> Reader<'a> {
         answered.map_err(|failure| {
             let error = StorageError::from(&failure.error);
             if failure.is_rejection() {
-                // A damaged page. Repeating the queries would make all later ones fail with them.
+                // A damaged page. Retrying the queries would make all later ones fail with them.
                 tracing::error!(error = %failure.error, "the database rejected a query: requests fail");
                 self.reads.drain(..).for_each(|read| read.answer(Err(error.clone())));
             }
@@ -178,11 +181,13 @@ impl<'a> Reader<'a> {
         let mut is_open = false;
         // The rows that the last snapshot has fetched, if it has ended.
         let mut earlier = Wanted::default();
+
         loop {
             let mut wanted = self.run_queries(&rows, &remote, width)?;
             if self.reads.is_empty() {
                 return if is_open { connection.execute(COMMIT) } else { Ok(()) };
             }
+
             if wanted.is_empty() {
                 remote.reset(None);
             } else if is_open && remote.bytes() > MAX_FETCHED_BYTES {
@@ -200,6 +205,7 @@ impl<'a> Reader<'a> {
                     counters.query_round_trips += 1;
                     counters.misses += u64::from(trips > 0);
                 });
+
                 let fetched = match is_open {
                     true => tables::fetch(connection, Vec::new(), &wanted)?,
                     false => tables::fetch_snapshot(connection, writing, &wanted, commits)?,
@@ -208,7 +214,8 @@ impl<'a> Reader<'a> {
                     earlier.clone_from(&wanted);
                 }
                 remote.add(wanted, fetched);
-                (trips, is_open) = (trips + 1, !commits);
+                trips += 1;
+                is_open = !commits;
             }
         }
     }

@@ -199,9 +199,11 @@ impl State {
 
     /// Fetches what was just missed, if there is a source. Returns whether it has done so.
     fn fetch_missed(&mut self) -> Result<bool, Fault> {
-        let Some(source) = self.source.clone().filter(|_| self.trace.failure.is_none()) else {
+        let source = if self.trace.failure.is_none() { self.source.clone() } else { None };
+        let Some(source) = source else {
             return if self.trace.missed.len() < MAX_MISSES { Ok(false) } else { Err(Fault::Incomplete) };
         };
+
         if self.bytes > MAX_FETCHED_BYTES {
             (self.rows, self.ranges, self.bytes) = Default::default();
         }

@@ -116,7 +116,8 @@ fn step(connection: &Connection) -> Result<bool, Failure> {
         }
     }
     let mut calls = tables::writes(rows.iter().map(|(key, head)| (&key[..], Some(&head[..]))));
-    let last = page.rows.keys().next_back().filter(|_| page.range.end < scan.range.end);
+    let has_more = page.range.end < scan.range.end;
+    let last = if has_more { page.rows.keys().next_back() } else { None };
     for kind in [CHANGES.kind(), STREAMS.kind()] {
         let end = last.map_or_else(|| KeyRange::of_kind(kind).end, |last| after_user(of_kind(kind, last)));
         calls.push(Call::new(DELETE_RANGE).with(of_kind(kind, &scan.range.start)).with(end));

@@ -70,6 +70,7 @@ impl Parts {
         if self.0.len() < 2 {
             return results.pop().unwrap_or(Err(StorageError::Unknown));
         }
+
         let mut whole = None;
         for (indexes, result) in self.0.iter().zip(results) {
             let result = result.map(|reply| match reply {
@@ -78,6 +79,7 @@ impl Parts {
                 ),
                 other => other,
             });
+
             whole = Some(match (whole, result) {
                 (None, first) => first,
                 (Some(Ok(Reply::Count(sum))), Ok(Reply::Count(count))) => Ok(Reply::Count(sum + count)),

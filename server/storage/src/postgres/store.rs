@@ -109,6 +109,7 @@ impl Shared {
         if let Some(error) = self.problem().filter(DatabaseError::is_connection_limit) {
             return Err(error.into());
         }
+
         let loan = self.pool.borrow(&self.connector);
         let problem = loan.as_ref().err().map(|failure| failure.error.clone());
         let (is_new, is_connected) = {
@@ -116,7 +117,7 @@ impl Shared {
             (status.query_problem != problem, status.is_connected)
         };
         if is_new {
-            if let Some(error) = problem.as_ref().filter(|_| is_connected) {
+            if is_connected && let Some(error) = &problem {
                 tracing::warn!(%error, "no database connection for queries: requests are waiting");
             }
             self.update(|status| status.query_problem = problem);
@@ -186,6 +187,7 @@ impl Postgres {
             counters: Mutex::default(),
             options,
         });
+
         let (running, writer) = watch::channel(());
         let store = Postgres { shared: Arc::clone(&shared), incarnation: AtomicU64::new(0), writer };
         for _ in 0..shared.options.readers.max(1) {
@@ -333,6 +335,7 @@ impl Postgres {
             return Err(StorageError::DatabaseFull);
         }
         self.raise_format(LADDER.at(command.required_version()));
+
         // A message that is refused overtakes nothing, but its sender sees an error. So it waits longer.
         let deadline =
             Instant::now() + self.shared.options.patience * if is_in_order(&command) { 3 } else { 1 };
@@ -347,6 +350,7 @@ impl Postgres {
                 Waiting::new(command, incarnation, deadline, reply)
             }),
         )?;
+
         let mut results = Vec::with_capacity(answers.len());
         for answer in answers {
             results.push(answer.await.unwrap_or(Err(StorageError::Unknown)));

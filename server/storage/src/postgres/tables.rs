@@ -241,6 +241,7 @@ fn fetch_and_end<'a>(
         calls.extend(scan.range.tables().iter().map(|table| scan.call(statements(*table).scan)));
     }
     calls.extend((ends && before > 0).then(|| Call::new(COMMIT)));
+
     let mut answers = connection.round_trip(&calls)?;
     let mut reads = answers.split_off(before).into_iter();
     let mut fetched = Fetched { answers, rows: Vec::new(), postponed: Vec::new(), pages: Vec::new() };
@@ -261,6 +262,7 @@ fn fetch_and_end<'a>(
     if writing.is_some() {
         Writing::check(Some(&batch))?;
     }
+
     for (number, scan) in (1_i64..).zip(merged.iter().chain(&separate).copied()) {
         let tables = scan.range.tables();
         let found = if number <= merged.len() as i64 {

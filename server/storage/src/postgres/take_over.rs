@@ -25,6 +25,7 @@ pub(super) fn take_over(connection: &Connection, owner: u128, slots: u32) -> Res
     let meta = Meta::read(connection)?;
     meta.check_format()?;
     schema::upgrade(connection, meta.format, slots)?;
+
     let id = owner.to_be_bytes().to_vec();
     transact(connection, |meta| {
         if meta.owner != Some(owner) {
@@ -33,6 +34,7 @@ pub(super) fn take_over(connection: &Connection, owner: u128, slots: u32) -> Res
         }
         Ok(())
     })?;
+
     let mut changed = 0;
     for kind in keyspaces().filter(|kind| kind.has_sessions) {
         let mut scan =
@@ -49,6 +51,7 @@ pub(super) fn take_over(connection: &Connection, owner: u128, slots: u32) -> Res
             changed += step.changed;
         }
     }
+
     // The database may have been restored too, and no node is left that would notice. The repair ends the take-over.
     transact(connection, |meta| match meta.is_taking_over && meta.owner == Some(owner) {
         true => rewind::schedule(connection),

@@ -52,6 +52,7 @@ impl Transaction<'_> {
                 Next::LockStore => return Ok(None),
                 Next::Commit(writes) => break writes,
             };
+
             let mut calls = Vec::new();
             if !has_begun {
                 calls.push(Call::new(BEGIN));
@@ -67,6 +68,7 @@ impl Transaction<'_> {
             if !slots.is_empty() {
                 calls.push(Call::new(TRY_SLOTS).with(&slots));
             }
+
             self.shared.count(|counters| {
                 counters.round_trips += 1;
                 counters.misses += u64::from(has_begun);
@@ -75,14 +77,15 @@ impl Transaction<'_> {
             if let Some(index) = own_row {
                 Writing::check(fetched.answers.get(index))?;
             }
-            if let Some(row) =
-                fetched.answers.last().and_then(|rows| rows.first()).filter(|_| !slots.is_empty())
+            if !slots.is_empty()
+                && let Some(row) = fetched.answers.last().and_then(|rows| rows.first())
             {
                 batch.add_slots(&slots, row.try_get::<_, Option<Vec<i64>>>(0)?.unwrap_or_default());
             }
             batch.remote.add(wanted, fetched);
             has_begun = true;
         };
+
         self.shared.count(|counters| {
             counters.round_trips += 1;
             counters.deferred += batch.deferred() as u64;
@@ -90,6 +93,7 @@ impl Transaction<'_> {
         if batch.applied().next().is_none() {
             return self.connection.execute(ROLLBACK).map(|()| Some(false));
         }
+
         if let Some(observer) = &self.shared.options.observer {
             batch.applied().for_each(|(command, result)| observer(command, result));
         }
@@ -103,6 +107,7 @@ impl Transaction<'_> {
         calls.extend(tables::writes(changed.iter().copied()));
         calls.push(Call::new(COMMIT));
         self.connection.round_trip(&calls)?;
+
         if let Some(row) = writes.get(keys::RESTORING) {
             self.shared.update(|status| status.is_restoring = row.is_some());
         }

@@ -97,6 +97,7 @@ impl Undo {
             self.renewed = Instant::now();
             connection.query(self.call(RENEW).with(LIFETIME_S))?;
         }
+
         let begin = [
             Call::new(BEGIN_SNAPSHOT),
             self.writing.find_batch(),
@@ -116,9 +117,11 @@ impl Undo {
                  backup",
             ));
         }
+
         let mut page = tables::scan(connection, scan)?;
         let old = tables::scan_in(connection, &Scan { range: page.range, ..*scan }, &[Table::Undo])?;
         connection.execute(COMMIT)?;
+
         page.rows.retain(|key, _| key[..] < old.range.end[..]);
         for (key, value) in old.rows {
             match value.is_empty() {

@@ -117,6 +117,7 @@ impl Target {
             _ => pairs_of_text(text).filter(|pairs| !pairs.is_empty()).ok_or(UrlError::UnknownSyntax)?,
         };
         pairs.retain(|_, value| !value.is_empty());
+
         if !pairs.keys().all(|key| key.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_')) {
             return Err(UrlError::OptionName);
         }
@@ -133,6 +134,7 @@ impl Target {
         if !matches!(wanted.as_deref(), None | Some("any" | "read-write" | "primary")) {
             return Err(UrlError::NotPrimary);
         }
+
         translate(&mut pairs)?;
         let hosts = take_hosts(&mut pairs)?;
         let tls = take_tls(&mut pairs, options.ca.clone())?;
@@ -163,6 +165,7 @@ fn pairs_of_url(url: &str) -> Result<Pairs, UrlError> {
     }
     let (login, servers) = authority.rsplit_once('@').unwrap_or(("", authority));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
+
     let mut hosts = Vec::new();
     let mut ports = Vec::new();
     for server in servers.split(',') {
@@ -179,6 +182,7 @@ fn pairs_of_url(url: &str) -> Result<Pairs, UrlError> {
     }
     let hosts = hosts.join(",");
     let ports = ports.join(",");
+
     let mut pairs = Pairs::new();
     for (key, value) in [
         ("user", user),
@@ -233,6 +237,7 @@ fn translate(pairs: &mut Pairs) -> Result<(), UrlError> {
             | ("sslcertmode", "allow")
             | ("requiressl", "0")
             | ("ssl_max_protocol_version", "TLSv1.3") => {}
+
             // The full name of such an option wins.
             ("ssl", "true") | ("requiressl", "1") => {
                 pairs.entry("sslmode".to_owned()).or_insert_with(|| "require".to_owned());
@@ -243,6 +248,7 @@ fn translate(pairs: &mut Pairs) -> Result<(), UrlError> {
             ("keepalives_count", _) => {
                 pairs.insert("keepalives_retries".to_owned(), value);
             }
+
             ("passfile", _) => return refused(": use storage.password_file"),
             ("service", _) => return refused(": write the options of the service into the URL"),
             ("sslpassword", _) => {
@@ -257,6 +263,7 @@ fn translate(pairs: &mut Pairs) -> Result<(), UrlError> {
             ("sslcrl" | "sslcrldir" | "requirepeer" | "require_auth" | "replication", _) => {
                 return refused("");
             }
+
             _ => {
                 pairs.insert(key, value);
             }
@@ -272,12 +279,14 @@ fn take_hosts(pairs: &mut Pairs) -> Result<Vec<Host>, UrlError> {
     let names = list("host");
     let addresses = list("hostaddr");
     let ports = list("port");
+
     let count = names.len().max(addresses.len()).max(1);
     if [&names, &addresses].iter().any(|list| !list.is_empty() && list.len() != count)
         || (ports.len() > 1 && ports.len() != count)
     {
         return Err(UrlError::UnequalLists);
     }
+
     let host = |index: usize| -> Result<Host, UrlError> {
         let [name, address, port] =
             [names.get(index), addresses.get(index), ports.get(index).or(ports.first())]
@@ -301,6 +310,7 @@ fn take_tls(pairs: &mut Pairs, ca: Option<PathBuf>) -> Result<Tls, UrlError> {
     }
     let has_roots = root.is_some() || ca.is_some();
     let ca = ca.or(root.filter(|root| root != "system").map(PathBuf::from));
+
     let mode = match (pairs.remove("sslmode").as_deref(), has_roots) {
         (None, true) | (Some("verify-full"), _) => TlsMode::VerifyFull,
         (None | Some("prefer" | "allow"), false) => TlsMode::Prefer,
@@ -312,12 +322,14 @@ fn take_tls(pairs: &mut Pairs, ca: Option<PathBuf>) -> Result<Tls, UrlError> {
         (Some("disable" | "prefer" | "allow"), true) => return Err(UrlError::UnusedRoot),
         (Some(_), _) => return Err(UrlError::TlsMode),
     };
+
     let needs_tls13 =
         match pairs.remove("ssl_min_protocol_version").map(|name| name.to_lowercase()).as_deref() {
             None | Some("tlsv1" | "tlsv1.1" | "tlsv1.2") => false,
             Some("tlsv1.3") => true,
             Some(_) => return Err(UrlError::TlsVersion),
         };
+
     let [certificate, key] = ["sslcert", "sslkey"].map(|name| pairs.remove(name).map(PathBuf::from));
     if certificate.is_some() != key.is_some() {
         return Err(UrlError::IncompletePair);

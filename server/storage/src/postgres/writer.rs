@@ -99,6 +99,7 @@ impl<'a> Writer<'a> {
             if is_closed && (self.changes.is_empty() || (self.connection.is_none() && self.failures > 1)) {
                 break;
             }
+
             if catch_unwind(AssertUnwindSafe(|| self.step())).is_err() {
                 let error = DatabaseError::Away("a thread of the store panicked".to_owned());
                 self.changes.drain(..).for_each(|change| change.refuse(&StorageError::from(&error)));
@@ -109,6 +110,7 @@ impl<'a> Writer<'a> {
                 queue.pause(self.failures);
             }
         }
+
         self.refuse_if(|_| true, &StorageError::Closed);
         self.shared.attach_requests.lock().clear();
         if let (Some(connection), Some(writing)) = (&self.connection, self.writing)
@@ -138,6 +140,7 @@ impl<'a> Writer<'a> {
                 let _gone = reply.send(result.clone());
             }
         }
+
         let now = Instant::now();
         if self.connection.is_none() || now >= self.next_check {
             self.next_check = now + CHECK_INTERVAL;
@@ -148,6 +151,7 @@ impl<'a> Writer<'a> {
                 _ => {}
             }
         }
+
         match self.ensure_format() {
             Ok(()) => self.write(),
             Err(failure) => self.detach(failure.error),
@@ -190,6 +194,7 @@ impl<'a> Writer<'a> {
         self.format = LADDER.first().postgres;
         let connection = self.shared.connector.connect()?;
         self.shared.count(|counters| counters.connects += 1);
+
         // A database that was emptied while the node runs is not taken for a new one.
         identity.may_claim &= self.writing.is_none();
         // A commit that waits for a standby keeps its locks, so the next steps would only report a timeout.
@@ -200,10 +205,12 @@ impl<'a> Writer<'a> {
         if attaching.is_fenced {
             return Err(DatabaseError::Fenced.into());
         }
+
         let is_old = |change: &Waiting| (1..identity.incarnation.0).contains(&change.incarnation.0);
         self.refuse_if(is_old, &(&DatabaseError::Fenced).into());
         // The primary may be another server now.
         self.shared.pool.clear();
+
         self.read_state(&connection, Vec::new())?;
         self.maintain(&connection)?;
         self.shared.set_connected(&connection.host);
@@ -223,6 +230,7 @@ impl<'a> Writer<'a> {
         if attaching.history != History::Lost {
             return Ok(attaching);
         }
+
         let batch = Some(attaching.writing.batch);
         if std::mem::replace(&mut self.lost_after, batch) != batch {
             tracing::error!(
@@ -235,6 +243,7 @@ impl<'a> Writer<'a> {
                 Known::Noted(_) => status.has_lost_before_start = true,
             });
         }
+
         if attaching.is_repaired {
             return Ok(attaching);
         }
@@ -292,6 +301,7 @@ impl<'a> Writer<'a> {
             self.full_until = now + FULL_TIME;
         }
         self.shared.update(|status| status.is_full = now < self.full_until);
+
         let (Some(connection), Some(writing)) = (self.connection.take(), self.writing) else { return Ok(()) };
         let is_idle = !std::mem::take(&mut self.has_committed) && self.changes.is_empty();
         let calls =
@@ -301,6 +311,7 @@ impl<'a> Writer<'a> {
         if result.is_ok() && now >= self.next_settings {
             result = self.maintain(&connection);
         }
+
         if result.is_ok() && is_idle {
             self.failures = 0;
         }
@@ -336,6 +347,7 @@ impl<'a> Writer<'a> {
         let is_current = |change: &&Waiting| change.incarnation <= writing.identity.incarnation;
         let count = self.changes.iter().take(self.window()).take_while(is_current).count();
         let Some(oldest) = self.changes[..count].first_mut() else { return };
+
         let mut awaited = Vec::new();
         if std::mem::take(&mut self.is_stalled) || oldest.deferrals >= MAX_DEFERRALS {
             // If the wait times out, the next transaction serves the other changes.
@@ -343,12 +355,14 @@ impl<'a> Writer<'a> {
             awaited.clone_from(&oldest.slots);
             self.shared.count(|counters| counters.lock_waits += 1);
         }
+
         let transaction = Transaction { shared: self.shared, connection, writing, awaited };
         let began = Instant::now();
         match transaction.run(&mut self.changes[..count]) {
             Ok(true) => {
                 self.settle(Writing { batch: writing.batch + 1, ..writing }, true);
-                (self.failures, self.has_committed) = (0, true);
+                self.failures = 0;
+                self.has_committed = true;
                 self.limit = self.limit.saturating_mul(2).min(self.shared.options.batch.max(1));
                 if count > 1 && self.changes.len() + self.shared.changes.len() < self.limit {
                     std::thread::sleep(BATCH_INTERVAL.saturating_sub(began.elapsed()));
@@ -369,6 +383,7 @@ impl<'a> Writer<'a> {
             self.is_unsure = self.changes.iter().any(|change| change.result.is_some());
             return self.detach(failure.error);
         }
+
         self.settle(writing, false);
         if let Some(Err(broken)) = self.connection.as_ref().map(|open| open.execute(ROLLBACK)) {
             self.detach(broken.error);
@@ -380,12 +395,14 @@ impl<'a> Writer<'a> {
             }
             return;
         }
+
         let is_full = matches!(failure.error, DatabaseError::DiskFull(_));
         let error = if is_full { StorageError::DatabaseFull } else { (&failure.error).into() };
         let now = Instant::now();
         if (is_full && now >= self.full_until) || (!is_full && count == 1) {
             tracing::error!(error = %failure.error, "the database rejected a write: it is not stored");
         }
+
         if is_full {
             self.full_until = now + FULL_TIME;
             self.shared.update(|status| status.is_full = true);

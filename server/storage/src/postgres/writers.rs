@@ -149,6 +149,7 @@ impl Attaching {
         let meta = Meta::read(connection)?;
         meta.check_owner(identity.owner, identity.may_claim)?;
         schema::upgrade(connection, meta.format, slots)?;
+
         let mut calls = vec![Call::new(BEGIN)];
         if meta.owner.is_none() {
             calls.push(Call::new(CLAIM).with(identity.owner.to_be_bytes().to_vec()));
@@ -158,6 +159,7 @@ impl Attaching {
         let own = answers.pop().unwrap_or_default();
         let meta = Meta::of(&answers.pop().unwrap_or_default())?;
         meta.check_owner(identity.owner, false)?;
+
         let column = |index: usize| own.first().map_or(Ok(0), |row| row.try_get::<_, i64>(index));
         let found = column(0)?;
         let fenced = column(1)?;
@@ -170,6 +172,7 @@ impl Attaching {
             Known::Seen { batch, is_unsure: true } if found == batch + 1 => (found, History::Committed),
             Known::Seen { .. } => return Err(DatabaseError::Replaced.into()),
         };
+
         let is_fenced = fenced >= signed(identity.incarnation.0);
         Ok(Attaching {
             writing: Writing { identity, batch, slots: meta.slots },

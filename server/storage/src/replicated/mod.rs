@@ -180,12 +180,14 @@ impl Replicated {
     /// The rows of this node, if they are a working replica. While the disk has too little free space, the replica
     /// stands still, and other nodes are asked.
     pub(crate) fn replica(&self) -> Option<&Arc<Embedded>> {
-        self.local.as_ref().filter(|_| self.gate.is_open() && self.log.is_replica())
+        let local = self.local.as_ref()?;
+        (self.gate.is_open() && self.log.is_replica()).then_some(local)
     }
 
     /// As [`replica`](Self::replica), but `None` while the replica is behind others.
     pub(crate) fn current_replica(&self) -> Option<&Arc<Embedded>> {
-        self.replica().filter(|_| !self.lag.is_behind())
+        let replica = self.replica()?;
+        if self.lag.is_behind() { None } else { Some(replica) }
     }
 
     /// Refuses all later requests.
@@ -283,6 +285,7 @@ impl Replicated {
         let began = Instant::now();
         let in_order = is_in_order(&command);
         let mut attempts = Attempts::until(deadline);
+
         loop {
             let written = match in_order {
                 true if is_unhurried => {
@@ -297,6 +300,7 @@ impl Replicated {
                 Ok(Err(StoreLogError::Unavailable(why))) => why,
                 Ok(Err(StoreLogError::Unknown)) | Err(_) => return Err(StorageError::Unknown),
             };
+
             // The log has given up a command that had its position for longer than a normal request takes. A
             // repetition would put it behind later messages of the same sender.
             let has_lost_position = in_order && began.elapsed() > self.deadlines.request;
@@ -321,6 +325,7 @@ impl StorageBackend for Replicated {
     async fn ask(&self, query: Query) -> Result<Answer, StorageError> {
         self.check_open()?;
         query.check()?;
+
         let mut attempts = Attempts::until(Instant::now() + self.deadlines.request);
         loop {
             let why = match self.current_replica() {
@@ -341,6 +346,7 @@ impl StorageBackend for Replicated {
                     other => return other,
                 },
             };
+
             if !attempts.pause().await {
                 return Err(without_group(&why));
             }

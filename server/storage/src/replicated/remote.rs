@@ -109,11 +109,13 @@ impl Replicated {
                 why: "too many reads are waiting for other nodes".to_owned(),
             });
         };
+
         let mut replicas = self.log.readable_replicas(remote.turn.fetch_add(1, Ordering::Relaxed));
         remote.slow.lock().sort(&mut replicas, Instant::now());
         let mut replicas = replicas.into_iter();
         let mut asked = FuturesUnordered::new();
         let mut why = "no node with a replica can be reached".to_owned();
+
         loop {
             let newest = replicas.next();
             if let Some(node) = newest {

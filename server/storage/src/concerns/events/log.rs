@@ -218,6 +218,7 @@ impl Apply for NumberEvents {
             log.epoch = self.random.max(1);
         }
         log.origin = self.origin;
+
         let first = log.last;
         let mut lanes = [Vec::new(), Vec::new(), Vec::new()];
         for key in self.keys.iter().filter(|key| EVENT_QUEUE.has(key) && key.len() > 1) {
@@ -236,6 +237,7 @@ impl Apply for NumberEvents {
                 lanes[usize::from(lane)].push((log.last, entry));
             }
         }
+
         for (lane, entries) in (0..).zip(lanes) {
             self.append(rows, &mut log, lane, entries)?;
         }
@@ -261,9 +263,11 @@ impl NumberEvents {
                 && bytes < CHUNK_BYTES
                 && let Some((number, entry)) = entries.next()
             {
-                (bytes, last) = (bytes + entry.fact.len(), number);
+                bytes += entry.fact.len();
+                last = number;
                 chunk.entries.push((number, entry));
             }
+
             let key = chunk_key(lane, if lane == WATCH_LANE { log.watched.end } else { last });
             let value = wire::encode(&chunk).map_err(|error| Fault::row(&key, &error))?;
             if lane == WATCH_LANE {
@@ -306,6 +310,7 @@ impl Apply for ExpireEvents {
         if !self.is_due(&log) {
             return Ok(false);
         }
+
         for (lane, before) in [(MAIN_LANE, self.before), (AUDIT_LANE, self.audit_before)] {
             let totals = log.lane_mut(lane);
             let prefix = lane_prefix(lane);
@@ -325,6 +330,7 @@ impl Apply for ExpireEvents {
             }
             deleted.into_iter().for_each(|key| rows.remove(key));
         }
+
         rows.put(HEAD_KEY.to_vec(), &log)?;
         Ok(self.is_due(&log))
     }
@@ -409,6 +415,7 @@ impl ReadEvents {
                     });
                 }
             }
+
             let last = number_in(&key)?;
             bytes += value.len();
             let is_full =

@@ -119,6 +119,7 @@ impl Lookup for FindDueWatches {
             }
             Ok((chunks, watches))
         })?;
+
         let mut messages = Vec::new();
         for (Watch { id, from, to, seq }, cause) in watches {
             let Some(seq) = seq else {

@@ -262,6 +262,7 @@ pub(super) fn update_settled(
         let (key, value) = row?;
         contacts.push(decode::<Grant>(&key, &value)?.contact);
     }
+
     for (owner, contact) in contacts.iter().flat_map(|contact| [(user, contact), (contact, user)]) {
         rows.prefetch(|| ACCOUNTS.of(owner))?;
         rows.prefetch(|| ROSTERS.of(owner))?;
@@ -269,6 +270,7 @@ pub(super) fn update_settled(
         rows.prefetch(|| grant_key(owner, contact))?;
         rows.prefetch(|| derived_groups_key(owner))?;
     }
+
     for contact in &contacts {
         let is_shared = !member.is_leaving && derived_groups(rows, contact)?.iter().any(|own| own == name);
         for (owner, other, changes) in
@@ -315,10 +317,13 @@ impl Lookup for GetMemberList {
             Ok((tree.read::<u64>(&version_key(&name))?, tree.rows(&members_prefix(&name))?))
         })?;
         rows.tree().stop_if_incomplete()?;
+
         let mut members = BTreeSet::new();
-        for (key, value) in found.iter().filter(|_| version.is_some()) {
-            let member: GroupMember = decode(key, value)?;
-            members.extend((!member.is_leaving).then_some(member.user));
+        if version.is_some() {
+            for (key, value) in &found {
+                let member: GroupMember = decode(key, value)?;
+                members.extend((!member.is_leaving).then_some(member.user));
+            }
         }
         Ok(MemberList { name, version: version.unwrap_or_default(), members })
     }
@@ -352,9 +357,12 @@ impl OwnRoster {
         });
         let stored = self.items.get(contact).cloned();
         let item = missing.fold(stored, |item, list| Some(Grant::empty(contact).give(&list.name, item)));
-        let Some(union) = views.last().filter(|_| visible::is_domain_peer(&self.owner, contact)) else {
+
+        let Some(union) = views.last() else { return item };
+        if !visible::is_domain_peer(&self.owner, contact) {
             return item;
-        };
+        }
+
         let views = views.iter().filter(|view| view.members.contains(contact));
         let groups: Vec<_> = views.filter_map(|view| Some(visible::parse_view(&view.name)?.1)).collect();
         visible::show(item, contact, &groups, union.members.contains(&self.owner))
@@ -389,6 +397,7 @@ impl Lookup for LoadOwnRoster {
         if names.is_none() && views.is_none() {
             return Ok(None);
         }
+
         // The version is read before the grants, so a session does not skip the event of a change that comes between them.
         let roster = rosters::stored_roster(rows, &owner)?;
         let settled = rows.scan(&grants_prefix(&owner), None, usize::MAX, |key, value| {
@@ -399,10 +408,12 @@ impl Lookup for LoadOwnRoster {
             let version = rows.read::<u64>(&version_key(&name))?;
             groups.push((name, version.unwrap_or_default()));
         }
+
         // The account does not exist.
         if roster.version == 0 && groups.is_empty() {
             return Ok(None);
         }
+
         groups.extend(views.into_iter().flatten());
         let items = roster.items.into_iter().map(|item| (item.jid.clone(), item)).collect();
         Ok(Some(OwnRoster {
@@ -450,8 +461,10 @@ impl ContactCounter {
             names.extend(visible::views_of(rows, user)?.and_then(|mut views| Some(views.pop()?.0)));
         }
         let has_views = names.iter().any(|name| visible::parse_view(name).is_some());
+
         // All are tried before the first error is returned, so that PostgreSQL fetches them in the same round trips.
         let lists: Vec<_> = names.into_iter().map(|name| GetMemberList { name }.read(rows)).collect();
+
         let mut numbers = HashMap::new();
         let mut groups = HashMap::new();
         for list in lists {
@@ -475,6 +488,7 @@ impl ContactCounter {
         let Some(roster) = (LoadOwnRoster { owner: owner.clone() }).read(rows)? else {
             return rosters::count_contacts(rows, owner);
         };
+
         let groups: Vec<_> =
             roster.groups.iter().filter_map(|(name, _)| self.groups.get_key_value(name)).collect();
         let mut is_derived = vec![false; self.numbers.len()];
@@ -490,6 +504,7 @@ impl ContactCounter {
         if let Some(&own_number) = self.numbers.get(owner) {
             is_derived[own_number] = false;
         }
+
         let only_stored = roster.items.values().filter(|item| {
             item.listed && self.numbers.get(&item.jid).is_none_or(|number| !is_derived[*number])
         });

@@ -71,7 +71,11 @@ impl MemberList {
 pub(super) fn views_of(rows: &Rows, user: &BareJid) -> Result<Option<Vec<(String, u64)>>, Fault> {
     let domain = user.domain().as_str();
     let names = rows.between_batches(|tree| visible_in(tree, domain))?;
-    let Some(names) = names.filter(|_| is_registered(user)) else { return Ok(None) };
+    let Some(names) = names else { return Ok(None) };
+    if !is_registered(user) {
+        return Ok(None);
+    }
+
     let mut views = Vec::new();
     let mut union = 0;
     for name in &names {

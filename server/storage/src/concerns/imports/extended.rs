@@ -76,7 +76,9 @@ impl ExtendedAction {
             ExtendedAction::Account { now, merges, recreates, identity } => {
                 let result =
                     add_account(rows, &owner, ImportData::Account { now, merges, recreates }, identity.link)?;
-                if let Some(id) = identity.id.filter(|_| result != Imported::Conflict) {
+                if result != Imported::Conflict
+                    && let Some(id) = identity.id
+                {
                     create_identity(rows, &owner, id, now)?;
                 }
                 Ok(result)
@@ -106,8 +108,11 @@ fn add_account(
     if link.as_ref().zip(stored.as_ref()).is_some_and(|(link, stored)| link.excludes(&stored.entry)) {
         return Ok(Imported::Conflict);
     }
+
     let result = account.add(rows, user.clone())?;
-    if let Some(mut link) = link.filter(|_| result != Imported::Conflict) {
+    if result != Imported::Conflict
+        && let Some(mut link) = link
+    {
         if let Some(stored) = stored {
             // A returning user is enabled only if the time of leaving equals the time of disabling.
             link.left = link.left.filter(|left| Some(*left) == disabled).or(stored.left);
@@ -136,6 +141,7 @@ fn add_to_service(
     if service.node().is_some() || stored.as_ref().is_some_and(|stored| stored.creator != creator) {
         return Ok(Imported::Conflict);
     }
+
     match data {
         ImportData::Node { node, config, options, affiliations } => {
             let seen = stored.map(|stored| stored.revision);

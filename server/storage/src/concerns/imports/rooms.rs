@@ -74,6 +74,7 @@ impl RoomData {
         let mark = rows.read::<RoomMark>(&mark_key(room))?.filter(|mark| !mark.is_destroyed);
         let imported = rows.read::<RoomHead>(&head_key(room))?.zip(mark);
         let based_on = imported.as_ref().map(|(head, _)| head.revision);
+
         let (head, mark, changes) = match (self, imported) {
             (RoomData::Room { .. }, Some(_)) => return Ok(Imported::Known),
             (RoomData::Room { head, changes, recreates }, None) => match room_state(rows, room)? {
@@ -98,6 +99,7 @@ impl RoomData {
                 if last.is_some_and(|last| last.archived.stamp > stamp) {
                     return Ok(Imported::Conflict);
                 }
+
                 rows.put(index_key(room, id), &number)?;
                 head.messages.end += 1;
                 head.oldest_message.get_or_insert(stamp);
@@ -109,6 +111,7 @@ impl RoomData {
                 (head, RoomMark { end: number + 1, times, ..mark }, vec![message])
             }
         };
+
         rows.put(mark_key(room), &mark)?;
         // If a node runs the room, its next commit fails, so it reads the rows again.
         let head = Some(RoomHead { revision: head.revision + 1, ..head });
@@ -139,9 +142,11 @@ pub(super) fn change_rows(
     changes: Vec<RoomChange>,
 ) -> Result<Imported, Refusal> {
     let is_imported = room_state(&*rows, room)? == ImportState::Imported;
-    let Some(head) = rows.read::<RoomHead>(&head_key(room))?.filter(|_| is_imported) else {
-        return Ok(Imported::Conflict);
+    let head = match rows.read::<RoomHead>(&head_key(room))? {
+        Some(head) if is_imported => head,
+        _ => return Ok(Imported::Conflict),
     };
+
     let based_on = Some(head.revision);
     let head = Some(RoomHead { revision: head.revision + 1, ..head });
     Ok(added(CommitRoom { room: room.clone(), based_on, head, changes }.apply(rows)?))

@@ -210,6 +210,7 @@ impl ImportData {
                 account.is_some_and(|account| key_digests(&account.credentials).any(|own| own == earlier))
                     && SetCredentials { user: owner, credentials: *credentials }.apply(rows)?
             }
+
             ImportData::Contact(item) => {
                 rosters::replace_item(rows, &owner, &item.jid.clone(), |_| Some(item))?;
                 true
@@ -234,6 +235,7 @@ impl ImportData {
                 let seal = SealDocument { user, document, upload: digest, parts, last, note, words, shown };
                 documents::seal(rows, seal)?.is_some()
             }
+
             ImportData::Node { node, config, options, affiliations } => {
                 let seen =
                     rows.read::<PubsubNode>(&pubsub::node_key(&owner, &node))?.map(|node| node.revision);
@@ -247,6 +249,7 @@ impl ImportData {
                 }
                 return super::add_item(rows, owner, node, access, item);
             }
+
             ImportData::ArchivePreferences(preferences) => {
                 SetArchivePreferences { user: owner, preferences }.apply(rows)?;
                 true
@@ -365,6 +368,7 @@ impl ImportUpdate {
                 if !mark.is_some_and(|mark| mark.source == source && mark.is_stored) {
                     return Ok(Imported::Known);
                 }
+
                 rows.remove(key);
                 Ok(added(place.clear(rows, owner)?))
             }
@@ -413,6 +417,7 @@ pub(super) fn put(
     if rows.get(&MARKS.of(&owner))?.is_none() {
         return Ok(Imported::Conflict);
     }
+
     let key = mark_key(&owner, false, &place);
     let digest = data.digest();
     let earlier = rows.get(&key)?.map(|value| read_mark(&key, &value)).transpose()?;
@@ -439,6 +444,7 @@ pub(super) fn put(
             data.add(rows, owner)?
         }
     };
+
     rows.put(key, &ImportMark { place, source, digest, is_stored: result == Imported::Added })?;
     Ok(result)
 }

@@ -63,6 +63,7 @@ pub(super) fn delete_while(
     if node.items <= keep {
         return Ok(0);
     }
+
     let prefix = within(&ITEMS, owner, name);
     let mut after = item_key(owner, name, lower_bound(rows, (owner, name))?.saturating_sub(1));
     let mut deleted = 0;
@@ -76,11 +77,14 @@ pub(super) fn delete_while(
         if !is_due(&item) {
             break;
         }
+
         rows.remove(key.clone());
         rows.remove(number_key(owner, name, &item.id));
         delete_payload(rows, (owner, name), &item)?;
         node.subtract(name, &item);
-        (deleted, bytes, after) = (deleted + 1, bytes + item.bytes(name), key);
+        deleted += 1;
+        bytes += item.bytes(name);
+        after = key;
     }
     Ok(deleted)
 }

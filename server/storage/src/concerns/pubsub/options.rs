@@ -136,7 +136,8 @@ impl Lookup for FindExpiredItems {
             rows.scan(&[OPTIONS.kind()], after.as_deref(), NODES_PER_SEARCH, |key, value| {
                 Ok((NodeName::of_key(&key)?, decode(&key, &value)?))
             })?;
-        let next = found.last().filter(|_| found.len() == NODES_PER_SEARCH).map(|(name, _)| name.clone());
+        let next = found.get(NODES_PER_SEARCH - 1).map(|(name, _)| name.clone());
+
         let mut nodes = Vec::new();
         for (name, options) in found.into_iter().filter(|(_, options)| options.item_expire_s.is_some()) {
             let oldest = rows.between_batches(|tree| {

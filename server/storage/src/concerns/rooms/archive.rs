@@ -204,6 +204,7 @@ impl ReadRoomArchive {
         let query = &self.query;
         let mut page = RoomMessages::default();
         let mut bytes = 0;
+
         for examined in 1..=MAX_EXAMINED {
             if (examined - 1).is_multiple_of((query.limit as usize + 1).max(MIN_FETCHED)) {
                 rows.tree().stop_if_incomplete()?;
@@ -213,6 +214,7 @@ impl ReadRoomArchive {
                 break;
             };
             let Some(message) = message? else { continue };
+
             let id = message.archived.id;
             if query.with.as_ref().is_none_or(|with| message.is_from(&self.room, with)) {
                 if page.messages.len() >= MAX_PAGE.min(query.limit as usize) || bytes >= MAX_PAGE_BYTES {
@@ -223,6 +225,7 @@ impl ReadRoomArchive {
             }
             page.looked = (examined == MAX_EXAMINED).then_some(id);
         }
+
         if query.backwards {
             page.messages.reverse();
         }

@@ -135,6 +135,7 @@ fn add_tombstone(rows: &mut Tx<'_, '_>, room: &BareJid, tombstone: RoomTombstone
         remove_tombstone(rows, numbers.start)?;
         numbers.start += 1;
     }
+
     let number = numbers.end;
     if let Some(user) = &tombstone.creator
         && rows.has_account(user)?
@@ -146,6 +147,7 @@ fn add_tombstone(rows: &mut Tx<'_, '_>, room: &BareJid, tombstone: RoomTombstone
         creator.tombstones.push(number);
         rows.put(CREATORS.of(user), &creator)?;
     }
+
     rows.put(range_key, &(numbers.start..number + 1))?;
     rows.put(order_key(number), room)?;
     rows.put(TOMBSTONES.of(room), &TombstoneRow { number, tombstone })

@@ -67,6 +67,7 @@ impl Apply for CommitRoomAndSend {
         if !step.apply(rows)? {
             return Ok(None);
         }
+
         let with_reserve = OutboxLimits {
             rows: limits.rows.saturating_mul(2),
             bytes: limits.bytes.saturating_mul(2),
@@ -76,8 +77,10 @@ impl Apply for CommitRoomAndSend {
         for RoomCopies { pair, receivers, rows: copies } in outboxes {
             let mut result = RoomCopiesStored::default();
             for copy in copies {
-                let is_wanted = copy.is_last || !result.is_full;
-                let Some(xml) = stanzas.get(copy.stanza).filter(|_| is_wanted) else { continue };
+                if result.is_full && !copy.is_last {
+                    continue;
+                }
+                let Some(xml) = stanzas.get(copy.stanza) else { continue };
                 let to = copy.to.into_iter().filter_map(|range| receivers.get(range)).flatten().cloned();
                 let row =
                     OutboundRow { from: room.clone().into(), to: to.collect(), stamp, xml: xml.clone() };
@@ -91,6 +94,7 @@ impl Apply for CommitRoomAndSend {
             }
             results.push(result);
         }
+
         let key = OVERFLOWS.of(&room);
         if has_head && !overflows.is_empty() {
             rows.put(key, &overflows)?;

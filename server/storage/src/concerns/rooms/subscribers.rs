@@ -183,6 +183,7 @@ impl CommitRoomAndCopy {
         let room = step.step.commit.room.clone();
         let stamp = step.stamp;
         let Some(outboxes) = step.apply(rows)? else { return Ok(None) };
+
         // The event log has the room's message. It needs no further entry for each subscriber.
         rows.is_silent = true;
         for text in &tombstones {
@@ -191,17 +192,18 @@ impl CommitRoomAndCopy {
                 RetractMessage { sender: room.clone(), id, tombstone }.apply(rows)?;
             }
         }
+
         let copies = Scope::of(rows, |scope| {
             let mut copies = Vec::new();
             for message in &messages {
                 scope.owes_push = message.is_alert;
                 for (account, id) in message.text.each_copy(&accounts) {
-                    let inbox = inbox.as_ref().filter(|_| message.is_pending);
+                    let inbox = if message.is_pending { inbox.as_ref() } else { None };
                     let owner = MessageOwner {
                         owner: account.user.clone(),
                         peer: room.clone().into(),
                         outgoing: false,
-                        archive: account.archive.filter(|_| message.is_archived),
+                        archive: if message.is_archived { account.archive } else { None },
                         inbox: inbox.map(|it| InboxDelivery { sessions: account.sessions.clone(), ..*it }),
                     };
                     let xml = message.text.xml_for(&account.user);

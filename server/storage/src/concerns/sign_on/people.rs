@@ -266,12 +266,13 @@ impl Apply for ImportBindings {
         {
             return Ok(vec![Imported::Conflict]);
         }
-        if let Some(provisioning) =
-            bindings.provisioning.filter(|_| here.provisioning.is_none()).map(Box::new)
+        if here.provisioning.is_none()
+            && let Some(provisioning) = bindings.provisioning.map(Box::new)
             && !(SetProvisioning { user: user.clone(), provisioning }).apply(rows)?
         {
             return Ok(vec![Imported::Conflict]);
         }
+
         let has_logged_in = rows.get(&GRANTS.of(&user))?.is_some();
         let disabled = rows.read(&DISABLED.of(&user))?;
         match (bindings.oidc, here.oidc) {
@@ -288,6 +289,7 @@ impl Apply for ImportBindings {
             }
             _ => {}
         }
+
         if let Some(person) = bindings.jwt {
             rows.put(TOKEN_HOLDERS.of(&user), &person)?;
         }

@@ -48,8 +48,11 @@ impl Apply for ImportProvisioned {
         if let Some(since) = deactivated {
             rows.put(DEACTIVATIONS.of(&self.user), &since)?;
         }
+
         let here: GroupReports = rows.read(&REPORTS.of(&self.user))?.unwrap_or_default();
-        if let Some(groups) = groups.filter(|_| !matches!(here.provisioned, GroupReport::Listed(_))) {
+        if !matches!(here.provisioned, GroupReport::Listed(_))
+            && let Some(groups) = groups
+        {
             rows.put(
                 REPORTS.of(&self.user),
                 &GroupReports { provisioned: GroupReport::Listed(groups), ..here },

@@ -145,11 +145,13 @@ impl Apply for GrantToken {
         if !is_valid {
             return Ok(false);
         }
+
         self.evict_devices(rows, &account)?;
         let GrantToken { user, agent, stamp, token, now } = self;
         let key = record_key(&user, agent.id);
         let device = agent.id.to_string();
         let before = rows.read::<DeviceRecord>(&key)?;
+
         // The tokens of one credential must not live on under another. Two stamps of a password can be the same password.
         let is_password = |stamp| matches!(TokenBasis::of(stamp), TokenBasis::Password(_));
         if before
@@ -158,6 +160,7 @@ impl Apply for GrantToken {
         {
             rows.remove(device_key(&user, &device));
         }
+
         let first_login = before.map_or(now, |before| before.first_login);
         rows.put(key, &DeviceRecord { agent, stamp, first_login, last_login: now })?;
         IssueToken { user, device, token, now }.apply(rows)?;

@@ -176,10 +176,12 @@ impl Lookup for CheckUploadSpace {
             let others: Vec<Upload> = files.into_iter().map(|(_, upload)| upload).collect();
             return Ok(space_for(&others, self.size, self.is_lasting, self.limit));
         };
+
         let wanted = totals.bytes(self.is_lasting).saturating_add(counted_upload_bytes(self.size));
         if wanted <= self.limit.bytes {
             return Ok(UploadSpace::Now);
         }
+
         let mut releases = Vec::new();
         let files = read_files(rows, &self.user, MAX_EXAMINED)?;
         for (id, upload) in files.iter().filter(|(_, upload)| upload.is_lasting == self.is_lasting) {

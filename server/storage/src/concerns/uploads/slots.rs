@@ -96,7 +96,8 @@ impl Lookup for FindDueSlots {
         let seen = rows.scan(&[SLOTS.kind()], after.as_deref(), MAX_UPLOADS, |key, value| {
             Ok((id_in(&key)?, decode::<UploadSlot>(&key, &value)?))
         })?;
-        let next = seen.last().map(|(id, _)| *id).filter(|_| seen.len() == MAX_UPLOADS);
+        let next = seen.get(MAX_UPLOADS - 1).map(|(id, _)| *id);
+
         let mut due = DueSlots { next, ..DueSlots::default() };
         for (id, slot) in seen {
             if slot.closes_at <= self.now {

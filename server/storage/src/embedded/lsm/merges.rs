@@ -52,7 +52,10 @@ pub(super) fn next(levels: &[Vec<Table>], source: usize, table_bytes: u64) -> Op
             bytes: size(tables) + size(&upper[top]),
             strategy: strategy(small_bytes.max(least_bytes), 1, vec![HUGE_RATIO]),
         };
-        return next(levels, top, table_bytes).filter(|_| least_bytes > table_bytes).or(Some(merge));
+        if least_bytes > table_bytes {
+            return next(levels, top, table_bytes).or(Some(merge));
+        }
+        return Some(merge);
     }
 
     let lower = &levels[source + 1];

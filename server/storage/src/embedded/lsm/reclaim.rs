@@ -63,6 +63,7 @@ impl Lsm {
         if !is_due || !can_flush {
             return Ok(None);
         }
+
         self.deleted.store(0, Ordering::Relaxed);
         keyspace.rotate_memtable()?;
         // Unlike fjall's own wait, this one ends if the flush fails.
@@ -73,6 +74,7 @@ impl Lsm {
         if !has_enough_tombstones() {
             return Ok(None);
         }
+
         self.is_reclaiming.store(true, Ordering::Relaxed);
         Ok(Some(Reclaim { lsm: self, level: 0, table_bytes: tuning::TABLE_BYTES }))
     }
@@ -88,10 +90,12 @@ impl Reclaim<'_> {
             keyspace.tree.major_compact(self.table_bytes, oldest_read)?;
             return Ok(ReclaimStep::Done);
         }
+
         // With tables taken by another compaction, fjall would choose a larger merge than the planned one.
         if database.active_compactions() > 0 {
             return Ok(ReclaimStep::Wait);
         }
+
         let version = keyspace.tree.current_version().id();
         let levels = levels(&keyspace);
         match merges::next(&levels, self.level, self.table_bytes) {
@@ -102,6 +106,7 @@ impl Reclaim<'_> {
             Some(merge) => return Ok(ReclaimStep::NeedsSpace(merge.bytes)),
             None => {}
         }
+
         if keyspace.tree.current_version().id() == version && database.active_compactions() == 0 {
             self.level += 1;
         }

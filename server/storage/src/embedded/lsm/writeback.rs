@@ -175,9 +175,11 @@ impl Lsm {
         if tree.sealed_memtable_count() > 0 || !keyspace.rotate_memtable()? {
             return Ok(());
         }
+
         // A file must not have rows that the journal loses in a power cut.
         self.sync_journal()?;
         self.growing.follow(keyspace);
+
         let oldest_read = self.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
         let mut output = Output { tables: self.growing.clone(), unsynced: 0 };
         let mut settled = None;
@@ -195,6 +197,7 @@ impl Lsm {
             }
             Ok(row)
         });
+
         if let Some((files, blobs)) = tree.flush_to_tables(paced)? {
             tree.register_tables(&files, blobs.as_deref(), None, &[table.id()], oldest_read)?;
         }

@@ -49,6 +49,7 @@ fn finish(
     let total = lsm.size()?;
     let mut reported = Instant::now();
     let mut busy = Duration::ZERO;
+
     loop {
         // A pass that has ended a shortage keeps its allowance, or it would stop just above the reserve.
         was_low |= watch.is_steadily_low(space);
@@ -63,6 +64,7 @@ fn finish(
             );
             return Ok(busy);
         }
+
         if reported.elapsed() >= REPORT_INTERVAL {
             reported = Instant::now();
             if let ReclaimStep::NeedsSpace(bytes) = step {
@@ -75,6 +77,7 @@ fn finish(
                 );
             }
         }
+
         let pause = if step == ReclaimStep::Continue { Duration::ZERO } else { INTERVAL };
         if stop.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
             return Ok(busy);

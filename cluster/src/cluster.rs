@@ -191,6 +191,7 @@ impl Cluster {
             builder.worker_threads(1 + usize::from(is_large)).thread_name(name).enable_all();
             builder.build().map_err(ClusterError::of)
         };
+
         let mut snapshots = tokio::runtime::Builder::new_multi_thread();
         snapshots
             .worker_threads(1)
@@ -199,6 +200,7 @@ impl Cluster {
             .enable_all();
         let snapshots = snapshots.build().map_err(ClusterError::of)?;
         let runtimes = Runtimes { consensus: start("cluster")?, tasks: start("tasks")?, snapshots };
+
         let lanes = LaneRuntimes {
             tasks: runtimes.tasks.handle().clone(),
             snapshots: runtimes.snapshots.handle().clone(),

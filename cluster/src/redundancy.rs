@@ -147,7 +147,7 @@ struct Lagging {
 
 impl Lagging {
     fn record(&mut self, lag: Option<u64>, transfer: Option<TransferReport>, now: Duration) {
-        let lag = lag.filter(|_| transfer.is_none());
+        let lag = if transfer.is_none() { lag } else { None };
         let has_shrunk = lag.zip(self.lag).is_some_and(|(new, old)| new < old);
         if has_shrunk || transfer.as_ref().is_some_and(|transfer| transfer.cause.is_none()) {
             self.advanced_at = Some(now);
@@ -221,12 +221,14 @@ impl Redundancy {
             lag: None,
             remaining: None,
         };
+
         if !state.is_up(node) || !observed.is_connected {
             return plain(CopyState::Down);
         }
         if self.is_leaderless() {
             return plain(CopyState::Unknown);
         }
+
         let is_lasting = |it: &&Lagging| it.is_far_behind || self.now.saturating_sub(it.since) >= LAG_GRACE;
         let Some(lagging) = self.lagging.get(&node).filter(is_lasting) else {
             return plain(if has_seat { CopyState::Current } else { CopyState::Filling });
@@ -247,10 +249,12 @@ impl Redundancy {
             None if has_seat => CopyState::Behind,
             None => CopyState::Filling,
         };
+
+        let is_stuck = matches!(copy, CopyState::Stuck(_));
         ReplicaCopy {
             transfer: lagging.transfer.clone(),
             lag: lagging.lag,
-            remaining: lagging.remaining(self.now).filter(|_| !matches!(copy, CopyState::Stuck(_))),
+            remaining: if is_stuck { None } else { lagging.remaining(self.now) },
             ..plain(copy)
         }
     }

@@ -86,11 +86,13 @@ async fn open_storage(
         open(move || Ok((RouteStateMachine::open(&dir)?, LogStore::open(&dir, log_options(), gate)?)))
             .await?;
     route_machine.set_gate(votes.clone());
+
     let dir = config.dir.join("store");
     let mut store_machine = StoreMachine::open(replica, &dir).await.map_err(ClusterError::of)?;
     let options = LogOptions { uses_segments: true, ..log_options() };
     let store_log = LogStore::open_repairing(dir, options, votes, &mut store_machine);
     let mut store_log = store_log.await.map_err(ClusterError::of)?;
+
     let dir = config.dir.clone();
     if let Some(recovery) = open(move || Recovery::read(&dir)).await? {
         // A database names its cluster, and has the only copy of the rows.
@@ -111,6 +113,7 @@ async fn open_storage(
         open(move || Recovery::finish(&dir)).await?;
         tracing::warn!("cluster recovered from this node: all other members are removed");
     }
+
     Ok(Storage { route_log, route_machine, store_log, store_machine })
 }
 
@@ -277,6 +280,7 @@ fn background(
             separate_leaders(route_group.clone(), store_group.clone(), disk.clone(), move || members.state());
         boxed::spawn(supervisor.finite("leader_separation", separating));
     }
+
     let groups: Vec<Arc<dyn MemberGroup>> = vec![
         Arc::new(RaftGroup::new(route_group.raft.clone(), GroupName::Routes)),
         Arc::new(RaftGroup::new(store_group.raft.clone(), GroupName::Store)),
@@ -293,6 +297,7 @@ fn background(
         silence: config.lease.down,
         most: config.limits.most,
     })));
+
     let status = watch::Sender::new("the cluster".to_owned());
     let waiting = status.subscribe();
     let stopped = (fatal::stopped(route_group.raft.clone()), fatal::stopped(store_group.raft.clone()));
@@ -309,6 +314,7 @@ fn background(
         tracing::error!(%error, "a raft group has failed: this node is shutting down");
         failing.fail(error);
     }));
+
     boxed::spawn(supervisor.finite("quarantine", quarantine::watch(parts.clone(), controller.clone())));
     let bootstrap = Bootstrap {
         own: NodeAddress { node: config.node, name: config.name.clone(), address: config.address.clone() },
@@ -321,6 +327,7 @@ fn background(
         fresh: config.fresh,
         status,
     };
+
     let mut applied = table.watch();
     let peers = links.clone();
     boxed::spawn(supervisor.finite("applied_index", async move {
@@ -331,6 +338,7 @@ fn background(
             }
         }
     }));
+
     let holder = Holder {
         routes: route_group,
         table,
@@ -354,6 +362,7 @@ fn background(
                 return supervisor.fail(error.to_string());
             }
         };
+
         boxed::spawn(supervisor.critical("controller", controller.clone().run()));
         if bootstrap.initial.iter().all(|seed| seed.name == bootstrap.own.name) {
             let own = controller.clone();
@@ -368,6 +377,7 @@ fn background(
                 _ = leaving.wait_for(|leaving| *leaving) => {}
             }
         }));
+
         if let Err(error) =
             membership::watch_membership(&bootstrap, bootstrapped, (&controller, &lease)).await
         {

@@ -147,7 +147,11 @@ impl Cluster {
         let store = self.parts.store_group.numbers();
         let is_member = *self.controller.membership_state.borrow() == MembershipState::Member;
         let has_copy = is_member && self.store_log().is_replica();
-        let cluster = self.parts.identity.cluster().filter(|_| has_copy).ok_or(RecoveryError::NoReplica)?;
+        if !has_copy {
+            return Err(RecoveryError::NoReplica);
+        }
+        let cluster = self.parts.identity.cluster().ok_or(RecoveryError::NoReplica)?;
+
         let members: Vec<MemberView> = self.members().into_iter().filter(|member| member.id != own).collect();
         let found =
             join_all(members.iter().map(|member| self.remains_of(member, cluster, &store.voters))).await;
@@ -160,11 +164,13 @@ impl Cluster {
             }
             others.push(SurveyedMember { name: member.name, remains });
         }
+
         let majorities = [self.parts.route_group.majorities(), self.parts.store_group.majorities()].concat();
         if majorities.iter().all(|voters| quorum::may_fail(voters, |node| running.contains(&node)) >= 0) {
             return Err(RecoveryError::HasMajority);
         }
-        // The answers have taken time.
+
+        // Check again, because the responses have taken time.
         self.ensure_without_lease()?;
         let seconds_alone = self.controller.served_at().map(|at| boot_time().saturating_sub(at).as_secs());
         Ok(RecoverySurvey { last_entry: store.last_log, seconds_alone, others })

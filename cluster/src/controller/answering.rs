@@ -118,10 +118,12 @@ impl Controller {
             self.write(amend(false)).await?;
             state = self.state();
         }
+
         let reply = if all_leave(&state) { MemberReply::AllStop } else { MemberReply::Done };
         if state.metadata.leaving.get(&node).is_some_and(|leave| self.permits_process(node, *leave)) {
             return Ok(reply);
         }
+
         if reply == MemberReply::AllStop {
             if let Some(other) = self.returning(&state, node).into_iter().find(|other| self.answers(*other)) {
                 return Ok(MemberReply::Wait(format!(
@@ -149,6 +151,7 @@ impl Controller {
                 return Ok(MemberReply::Wait(lacks));
             }
         }
+
         // Also for a node that is not up: it may come up before it has stopped.
         self.write(amend(true)).await?;
         tracing::info!(member = state.name(node), "member is allowed to stop");

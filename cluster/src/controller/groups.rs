@@ -82,12 +82,14 @@ impl Controller {
             LeaderView { view, quorum: &quorum, state }
                 .store_step(&seats::wanted(state, &view.voters), is_quiet)
         };
+
         let state = self.state();
         if state.metadata.has_begun() && !view.is_joint() && state.metadata.seats != view.voters {
             let seats = Amend::Seats { at, seats: view.voters.clone() };
             let reported = self.parts.routes.proposer.propose(Urgency::Now, seats.into(), STEP_TIMEOUT).await;
             return reported.err().map(|error| format!("the routes group: {error}"));
         }
+
         let mut next = step(&state);
         if matches!(next, Step::Change(_)) && !view.is_joint() {
             // The table of this node may be old, as after a restart.
@@ -96,6 +98,7 @@ impl Controller {
             }
             next = step(&self.state());
         }
+
         if let Step::Change(Change::Voters(voters)) = &next
             && !view.is_joint()
         {
@@ -112,6 +115,7 @@ impl Controller {
                 return None;
             }
         }
+
         self.take(&*self.store_members, view, next).await
     }
 
@@ -140,6 +144,7 @@ impl Controller {
                     }
                 };
             }
+
             Step::Change(change) => {
                 let label = group.name().label();
                 let shown = change.in_words(view);

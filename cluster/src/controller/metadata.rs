@@ -52,11 +52,13 @@ impl Controller {
         let now = boot_time();
         let metadata = &state.metadata;
         let routes = self.route_members.view();
+
         let version = self.common_version(&state);
         if version > metadata.version {
             let replicas = seats::first_replicas(routes.voters.len());
             return self.write(Amend::Version { version, replicas }.into()).await;
         }
+
         gone.retain(|node, _| metadata.retiring.contains(node));
         asked.retain(|node, _| metadata.leaving.contains_key(node));
         for (&node, &leave) in &metadata.leaving {
@@ -67,6 +69,7 @@ impl Controller {
                 return self.write(Amend::Stay(node).into()).await;
             }
         }
+
         for node in metadata.retiring.iter().copied() {
             if state.is_removed(node) {
                 return self.write(Amend::Forget(node).into()).await;
@@ -80,6 +83,7 @@ impl Controller {
                 gone.remove(&node);
             }
         }
+
         if let Some(limit) = self.limits.remove_after
             && let Some(node) = absences.overdue(&state, |node| self.answers(node), (now, limit))
         {

@@ -276,6 +276,7 @@ impl Controller {
             if state.is_removed(own) {
                 continue;
             }
+
             let seats = &state.metadata.seats;
             let membership_state = *self.membership_state.borrow();
             let votes = seats.contains(&own) || self.route_members.view().votes(own);

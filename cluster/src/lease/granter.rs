@@ -19,7 +19,7 @@ pub struct Granter {
     /// No majority has confirmed an earlier leader after this time.
     predecessor_until: Duration,
     /// Whether the nodes that are up have been checked before.
-    looked: bool,
+    has_checked: bool,
     nodes: BTreeMap<NodeId, Known>,
 }
 
@@ -44,7 +44,7 @@ impl Granter {
             times,
             became_leader_at,
             predecessor_until: became_leader_at,
-            looked: false,
+            has_checked: false,
             nodes: BTreeMap::new(),
         }
     }
@@ -86,20 +86,22 @@ impl Granter {
         up: impl IntoIterator<Item = (NodeId, Incarnation)>,
         known_dead: &BTreeSet<(NodeId, Incarnation)>,
     ) -> Vec<(NodeId, Incarnation)> {
-        let (LeaseTimes { suspend, down, .. }, looked) = (self.times, self.looked);
-        self.looked = true;
+        let LeaseTimes { suspend, down, .. } = self.times;
+        let has_checked = std::mem::replace(&mut self.has_checked, true);
         let since_predecessor = now.saturating_sub(self.predecessor_until);
+
         let mut candidates = Vec::new();
         for (node, incarnation) in up {
             let known = self.known(node);
             if known.up != Some(incarnation) {
                 // A new incarnation has had no time to request a lease. The incarnations of the first check may be
                 // older than this leader's term, so their time runs from the beginning of the term.
-                if looked {
+                if has_checked {
                     known.since = known.since.max(now);
                 }
                 known.up = Some(incarnation);
             }
+
             let age = now.saturating_sub(known.since);
             let since_grant = if known.granted { age } else { since_predecessor };
             let dead = known_dead.contains(&(node, incarnation)) && since_grant >= suspend + drift(suspend);

@@ -65,13 +65,15 @@ pub(crate) async fn dial(
 ) -> Result<Dialed, ConnectError> {
     let times = &context.times;
     let deadline = Instant::now() + times.connect;
-    let in_time = |_| ConnectError::Timeout;
+    let timed_out = |_| ConnectError::Timeout;
     let stream = Box::pin(race(context, target, deadline)).await?;
     let address = peer_address(&stream)?;
+
     let (reader, mut writer) = tokio::io::split(stream);
     let mut source = FrameSource::new(reader);
     send_first(&mut writer, lane, FrameKind::Hello, ours, times.silence).await?;
-    let first = timeout_at(deadline, source.next(times.connect)).await.map_err(in_time)??;
+    let first = timeout_at(deadline, source.next(times.connect)).await.map_err(timed_out)??;
+
     match first.kind {
         FrameKind::Hello => {
             context.mismatches.forget(target.name);
@@ -94,6 +96,7 @@ async fn race(context: &Context, target: Target<'_>, deadline: Instant) -> Resul
     // Resolve the host name at each attempt, because the address may have changed.
     let mut advertised = Box::pin(secure(context, target.name, target.address, deadline));
     let Some(guess) = target.guess() else { return advertised.await };
+
     let guessed = Box::pin(secure(context, target.name, guess, deadline));
     let (advertised_error, guessed_error) = match timeout(HEAD_START, &mut advertised).await {
         Ok(Ok(stream)) => return Ok(stream),
@@ -113,6 +116,7 @@ async fn race(context: &Context, target: Target<'_>, deadline: Instant) -> Resul
             },
         },
     };
+
     // Only an address that has led to the node says something about it.
     Err(if target.reached == Some(guess) { guessed_error } else { advertised_error })
 }
@@ -124,11 +128,11 @@ async fn secure(
     address: impl ToSocketAddrs,
     deadline: Instant,
 ) -> Result<Stream, ConnectError> {
-    let in_time = |_| ConnectError::Timeout;
+    let timed_out = |_| ConnectError::Timeout;
     let server =
         ServerName::try_from(name.to_owned()).map_err(|_| ConnectError::NotAccepted(Refusal::WrongName))?;
-    let stream = timeout_at(deadline, TcpStream::connect(address)).await.map_err(in_time)??;
+    let stream = timeout_at(deadline, TcpStream::connect(address)).await.map_err(timed_out)??;
     tune(&stream, context.times.silence)?;
     let stream = context.tls.connect(server, stream);
-    Ok(timeout_at(deadline, stream).await.map_err(in_time)??)
+    Ok(timeout_at(deadline, stream).await.map_err(timed_out)??)
 }

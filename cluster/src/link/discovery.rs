@@ -65,12 +65,14 @@ async fn exchange(
     if theirs.name != name {
         return Err(ConnectError::NotAccepted(Refusal::WrongName).into());
     }
+
     source.allow(lane);
     let mut out = BytesMut::new();
     Frame { version, lane, kind: FrameKind::Request, id: 1, body }
         .write(&mut out)
         .map_err(ConnectError::from)?;
     send(&mut writer, &out, silence).await?;
+
     // There are no heartbeats here: the caller has set a deadline, and nothing is lost if the connection breaks.
     let reply = source.next(context.times.run).await?;
     if (reply.kind, reply.id, reply.lane) != (FrameKind::Reply, 1, lane) {
@@ -99,6 +101,7 @@ where
     if (request.kind, request.lane, request.version) != (FrameKind::Request, lane, version) {
         return Err(ConnectError::Unexpected);
     }
+
     let result = match service {
         Some(_) if request.body.len() > MAX_QUESTION => {
             Err(TaskRefusal::Malformed(format!("a request of {} bytes", request.body.len())))
@@ -108,6 +111,7 @@ where
             .unwrap_or_else(|_| Err(TaskRefusal::Failed("it timed out".to_owned()))),
         None => Err(TaskRefusal::Failed("this lane has no handler".to_owned())),
     };
+
     let body = reply_body(result, lane.max_body());
     let mut out = BytesMut::new();
     Frame { version, lane, kind: FrameKind::Reply, id: request.id, body }.write(&mut out)?;

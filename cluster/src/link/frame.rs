@@ -160,10 +160,13 @@ impl Header {
     pub(crate) fn write(self, body: &[u8], out: &mut BytesMut) -> Result<(), FrameError> {
         let length = body.len();
         let limit = self.lane.max_body();
-        let short = u32::try_from(length).ok().filter(|_| length <= limit);
-        let short = short.ok_or(FrameError::TooLarge { length, limit })?;
+        let length_field = match u32::try_from(length) {
+            Ok(field) if length <= limit => field,
+            _ => return Err(FrameError::TooLarge { length, limit }),
+        };
+
         out.reserve(HEADER + length);
-        out.put_u32(short);
+        out.put_u32(length_field);
         out.put_u16(self.version);
         out.put_u8(self.lane as u8);
         out.put_u8(self.kind as u8);

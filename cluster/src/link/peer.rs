@@ -299,6 +299,7 @@ impl Line {
                     continue;
                 }
             };
+
             let error = match connected {
                 Ok(connection) => self.talk(&context, connection).await,
                 Err(error) => error,
@@ -307,6 +308,7 @@ impl Line {
             if self.disconnected(error) > before {
                 backoff.reset();
             }
+
             tokio::select! {
                 () = tokio::time::sleep(backoff.next_jittered()) => continue,
                 // The failures may have been due to the old cluster ID, so try again at once.
@@ -325,6 +327,7 @@ impl Line {
         if ours.cluster == ClusterId::NONE {
             return Err(ConnectError::NotAccepted(Refusal::NoCluster));
         }
+
         let target = Target {
             name: &self.peer.name,
             address: &self.peer.address,
@@ -333,6 +336,7 @@ impl Line {
             reached: self.reached().map(|reached| reached.address),
         };
         let Dialed { writer, mut source, theirs, address } = dial(context, &ours, self.lane, target).await?;
+
         let version = ours.agree(&theirs).map_err(ConnectError::NotAccepted)?;
         if theirs.node != self.peer.node {
             return Err(ConnectError::NotAccepted(Refusal::WrongNode));
@@ -392,6 +396,7 @@ impl Line {
             if frame.lane != self.lane || frame.version != version {
                 return Err(ConnectError::Unexpected);
             }
+
             match frame.kind {
                 FrameKind::Heartbeat => {}
                 FrameKind::Ack => self.state.lock().outbox.acknowledged(frame.id),

@@ -99,6 +99,7 @@ impl Sender {
                 None
             }
         };
+
         let mut inbox = self.inbox.lock();
         if !can_wait {
             inbox.hurry();
@@ -111,6 +112,7 @@ impl Sender {
             inbox.replied(number, body);
         }
         drop(inbox);
+
         if wakes {
             self.wake.notify_one();
         }
@@ -147,11 +149,11 @@ pub(crate) struct Server {
 impl Server {
     /// Accepts connections. Dropping the future also ends all connections.
     pub(crate) async fn run(self: Arc<Self>, listener: TcpListener) {
-        let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         let mut connections = JoinSet::new();
         let mut is_failing = false;
         loop {
-            let Ok(place) = places.clone().acquire_owned().await else { return };
+            let Ok(permit) = permits.clone().acquire_owned().await else { return };
             let stream = match listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
@@ -167,16 +169,18 @@ impl Server {
             if std::mem::take(&mut is_failing) {
                 self.runner.supervisor.incidents().resolve(Incident::Listener, "cluster");
             }
+
             // Close the connection without an answer. The other node tries again.
             if !Connection::Link.admits(&stream) {
                 continue;
             }
+
             let server = self.clone();
             connections.spawn(async move {
                 if let Err(error) = Box::pin(server.serve(stream)).await {
                     tracing::debug!(%error, "link ended");
                 }
-                drop(place);
+                drop(permit);
             });
             while connections.try_join_next().is_some() {}
         }
@@ -228,6 +232,7 @@ impl Server {
                 return Err(ConnectError::NotAccepted(refusal));
             }
         };
+
         let _open = self.context.callers.record(&theirs, ip);
         if lane == Lane::Discovery {
             send_first(&mut writer, lane, FrameKind::Hello, &ours, times.silence).await?;
@@ -235,11 +240,13 @@ impl Server {
             let who = (&theirs, version);
             return answer(times, self.service.as_deref(), who, &mut source, &mut writer).await;
         }
+
         // Register before answering: once the peer has the answer, nothing from its older connection may be
         // processed.
         let (connection, mut connections) = sender.connect();
         send_first(&mut writer, lane, FrameKind::Hello, &ours, times.silence).await?;
         source.allow(lane);
+
         let liveness = Liveness::new(&self.context, &theirs, lane);
         let link = Accepted { server: self, sender: &sender, lane, version, connection, liveness };
         tokio::select! {
@@ -336,28 +343,29 @@ impl Accepted<'_> {
         let done =
             Done::Remote { sender: sender.clone(), number, wants_reply, in_order, bytes: frame.body.len() };
         let job = Job { source, task, done };
+
         if in_order {
             // The worker lives as long as its sender.
             let Some(jobs) = &sender.jobs else { return };
-            let Ok(place) = jobs.reserve().await else { return };
+            let Ok(permit) = jobs.reserve().await else { return };
             let arrival = {
                 // Under one lock, so that an older connection of the same sender cannot queue a task in between.
                 let mut inbox = sender.inbox.lock();
                 let arrival = inbox.arrived(number, wants_reply);
                 if arrival == Arrival::Run {
-                    place.send(job);
+                    permit.send(job);
                 }
                 arrival
             };
             self.repeated(number, arrival);
         } else {
-            let Ok(place) = self.sender.aside.clone().acquire_owned().await else { return };
+            let Ok(permit) = self.sender.aside.clone().acquire_owned().await else { return };
             let arrival = sender.inbox.lock().arrived(number, wants_reply);
             if arrival == Arrival::Run {
                 let runner = self.server.runner.clone();
                 tokio::spawn(async move {
                     runner.run(job).await;
-                    drop(place);
+                    drop(permit);
                 });
             } else {
                 self.repeated(number, arrival);
@@ -374,7 +382,7 @@ impl Accepted<'_> {
     }
 
     async fn take_request(&self, frame: Frame) {
-        let Ok(place) = self.sender.aside.clone().acquire_owned().await else { return };
+        let Ok(permit) = self.sender.aside.clone().acquire_owned().await else { return };
         if self.sender.inbox.lock().arrived(frame.id, true) != Arrival::Run {
             return;
         }
@@ -387,7 +395,7 @@ impl Accepted<'_> {
                 None => Err(TaskRefusal::Failed("this lane has no handler".to_owned())),
             };
             sender.answer(frame.id, result, lane);
-            drop(place);
+            drop(permit);
         });
     }
 

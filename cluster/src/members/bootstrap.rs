@@ -149,6 +149,7 @@ impl Bootstrap {
                 cluster: self.identity.cluster(),
                 initialized: self.is_initialized().await?,
             };
+
             let initial: Vec<String> = self.initial.iter().map(|seed| seed.name.clone()).collect();
             let bootstrapped = match plan::decide(&own, &initial, &heard)? {
                 Plan::Wait(reasons) => {
@@ -172,6 +173,7 @@ impl Bootstrap {
                     self.found(voters.unwrap_or_default()).await?
                 }
             };
+
             waiting.over();
             return Ok(bootstrapped);
         }
@@ -215,9 +217,9 @@ impl Bootstrap {
 
     /// The initial voters with their configured addresses.
     fn members(&self, voters: &BTreeMap<NodeId, String>) -> BTreeMap<NodeId, Member> {
-        let address = |name: &str| {
-            let configured = self.initial.iter().find(|seed| seed.name == name);
-            configured.filter(|_| name != self.own.name).map_or(&self.own.address, |seed| &seed.address)
+        let address = |name: &str| match self.initial.iter().find(|seed| seed.name == name) {
+            Some(seed) if name != self.own.name => &seed.address,
+            _ => &self.own.address,
         };
         let member = |name: &String| Member { name: name.clone(), address: address(name).clone() };
         voters.iter().map(|(node, name)| (*node, member(name))).collect()
@@ -282,6 +284,7 @@ impl Bootstrap {
         let turns_per_pause = seeds.len().div_ceil(MAX_PAUSES_PER_PASS).max(1);
         let mut turn: usize = 0;
         let mut hint: Option<Seed> = None;
+
         loop {
             // A leader without a majority may have been deposed and removed, and learns that only by asking.
             let view = group.view();
@@ -292,12 +295,14 @@ impl Bootstrap {
                 }
                 continue;
             }
+
             let by_turn = seeds.get(turn % seeds.len().max(1)).cloned();
             turn += 1;
             let Some(seed) = hint.take().or(by_turn) else {
                 waiting.pause("there are no nodes to contact").await;
                 continue;
             };
+
             let address = self.own.address.clone();
             let join = Join { cluster, group: group.name(), address, incarnation: self.incarnation };
             let why = match self.asker.ask(&seed, &Question::Join(join)).await {
@@ -311,7 +316,8 @@ impl Bootstrap {
                 Ok(Answer::Separated { cluster: other, leads, .. }) => {
                     if leads && group.name() == GroupName::Routes && !self.is_initialized().await? {
                         self.adopt(other).await?;
-                        (cluster, hint) = (other, Some(seed.clone()));
+                        cluster = other;
+                        hint = Some(seed.clone());
                     }
                     format!("it has been in cluster {other} since a recovery")
                 }
@@ -331,6 +337,7 @@ impl Bootstrap {
                 Err(_) if !turn.is_multiple_of(turns_per_pause) => continue,
                 Err(why) => why,
             };
+
             waiting.pause(&format!("{}: {why}", seed.name)).await;
         }
     }

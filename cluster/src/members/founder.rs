@@ -145,6 +145,7 @@ impl Founder {
             "this node has single-server data: run `althing cluster init` to bootstrap the cluster from it"
         );
         bootstrap.status.send_replace(AWAITED.to_owned());
+
         let mut waiting = Waiting::new(&bootstrap.status);
         let initial: Vec<String> = bootstrap.initial.iter().map(|seed| seed.name.clone()).collect();
         let mut request: Option<Reply> = None;
@@ -163,11 +164,13 @@ impl Founder {
                     return Err(error.into());
                 }
             };
+
             match request.take() {
                 Some(reply) if obstacles.is_empty() => return Ok(reply),
                 Some(reply) => drop(reply.send(Err(InitError::Blocked(obstacles.join("; "))))),
                 None => {}
             }
+
             let reasons = [vec![AWAITED.to_owned()], obstacles].concat().join("; ");
             tokio::select! {
                 () = waiting.pause(&reasons) => {}

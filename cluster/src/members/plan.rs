@@ -139,10 +139,13 @@ pub fn decide(
         return Err(PlanError::NoInitialSet);
     }
     same_id(own, heard)?;
-    if let (true, Some(cluster)) = (own.initialized, own.cluster) {
+    if own.initialized
+        && let Some(cluster) = own.cluster
+    {
         // Links refuse nodes of another cluster. Such nodes must not keep an existing cluster from starting.
         return Ok(Plan::Start(cluster));
     }
+
     if let Some((cluster, via)) = cluster_of(own, heard)? {
         if own.initialized {
             return Err(PlanError::HalfFounded { cluster });
@@ -155,6 +158,7 @@ pub fn decide(
     if own.initialized {
         return Ok(Plan::FinishFounding);
     }
+
     let mut set: Vec<&String> = initial.iter().collect();
     set.sort_by(|left, right| name::compare(left, right));
     set.dedup();
@@ -166,6 +170,7 @@ pub fn decide(
     if empty.len() < set.len() {
         return Ok(wait(own, initial, heard, "it has not answered yet"));
     }
+
     match set.first() {
         Some(lowest) if **lowest == own.name => {
             // The voters are the first ones in the order of the names.
@@ -225,6 +230,7 @@ fn cluster_of(
             Some(_) => {}
             None => found = Some((name.clone(), *cluster)),
         }
+
         if via.as_ref().is_none_or(|(knows, _)| !knows && leader.is_some()) {
             via = Some((leader.is_some(), name.clone()));
         }

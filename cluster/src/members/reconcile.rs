@@ -75,6 +75,7 @@ impl LeaderView<'_> {
         let LeaderView { view, quorum, state } = self;
         let is_leader =
             |voters: &BTreeSet<NodeId>| view.leader.is_some_and(|leader| voters.contains(&leader));
+
         if view.is_joint() {
             return Step::Change(Change::Voters(view.voters.clone()));
         }
@@ -84,6 +85,7 @@ impl LeaderView<'_> {
         if *wanted == view.voters {
             return Step::Rest;
         }
+
         let behind = &(wanted - &view.voters) - &quorum.fit;
         if !behind.is_empty() {
             return Step::Wait(format!("{} to catch up", state.names(&behind)));
@@ -91,6 +93,7 @@ impl LeaderView<'_> {
         if let Some(voters) = [&view.voters, wanted].into_iter().find(|voters| !quorum.carries(voters)) {
             return Step::Wait(format!("{} to respond", state.names(&(voters - &quorum.fit))));
         }
+
         let successors = &(wanted & &view.voters) & &quorum.fit;
         if !is_leader(wanted) && !successors.is_empty() {
             return Step::HandOn(successors);

@@ -107,6 +107,7 @@ impl ClusterState {
         state
             .metadata
             .amend(crate::routes::Amend::Version { version: crate::link::hello::VERSION_MAX, replicas });
+
         for (letter, number) in letters.chars().zip(0..) {
             let node = NodeId::new(number);
             let incarnation = Incarnation(1);
@@ -114,6 +115,7 @@ impl ClusterState {
             if letter.is_ascii_uppercase() {
                 state.metadata.seats.insert(node);
             }
+
             let letter = letter.to_ascii_lowercase();
             let node_state = match letter {
                 'd' => NodeState::Down(incarnation),

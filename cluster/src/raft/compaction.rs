@@ -286,7 +286,7 @@ impl Compaction {
 
         let is_postponed = facts.has_tail() && !facts.matched.is_empty() && facts.purged < self.purged;
         let urgent = if facts.spare_bytes < LOW_SPARE_BYTES { Some(self.purged) } else { facts.unreadable };
-        self.blocked = urgent.filter(|_| is_postponed);
+        self.blocked = if is_postponed { urgent } else { None };
         // A purge that kept moving ahead of a slow member would be postponed forever.
         let purges_through =
             (through > self.purged && (!is_postponed || urgent.is_some())).then_some(through);
@@ -358,12 +358,14 @@ impl LogRetention {
                 return Some(Release::CaughtUp);
             }
             if matched > self.after {
-                (self.after, *progressed) = (matched, facts.now);
+                self.after = matched;
+                *progressed = facts.now;
             }
             if facts.now >= *progressed + limits.stall {
                 return Some(Release::Stalled);
             }
         }
+
         let held = facts.weight().saturating_sub(*self.began_at.get_or_insert(facts.weight()));
         let snapshot_bytes = self.snapshot_bytes.load(Ordering::Relaxed);
         let is_too_large = if facts.has_tail() {
@@ -459,6 +461,7 @@ impl<C: Group, M: RaftStateMachine<C>> Compactor<C, M> {
                         .or_insert_with(|| format!("{} ({})", self.links.name(member), C::NAME));
                 }
             }
+
             behind.retain(|member, subject| {
                 let is_behind = facts.is_behind(*member, self.compaction.lock().limits.kept_entries);
                 self.links.supervisor().incidents().update(
@@ -468,6 +471,7 @@ impl<C: Group, M: RaftStateMachine<C>> Compactor<C, M> {
                 );
                 is_behind
             });
+
             if takes_snapshot && self.raft.trigger().snapshot().await.is_err() {
                 return;
             }
@@ -476,6 +480,7 @@ impl<C: Group, M: RaftStateMachine<C>> Compactor<C, M> {
             {
                 return;
             }
+
             if facts.has_tail() && !facts.is_paused && facts.now >= save_due {
                 save_due = facts.now + self.compaction.lock().limits.slack();
                 self.save_ages(&facts.ages).await;
@@ -541,17 +546,20 @@ impl<C: Group, M: RaftStateMachine<C>> Compactor<C, M> {
             facts.purged = metrics.purged.as_ref().map_or(0, |id| id.index);
             facts.snapshot = metrics.snapshot.as_ref().map_or(0, |id| id.index);
         }
+
         if (snapshot != facts.snapshot || facts.snapshot_bytes.is_none())
             && let Some(file) = self.snapshot_file.clone()
         {
             let size = move || std::fs::metadata(file).map_or(0, |file| file.len());
             facts.snapshot_bytes = Some(blocking::run(size).await.ok()?);
         }
+
         let before = std::mem::replace(&mut facts.now, boot_time());
         let segments = facts.segments.len();
         if C::LANE == Lane::Store {
             self.follow_tail(facts, facts.now.saturating_sub(before)).await?;
         }
+
         let is_outdated = facts.segments.len() != segments || facts.now >= facts.measured + SPACE_INTERVAL;
         if (facts.has_tail() && is_outdated) || !self.compaction.lock().retentions.is_empty() {
             let space = self.space.clone();

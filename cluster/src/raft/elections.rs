@@ -112,7 +112,7 @@ impl Elections {
         let follows_transfer =
             state.transfer_at.is_some_and(|at| now < at + self.timeout * MAX_PATIENCE_IN_ELECTIONS);
         let since =
-            now.checked_sub(self.timeout).filter(|_| !is_transfer && !follows_transfer).unwrap_or(now);
+            if is_transfer || follows_transfer { now } else { now.checked_sub(self.timeout).unwrap_or(now) };
         state.predecessor = state.predecessor.max(Some((term, since)));
     }
 

@@ -210,6 +210,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         let left = dir.clone();
         let removed = blocking::run(move || remove_left_over(&left)).await;
         removed.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string()))?;
+
         let is_store = C::LANE == Lane::Store;
         // A copy of the store must leave the space free that other data may need.
         let space = if is_store { gate.for_more(SpaceLevel::Enough) } else { gate.clone() };
@@ -227,6 +228,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             transfers: transfers.clone(),
             purged: purged.clone(),
         };
+
         // The route table is read without asking the leader.
         let pacing = if is_store { Pacing::lazy() } else { Pacing::immediate() };
         let elections = Elections::new(times.election, log.has_vote());
@@ -238,6 +240,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             elections: elections.clone(),
             followers: followers.clone(),
         };
+
         let answers = OwnAnswers::new(links.node(), start);
         machine.tell_answers(answers.clone());
         let loss = log.loss();
@@ -250,6 +253,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         let raft = raft.await.map_err(|error| failed(error.to_string()))?;
         let metrics = raft.metrics();
         purged.get_or_init(|| Box::new(move || metrics.borrow_watched().purged.as_ref().map(|id| id.index)));
+
         let compactor = Compactor {
             raft: raft.clone(),
             links: links.clone(),
@@ -260,6 +264,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             space: gate.for_more(SpaceLevel::Enough),
         };
         boxed::spawn(links.supervisor().finite("raft_compaction", compactor.run()));
+
         let leader_changes = Arc::new(AtomicU64::new(0));
         let following = follow(
             raft.clone(),
@@ -270,6 +275,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             deferral,
         );
         boxed::spawn(links.supervisor().finite("raft_members", following));
+
         let search = LeaderSearch::default();
         let proposals = Proposals::start(raft.clone(), pacing.clone(), links.supervisor());
         let leader = Leader {
@@ -283,6 +289,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         let proposer =
             Proposer::start(leader.clone(), answers, (!is_store).then(|| applied.clone()), on_batch);
         let barrier = Barrier::start(leader, applied.clone());
+
         let incoming = Mutex::new(HashMap::new());
         let divergence = Divergence::default();
         let service = Service {
@@ -303,6 +310,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             proposals,
             elections: elections.clone(),
         };
+
         let handle = GroupHandle {
             raft,
             proposer,
@@ -365,6 +373,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         if metrics.current_leader != Some(metrics.id) {
             return;
         }
+
         let progress = metrics.replication.iter().flatten();
         let others = progress.filter(|(node, _)| **node != metrics.id);
         let voters: Vec<NodeId> = metrics.membership_config.voter_ids().collect();
@@ -382,6 +391,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             })
             .max_by_key(|(node, matched)| ((*matched).clone(), Reverse(silence(node))));
         let Some((successor, _)) = best else { return };
+
         if self.raft.trigger().transfer_leader(*successor).await.is_err() {
             return;
         }
@@ -524,6 +534,7 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
             changes.fetch_add(1, Ordering::Relaxed);
             known = leader;
         }
+
         for (node, member) in membership.membership().nodes() {
             dial::<C>(&links, *node, member);
         }
@@ -534,6 +545,7 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
             let applied = applied_as_learner::<C>(&raft.metrics().borrow_watched());
             deferral.set_learner_at(applied);
         }
+
         let due = tick::next(DIAL_INTERVAL);
         // These metrics also change with each message of the leader.
         while let Ok(changed) = tokio::time::timeout_at(due, metrics.changed()).await {
@@ -547,6 +559,7 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
                 break;
             }
         }
+
         if tokio::time::Instant::now() >= due {
             elections.record_delay(due.elapsed());
         }
@@ -557,7 +570,7 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
 fn applied_as_learner<C: Group>(metrics: &RaftMetrics<C>) -> Option<u64> {
     let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
     let votes = memberships.iter().any(|stored| has_vote(stored.membership(), metrics.id));
-    metrics.last_applied.as_ref().filter(|_| !votes).map(|id| id.index)
+    if votes { None } else { metrics.last_applied.as_ref().map(|id| id.index) }
 }
 
 fn config<C: Group>(times: GroupTimes) -> Config {

@@ -128,6 +128,7 @@ impl<C: Group, M: RaftStateMachine<C>> Leader<C, M> {
                     None => None,
                 }
             };
+
             match self.while_it_leads(known, attempt).await {
                 Some(done) => return Some(done),
                 None => self.pause().await,

@@ -326,6 +326,7 @@ impl<C: RaftTypeConfig<Entry: Clone>> Shared<C> {
             }
             (range, recent.map(|(index, row)| (*index, (row.entry.clone(), row.bytes))).collect())
         };
+
         let mut rows: BTreeMap<u64, (C::Entry, usize)> = recent;
         let from_disk = rows.first_key_value().map_or(range.end, |(index, _)| *index);
         let mut end = range.end;
@@ -340,6 +341,7 @@ impl<C: RaftTypeConfig<Entry: Clone>> Shared<C> {
             }
             rows.extend(older);
         }
+
         // Entries that were purged or truncated in the meantime are not missing, nor are those before the first entry
         // of a new log.
         let mut expected = {
@@ -436,6 +438,7 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for LogStore<C> {
         let append = self.appends;
         let encoded = entries.into_iter().map(|entry| encode(&entry).map(|bytes| (entry, bytes)));
         let encoded: Vec<_> = encoded.collect::<io::Result<_>>()?;
+
         let mut rows = Vec::with_capacity(encoded.len());
         {
             let mut state = self.shared.state.write();
@@ -454,6 +457,7 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for LogStore<C> {
                 state.last = Some(id);
             }
         }
+
         let committed = self.unsent.take();
         let may_defer = self.deferral.is_allowed();
         self.send(Job::Append { committed, rows, append, may_defer, flushed }).await

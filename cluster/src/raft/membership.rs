@@ -66,6 +66,7 @@ where
         let configs = membership.get_joint_config();
         let changed = metrics.membership_config.log_id();
         let is_committed = changed == metrics.committed_membership_config.log_id();
+
         let mut progress = BTreeMap::new();
         for (node, matched) in metrics.replication.iter().flatten() {
             let lag = matched
@@ -79,13 +80,14 @@ where
         if leads {
             progress.insert(metrics.id, Progress { heard: Some(Duration::ZERO), lag: Some(0) });
         }
+
         GroupView {
             leader: metrics.current_leader,
             leads,
             members: membership.nodes().map(|(node, member)| (*node, member.clone())).collect(),
             voters: configs.last().cloned().unwrap_or_default(),
-            former: configs.first().filter(|_| configs.len() > 1).cloned().unwrap_or_default(),
-            committed_at: changed.as_ref().filter(|_| is_committed).map(|id| id.index),
+            former: if configs.len() > 1 { configs[0].clone() } else { BTreeSet::new() },
+            committed_at: if is_committed { changed.as_ref().map(|id| id.index) } else { None },
             progress,
         }
     }

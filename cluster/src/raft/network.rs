@@ -195,12 +195,14 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for PeerClient<S> {
         let previous = rpc.prev_log_id.clone();
         let last = rpc.last_log_id();
         let term = rpc.vote.leader_id().term();
+
         if self.snapshots.compaction.lock().is_blocking_purge(previous.as_ref().map(|id| id.index)) {
             return Err(Unreachable::new(&std::io::Error::other(
                 "the member's next entries are being purged",
             ))
             .into());
         }
+
         // Before the request is sent: a later acknowledgement on the other connection says nothing about its reply.
         let acknowledged = previous.as_ref().map(|id| id.index);
         let acknowledged =
@@ -208,6 +210,7 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for PeerClient<S> {
         let Reply::Append(reply) = self.call(Request::Append(rpc), ttl).await.map_err(failed)? else {
             return Err(failed(odd()));
         };
+
         let result = reply.into_result(previous, last).ok_or_else(|| failed(odd()))?;
         match (&result, acknowledged) {
             (Ok(Some(last)), _) => self.followers.lock().record(term, target, last.index),
@@ -338,6 +341,7 @@ impl<S> PeerClient<S> {
         let paces = &self.snapshots.paces;
         let pause = paces.lock().pause(self.target, boot_time());
         tokio::time::sleep(pause).await;
+
         let sent = match self.stream::<C>(&vote, after, &mut held, &attempt).await.transpose() {
             Some(streamed) => streamed,
             None => self.send_file(vote, snapshot, &held, &attempt).await,
@@ -351,6 +355,7 @@ impl<S> PeerClient<S> {
             }
             Err(error) => error,
         };
+
         attempt.record_failure(&error);
         let why = match error {
             SendError::Link(LinkError::NotConnected | LinkError::NotMember(_)) => Failure::Away,
@@ -388,6 +393,7 @@ impl<S> PeerClient<S> {
     {
         let Snapshots { spool, compaction, purged, .. } = &self.snapshots;
         let Some(replica) = spool.streamed_replica() else { return Ok(None) };
+
         let encoded = wire::encode(vote)?.into();
         let fill = Fill {
             links: &self.links,
@@ -402,6 +408,7 @@ impl<S> PeerClient<S> {
         if !boxed::future(fill.run(held)).await? {
             return Ok(None);
         }
+
         // openraft counts the response towards the leader's lease, so the member's group has to accept the vote.
         let heartbeat = AppendEntriesRequest {
             vote: vote.clone(),
@@ -414,6 +421,7 @@ impl<S> PeerClient<S> {
             Reply::Append(Appended::HigherVote(higher)) => higher,
             _ => return Err(odd().into()),
         };
+
         tracing::info!(
             group = C::NAME,
             member = self.links.name(self.target),
@@ -434,12 +442,14 @@ impl<S> PeerClient<S> {
     {
         let size = self.snapshots.paces.lock().size(boot_time());
         self.ask::<C>(size).await?;
+
         let (meta, copy) = self.copy(snapshot, size, held, attempt).await?;
         let mut file = copy.reader()?;
         let length = copy.written().load(Ordering::Relaxed);
         if length > size {
             self.ask::<C>(length).await?;
         }
+
         let last = Bytes::from(wire::encode(&(vote, meta)).map_err(LinkError::from)?);
         let group = C::NAME;
         let member = self.links.name(self.target);
@@ -454,6 +464,7 @@ impl<S> PeerClient<S> {
                 reported = Instant::now();
                 tracing::info!(group, member, bytes = offset, total = length, "a snapshot is being sent");
             }
+
             let read = blocking::run(move || {
                 let mut bytes = Vec::new();
                 file.by_ref().take(PIECE as u64).read_to_end(&mut bytes)?;
@@ -465,6 +476,7 @@ impl<S> PeerClient<S> {
             let is_last = end >= length;
             let last = is_last.then(|| last.clone());
             let piece = SnapshotPiece { group: C::NAME.to_owned(), transfer, offset, bytes, last };
+
             if is_last {
                 // The installation can take minutes, and needs no space on this node.
                 tokio::task::spawn_blocking(move || drop((file, copy)));
@@ -497,6 +509,7 @@ impl<S> PeerClient<S> {
             }
             reply
         };
+
         let follow = async {
             let group = C::NAME;
             let member = self.links.name(self.target);
@@ -513,7 +526,8 @@ impl<S> PeerClient<S> {
                     }
                     Ok(Installation::Running(now)) if now > bytes => {
                         attempt.record_progress(TransferStage::Installing, now, total);
-                        (bytes, progressed) = (now, Instant::now())
+                        bytes = now;
+                        progressed = Instant::now();
                     }
                     // The last piece may be on its way, and a connection that broke may come back.
                     Ok(_) | Err(_) => {}
@@ -525,6 +539,7 @@ impl<S> PeerClient<S> {
             }
             Err(format!("it has made no progress for {} s", stall.as_secs()))
         };
+
         tokio::select! {
             reply = reply => Ok(reply?),
             reply = follow => reply.map_err(SendError::NotInstalled),
@@ -565,6 +580,7 @@ impl<S> PeerClient<S> {
         let file = created.await??;
         let written = file.written();
         held.set_snapshot_bytes(Arc::clone(&written));
+
         let group = C::NAME;
         let member = self.links.name(self.target);
         let reported = AtomicU64::new(0);
@@ -576,6 +592,7 @@ impl<S> PeerClient<S> {
             tracing::info!(group, member, bytes, "a snapshot is being copied for a member");
         };
         let made = with_reports(self.snapshots.spool.write(snapshot, file), report).await;
+
         let is_measured = match &made {
             Ok(_) => true,
             Err(error) => error.kind() == io::ErrorKind::StorageFull,

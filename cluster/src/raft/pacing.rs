@@ -87,6 +87,7 @@ impl Pacing {
         F: Fn() -> bool,
     {
         let Some(demands) = &self.0 else { return requests.left_stream() };
+
         let demand = demands
             .lock()
             .entry(follower)
@@ -124,7 +125,9 @@ where
 {
     async fn next(&mut self) -> Option<AppendEntriesRequest<C>> {
         let met = self.met;
-        if let Some(due) = self.batch_due.filter(|_| (self.is_spare)()) {
+        if let Some(due) = self.batch_due
+            && (self.is_spare)()
+        {
             let is_urgent =
                 |demand: &Demand| demand.read_index > met.read_index || demand.slow_writes > met.slow_writes;
             tokio::select! {
@@ -133,6 +136,7 @@ where
                 () = sleep_until(due) => {}
             }
         }
+
         // Before the request is created, so that a later slow write counts for the next one.
         let slow_writes = self.demand.borrow().slow_writes;
         let mut request = self.requests.next().await?;
@@ -149,6 +153,7 @@ where
                 () = &mut late => break,
             }
         }
+
         let [last, committed] =
             [request.last_log_id(), request.leader_commit.clone()].map(|id| id.map_or(0, |id| id.index));
         self.met = Demand { read_index: committed.min(last), slow_writes };

@@ -155,6 +155,7 @@ impl<C: Group> Proposer<C> {
         if C::size(&command) > MAX_COMMAND_BYTES {
             return Err(ProposeError::Unfit);
         }
+
         let (reply, mut answer) = oneshot::channel();
         let stage = Stage::default();
         let until = C::GIVES_UP.then(|| Instant::now() + deadline);
@@ -168,6 +169,7 @@ impl<C: Group> Proposer<C> {
                 _ => ProposeError::Unknown(C::NAME),
             })
         };
+
         match tokio::time::timeout(deadline, all).await {
             Ok(result) => result,
             Err(_) if stage.give_up() => Err(ProposeError::NotTaken(C::NAME)),
@@ -246,6 +248,7 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
                     None => return,
                 },
             };
+
             let mut gathered = Gathered::new();
             let mut bytes = 0;
             let mut urgent = 0;
@@ -271,6 +274,7 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
                     };
                 }
             }
+
             // Unhurried commands say nothing about clients that will write again.
             previous = urgent;
             if !gathered.commands.is_empty() {
@@ -291,6 +295,7 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
                 return;
             }
         };
+
         let answered = tokio::select! {
             answered = self.leader.propose(batch, gathered.until) => answered,
             // The leader's reply may be lost with the leader.
@@ -300,6 +305,7 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
             tracing::debug!(group = C::NAME, "batch abandoned: all its callers have timed out");
             return;
         };
+
         let took = began.elapsed();
         (self.on_batch)(count, took);
         let waiting = gathered.waiting;

@@ -69,6 +69,7 @@ impl LeaderSearch {
             voters.sort_unstable();
             Some(voters)
         };
+
         let mut last = None;
         let mut presumed = None;
         loop {
@@ -77,6 +78,7 @@ impl LeaderSearch {
                 self.pause(VOTERS_INTERVAL).await;
                 continue;
             };
+
             let changed = async {
                 while sorted_voters().as_ref() == Some(&asked) {
                     sleep(VOTERS_INTERVAL).await;
@@ -89,6 +91,7 @@ impl LeaderSearch {
                 found = timeout(SEARCH_TIMEOUT, search) => found.ok().flatten(),
                 () = changed => continue,
             };
+
             self.set(Source::Search(last));
             if last.is_some() {
                 let is_doubted = self.pause(SEARCH_INTERVAL).await;

@@ -204,7 +204,7 @@ where
                 if result.is_ok() {
                     self.leader_check.record(vote, log);
                 }
-                self.backlog.record(batch.filter(|_| result.is_ok()));
+                self.backlog.record(if result.is_ok() { batch } else { None });
                 Reply::Append(Appended::of(result))
             }
             Request::Vote(_) | Request::PreVote(_) if !self.elections.may_vote() => {
@@ -248,6 +248,7 @@ where
         if Arc::strong_count(&self.takes_in) > 1 {
             return Err(failed("this node is receiving another snapshot"));
         }
+
         // The rest of a transfer from a former leader may take the space that this one needs.
         self.incoming.lock().retain(|from, incoming| {
             let is_running = incoming.reported.elapsed() < 3 * REPORT_INTERVAL;
@@ -256,6 +257,7 @@ where
             }
             is_running
         });
+
         drop_tail(&self.compaction).await;
         let gate = self.gate.clone();
         let spare = blocking::run(move || gate.spare()).await.map_err(failed)?;
@@ -278,6 +280,7 @@ where
             known.iter().for_each(|known| forget(known.transfer));
             return Err(failed(NO_SPACE));
         }
+
         let mut incoming = match known {
             Some(incoming) if incoming.transfer == transfer && incoming.offset == offset => incoming,
             other => {
@@ -294,6 +297,7 @@ where
             incoming.reported = Instant::now();
             tracing::info!(group = C::NAME, bytes = offset, "a snapshot is being received");
         }
+
         let is_last = last.is_some();
         let written = blocking::run(move || {
             incoming.file.write_all(&bytes)?;
@@ -305,12 +309,14 @@ where
         });
         let written = written.await.map_err(failed)?;
         let incoming = written.inspect_err(|_| forget(transfer)).map_err(failed)?;
+
         let Some(last) = last else {
             if let Some(other) = self.incoming.lock().insert(from, incoming) {
                 forget(other.transfer);
             }
             return Ok(Bytes::new());
         };
+
         let total = incoming.offset;
         drop(incoming);
         let (vote, meta): (VoteOf<C>, SnapshotMetaOf<C>) =
@@ -318,6 +324,7 @@ where
         tracing::info!(group = C::NAME, from = %from, total, "snapshot received");
         let received = Received { from, transfer, progress: Progress::default(), outcome: Arc::default() };
         *self.received.lock() = Some(received.clone());
+
         // The installation continues even if nobody waits for it any more.
         let taking = Arc::clone(&self.takes_in);
         let raft = self.raft.clone();

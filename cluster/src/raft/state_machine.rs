@@ -376,6 +376,7 @@ impl RaftStateMachine<RouteGroup> for RouteStateMachine {
                     AppliedBatch::default()
                 }),
             };
+
             // Queue the events first, so that a task that waits for the index can rely on them.
             self.tell(events);
             self.index.send_replace(id.index);

@@ -324,11 +324,13 @@ impl RaftStateMachine<StoreGroup> for StoreMachine {
                 take_in(&*self.replica, &kept, &progress).await?;
             }
         }
+
         let mark = self.replica.mark().await?.ok_or_else(|| invalid("it has no mark"))?;
         self.mark = Mark::decode(&mark).map_err(invalid)?;
         if self.mark.last != meta.last_log_id {
             return Err(invalid("its log position does not match its metadata"));
         }
+
         self.record_checkpoint();
         *self.built.lock() = Some(meta.clone());
         self.applied.send_replace(meta.last_log_id.map_or(0, |id| id.index));

@@ -135,6 +135,7 @@ impl Transfers {
     pub(crate) fn begin(&self, source: NodeId, member: NodeId) -> Attempt {
         let mut records = self.0.lock();
         records.retain(|_, record| record.is_current());
+
         let now = Instant::now();
         let stage = TransferStage::Waiting;
         let transfer = Transfer {
@@ -156,6 +157,7 @@ impl Transfers {
             attempts: 0,
             ended: now,
         };
+
         records.entry(member).or_insert(first).attempts += 1;
         Attempt { transfers: self.clone(), member }
     }

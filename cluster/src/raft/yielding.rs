@@ -72,12 +72,14 @@ pub(crate) async fn yield_when_low<C: Group, M: RaftStateMachine<C>>(
         // The disk is not checked, or not any more because the node stops.
         std::future::pending().await
     };
+
     let mut stall = Stall::default();
     loop {
         tokio::select! {
             () = crate::tick::wait(CHECK_INTERVAL) => {}
             () = changed() => {}
         }
+
         group.stand_aside_when_full();
         let is_stalled = {
             let metrics = group.raft.metrics();
@@ -88,6 +90,7 @@ pub(crate) async fn yield_when_low<C: Group, M: RaftStateMachine<C>>(
         if !(disk.is_low() || is_stalled) || group.leader() != Some(own) {
             continue;
         }
+
         let handed =
             group.transfer_leadership_to(|node, silence, lacks| may_lead(disk.low.has(node), silence, lacks));
         if tokio::time::timeout(TRANSFER_TIMEOUT, handed).await.is_ok() && group.leader() != Some(own) {
@@ -142,12 +145,17 @@ pub(crate) async fn separate_leaders(
     let mut separation = Separation::default();
     loop {
         crate::tick::wait(CHECK_INTERVAL).await;
+
         // Only the leader keeps the log entries that follow a snapshot, so its successor might have to send the snapshot again.
         let can_move = store.leadership().is_some() && store.transfers().is_empty();
-        let leadership = routes.leadership().filter(|_| can_move && is_settled(&state()));
-        if !separation.check(leadership.map(|leadership| leadership.term)) {
+        let term = match routes.leadership() {
+            Some(leadership) if can_move && is_settled(&state()) => Some(leadership.term),
+            _ => None,
+        };
+        if !separation.check(term) {
             continue;
         }
+
         let transfer =
             store.transfer_leadership_to(|node, silence, lacks| may_lead(disk.low.has(node), silence, lacks));
         if tokio::time::timeout(TRANSFER_TIMEOUT, transfer).await.is_ok() && store.leadership().is_none() {

@@ -28,6 +28,7 @@ impl RouteTable {
                 return AppliedBatch { replies, events: Vec::new() };
             }
         }
+
         let mut events = Vec::new();
         let mut replies = Vec::with_capacity(batch.len());
         for (at, command) in batch.into_commands().into_iter().enumerate() {
@@ -38,6 +39,7 @@ impl RouteTable {
                 RouteCommand::Bind(bind) => Some(bind.jid.clone()),
                 _ => None,
             };
+
             let mut reply = self.apply(BindIndex::at(log_index, at), command);
             match (&mut reply, node, jid) {
                 (RouteReply::Ended(sessions), Some(node), _) => {
@@ -58,6 +60,7 @@ impl RouteTable {
             }
             replies.push(reply);
         }
+
         let replies = RouteReplies(replies);
         if let Some(origin) = origin {
             self.answered.remember(origin, replies.clone());

@@ -159,6 +159,7 @@ impl RouteTable {
                 };
                 changed_if(self.remove(&jid, is_over).is_some())
             }
+
             RouteCommand::NodeUp(NodeUp { node, incarnation }) => match self.nodes.get(&node) {
                 Some(NodeState::Up(up)) if *up == incarnation => RouteReply::Ended(Vec::new()),
                 Some(known) if known.incarnation() >= incarnation => RouteReply::Stale,
@@ -176,6 +177,7 @@ impl RouteTable {
                     RouteReply::Ended(self.end(node))
                 }
             },
+
             RouteCommand::Amend(amend) => {
                 self.metadata.amend(amend);
                 RouteReply::Changed

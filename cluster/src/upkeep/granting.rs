@@ -66,12 +66,13 @@ impl Granting {
 
     /// Updates the state from the group. Returns the time at which a majority last confirmed this node as the leader;
     /// `None` while it is not the leader.
-    fn look(&self, state: &mut State) -> Option<Duration> {
+    fn update_leadership(&self, state: &mut State) -> Option<Duration> {
         let boot = boot_time();
         let now = Instant::now();
         let leads = self.routes.leadership();
         let acked = leads.and_then(|leads| now.checked_sub(leads.acked?));
         let acked = state.acks.look(acked, boot, now);
+
         match (&state.leading, leads) {
             (Some((known, _)), Some(leads)) if *known == leads.term => {}
             (_, Some(leads)) => {
@@ -80,7 +81,7 @@ impl Granting {
             }
             (_, None) => state.leading = None,
         }
-        acked.filter(|_| leads.is_some())
+        if leads.is_some() { acked } else { None }
     }
 
     /// Grants a lease to a node, if this node is the leader and has applied all entries of earlier ones.
@@ -88,7 +89,8 @@ impl Granting {
         let refused = |why: &str| TaskRefusal::Failed(why.to_owned());
         let mut state = self.state.lock();
         state.low.record(node, request.low, boot_time());
-        let acked = self.look(&mut state).ok_or_else(|| refused("this node is not the leader"))?;
+        let acked =
+            self.update_leadership(&mut state).ok_or_else(|| refused("this node is not the leader"))?;
         // An entry of an earlier leader may declare the node down.
         if !state.leading.as_ref().is_some_and(|(term, _)| self.routes.has_applied_own_entry(*term)) {
             return Err(refused("the leader has not applied its log yet"));
@@ -110,9 +112,10 @@ impl Granting {
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             crate::tick::wait(CHECK_INTERVAL).await;
-            if self.look(&mut self.state.lock()).is_none() {
+            if self.update_leadership(&mut self.state.lock()).is_none() {
                 continue;
             }
+
             let up: Vec<(NodeId, Incarnation)> = self.up();
             let mut dead = BTreeSet::new();
             for (node, incarnation) in &up {
@@ -122,15 +125,17 @@ impl Granting {
                     dead.insert((*node, *incarnation));
                 }
             }
+
             let candidates = {
                 let mut state = self.state.lock();
                 // Update again, because the connection attempts may have taken seconds.
-                let acked = self.look(&mut state);
+                let acked = self.update_leadership(&mut state);
                 match (&mut state.leading, acked) {
                     (Some((_, granter)), Some(_)) => granter.down_candidates(boot_time(), self.up(), &dead),
                     _ => continue,
                 }
             };
+
             for (node, incarnation) in candidates {
                 let reason =
                     if dead.contains(&(node, incarnation)) { "its process is gone" } else { "it is silent" };

@@ -151,6 +151,7 @@ impl Holder {
                 }
             }
         }
+
         self.links.set_incarnation(incarnation);
         let mut replies = pin!(self.replies(incarnation, Duration::ZERO));
         while let Some(reply) = replies.next().await
@@ -193,6 +194,7 @@ impl Holder {
                 }
             }
         };
+
         let watch = async {
             loop {
                 crate::tick::wait(TICK_INTERVAL).await;
@@ -205,6 +207,7 @@ impl Holder {
                 }
             }
         };
+
         tokio::select! {
             () = renew => {}
             () = watch => {}
@@ -223,6 +226,7 @@ impl Holder {
         let request = LeaseRequest { incarnation, applied: self.table.index(), low };
         let leader = self.routes.leader()?;
         let sent = boot_time();
+
         let reply = if leader == self.links.node() {
             self.granting.grant(leader, request)
         } else {
@@ -235,6 +239,7 @@ impl Holder {
                 }
             }
         };
+
         match reply {
             Ok(reply) => {
                 let nodes = self.table.nodes();

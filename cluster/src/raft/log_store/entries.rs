@@ -65,9 +65,11 @@ pub(super) fn read(db: &Db, range: Range<u64>) -> impl Iterator<Item = io::Resul
             Ok(row) => row,
             Err(error) => return Some(Err(error.into())),
         };
-        let Some(index) = index_of(&first).filter(|_| !is_rest(&first)) else {
-            return Some(Err(invalid("the log has a part of an entry without its beginning")));
+        let index = match index_of(&first) {
+            Some(index) if !is_rest(&first) => index,
+            _ => return Some(Err(invalid("the log has a part of an entry without its beginning"))),
         };
+
         let mut entry = value.to_vec();
         while let Some(row) = rows.next_if(|row| row.as_ref().map_or(true, |(key, _)| is_rest(key))) {
             match row {

@@ -47,6 +47,7 @@ impl<'a> Record<'a> {
                 }
             }
         }
+
         let record = &mut out[start..];
         let length = (record.len() - HEADER_BYTES) as u32;
         record[CHECKSUM_BYTES..HEADER_BYTES].copy_from_slice(&length.to_be_bytes());

@@ -33,14 +33,20 @@ impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
             None => log.find_leader_changes().await,
         };
         let Err(error) = checked else { return Ok(log) };
+
         let (applied, _) = machine.applied_state().await?;
         let is_repairable = log.shared.has_segments() && applied > log.shared.state.read().purged;
-        let Some(applied) = applied.filter(|_| is_repairable) else { return Err(error) };
+        let applied = match applied {
+            Some(applied) if is_repairable => applied,
+            _ => return Err(error),
+        };
+
         // The node has acknowledged the later entries, so they must be intact.
         let mut next = applied.index + 1;
         while let Some(last) = log.shared.entries(next.., READ_BYTES).await?.last() {
             next = last.index() + 1;
         }
+
         // This flushes the rows.
         machine.get_snapshot_builder().await.build_snapshot().await?;
         log.shared.report_damage(&error);

@@ -209,6 +209,7 @@ impl Segments {
             last = full.pop_last().filter(|before| before + 1 == last).ok_or_else(lost)?;
             bytes = fs::read(log.reader.path(last))?;
         }
+
         for &segment in &full {
             let has_successor = segment + 1 == last || full.contains(&(segment + 1));
             if !log.load_full(segment)? || !has_successor {
@@ -221,6 +222,7 @@ impl Segments {
             return Err(log.reader.damaged(log.end));
         }
         check(flushes)?;
+
         log.reader.sizes.write().insert(last, log.end.offset);
         if let Some(unfinished) = unfinished {
             fs::remove_file(log.reader.path(unfinished))?;
@@ -228,6 +230,7 @@ impl Segments {
         for &orphan in numbers(dir, INDEX_SUFFIX)?.difference(&full) {
             fs::remove_file(log.reader.index_path(orphan))?;
         }
+
         let file = File::options().write(true).open(log.reader.path(log.end.segment))?;
         file.set_len(log.end.offset)?;
         // The last process may have ended between a write and its sync.

@@ -186,6 +186,7 @@ impl<C: RaftTypeConfig> Writer<C> {
                 disk.set(Value::Committed, value.as_deref())?;
             }
         }
+
         for job in group {
             match job {
                 Job::Append { committed, rows, .. } => {
@@ -199,11 +200,13 @@ impl<C: RaftTypeConfig> Writer<C> {
                 Job::Truncate { from, .. } => disk.truncate(*from)?,
                 Job::Purge { through, marker, .. } => {
                     disk.purge(*through, marker)?;
-                    (self.purged, self.is_purging) = (self.purged.max(Some(*through)), true);
+                    self.purged = self.purged.max(Some(*through));
+                    self.is_purging = true;
                 }
                 Job::Rotate { .. } => {}
             }
         }
+
         if has_writes {
             self.flush_times.time(|| disk.flush())?;
             self.flushes.fetch_add(1, Ordering::Relaxed);
@@ -212,8 +215,11 @@ impl<C: RaftTypeConfig> Writer<C> {
             disk.rotate()?;
             self.is_purging = self.purged.is_some();
         }
+
         // Remove entries only after the flush, when the purge marker is on disk.
-        if let Some(through) = self.purged.filter(|_| self.is_purging) {
+        if self.is_purging
+            && let Some(through) = self.purged
+        {
             self.is_purging = disk.remove_earliest(through)?;
         }
         Ok(())

@@ -71,6 +71,7 @@ impl Fill<'_> {
         if !status.can_stage {
             return Ok(false);
         }
+
         let stall = self.compaction.lock().limits.stall;
         let mut source = None;
         let mut followed: Option<Incoming> = None;
@@ -78,6 +79,7 @@ impl Fill<'_> {
         let mut progressed = Instant::now();
         let mut connected = progressed;
         let mut reported = progressed;
+
         loop {
             let purged = self.purged.get().and_then(|purged| purged()).unwrap_or(self.index);
             let is_silent = source.is_none()
@@ -113,6 +115,7 @@ impl Fill<'_> {
                     }
                 }
             }
+
             has_begun = true;
             status = loop {
                 sleep(POLL_INTERVAL).await;

@@ -155,7 +155,11 @@ impl Receiver {
     /// Whether a snapshot that this node needs will only fit in place of its current rows.
     pub(crate) async fn is_blocked_by_own_rows(&self) -> bool {
         let missing = self.state.lock().space.missing_bytes(boot_time());
-        let Some(missing) = missing.filter(|_| self.applied() > 0) else { return false };
+        let Some(missing) = missing else { return false };
+        if self.applied() == 0 {
+            return false;
+        }
+
         let own = self.replica.read_rows().await.ok().and_then(|reader| reader.progress());
         own.is_some_and(|own| own.total_bytes >= missing)
     }
@@ -193,6 +197,7 @@ impl Receiver {
         let staging = staging.map_err(|_| ReceiveError::Busy)?;
         let spare = self.check_room(total_bytes).await?;
         let writer = self.replica.stage_rows().await?.ok_or(ReceiveError::Unsupported)?;
+
         tracing::info!(total = total_bytes, "receiving a streamed snapshot");
         let index = meta.last_log_id.map_or(0, |id| id.index);
         let incoming = Incoming {
@@ -209,6 +214,7 @@ impl Receiver {
         state.running = Some(Running { incoming, jobs, polled: Instant::now() });
         state.failure = None;
         drop(state);
+
         let receiver = self.clone();
         boxed::spawn(async move {
             let result = receiver.stage(transfer, &mut queue, StagedRows { writer, mark }, meta).await;
@@ -257,6 +263,7 @@ impl Receiver {
             None => Job::Flush,
         };
         let permit = jobs.reserve().await;
+
         let mut state = self.state.lock();
         let incoming = &mut state.find(transfer)?.incoming;
         if number > incoming.accepted {
@@ -284,15 +291,18 @@ impl Receiver {
             state.find(transfer).map_err(|_| ReceiveError::Abandoned)?.incoming.phase = phase;
             Ok::<_, ReceiveError>(())
         };
+
         while let Job::Write(chunk) = self.next_job(transfer, queue).await? {
             enter(Phase::Writing)?;
             rows.writer.write(chunk?).await?;
             enter(Phase::AwaitingRows)?;
         }
+
         tracing::info!("snapshot received");
         enter(Phase::Flushing)?;
         rows.writer.prepare().await?;
         tracing::info!("snapshot staged");
+
         loop {
             enter(Phase::Staged)?;
             let Job::Install(vote) = self.next_job(transfer, queue).await? else {
@@ -302,6 +312,7 @@ impl Receiver {
             if meta.last_log_id.is_some_and(|last| last.leader_id > vote.leader_id) {
                 continue;
             }
+
             *self.staged.lock() = Some(rows);
             let snapshot = SnapshotOf::<StoreGroup, _> { meta: meta.clone(), snapshot: StoreSnapshot::Own };
             let reply = self.group.raft.install_full_snapshot(vote, snapshot).await;

@@ -37,7 +37,7 @@ impl Space {
         let needed = if self.overflows < MAX_OVERFLOWS { estimate } else { upper_bound(estimate) };
         let since = self.current(now).map_or(now, |shortage| shortage.since);
         // Without any spare space, it is unknown how much is missing.
-        let missing = needed.checked_sub(spare).filter(|_| spare > 0);
+        let missing = if spare > 0 { needed.checked_sub(spare) } else { None };
         self.shortage = missing.map(|missing_bytes| Shortage { since, confirmed: now, missing_bytes });
         if spare > needed { Ok(()) } else { Err(NoRoom { spare, needed }) }
     }

@@ -92,9 +92,11 @@ impl TaskGroup {
         self.with_domains("forecast", althing_services::forecast::run);
         self.with_domains("retention", expire_rows);
         self.with_domains("future_times", althing_services::clock::repair::run);
+
         self.restarting("last_backup", backup::last::follow);
         self.with_domains("backup", backup::schedule::run);
         self.with_domains("continuous_backup", backup::continuous::run);
+
         self.restarting("directories", directory::run);
         self.restarting("source_sessions", directory::unsynchronized::run);
         self.with_domains("single_sign_on", althing_services::sign_on::run);
@@ -103,24 +105,28 @@ impl TaskGroup {
         self.restarting("busiest", althing_engine::session::busiest::run);
         self.with_domains("isolation", isolation::run);
         self.with_domains("unserved_domains", althing_services::unserved::run);
+
         self.with_domains("events", events::run);
         self.with_domains("presence_events", events::presence::run);
         self.with_domains("webhooks", webhooks::supervise);
         self.with_domains("plugin_duties", althing_plugins::run_duties);
         self.with_domains("plugin_bots", althing_plugins::run_bots);
         self.restarting("plugin_values", althing_plugins::purge_values);
+
         self.with_domains("outboxes", senders::supervise);
         self.restarting("s2s_checks", checks::run);
         self.with_domains("rooms", rooms::supervise);
         self.with_domains("push", push::supervise);
         self.restarting("block_list_subscriptions", block_lists::run);
         self.restarting("pubsub_expiry", pubsub::expiry::run);
+
         self.restarting("lost_presence", announcements::run);
         self.restarting("key_sessions", key_sessions::run);
         self.restarting("session_access", recheck::run);
         self.restarting("why_expiry", althing_engine::core::why::expire);
         self.restarting("sleep_budget", sleepers::keep_budget);
         self.with_domains("ended_sessions", sleepers::wake_ended);
+
         self.restarting("uploads", upload::run);
         self.restarting("rollback_copies", althing_services::rollback_copies::run);
         self.restarting("proxy65", proxy65::run);

@@ -25,10 +25,11 @@ impl Node {
             _ = stages.wait_for(|stage| *stage != DrainStage::Serving) => "an operator has asked for it",
             () = self.reaches(|state| matches!(state, MembershipState::Retired | MembershipState::Removed)) => "the cluster removes it",
         };
+
         let renewing = async {
-            match self.cluster.as_ref().filter(|_| self.drain.stage() != DrainStage::Serving) {
-                Some(cluster) => renew_permission(cluster).await,
-                None => std::future::pending().await,
+            match &self.cluster {
+                Some(cluster) if self.drain.stage() != DrainStage::Serving => renew_permission(cluster).await,
+                _ => std::future::pending().await,
             }
         };
         let draining = async {
@@ -50,11 +51,13 @@ impl Node {
                 cluster.end_incarnation().await;
             }
         };
+
         tokio::select! {
             biased;
             () = renewing => {}
             () = draining => {}
         }
+
         self.drain.0.send_replace(DrainStage::Drained);
         info!("node is fully drained and can be stopped");
         self.reaches(|state| state == MembershipState::Removed).await;

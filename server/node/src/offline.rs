@@ -38,6 +38,7 @@ impl OfflineAdmin {
             upload: Upload { directory: config.upload.directory.clone(), ..Upload::default() },
             ..config.clone()
         };
+
         let node_id = NodeId::new(1);
         let executor = NodeExecutor::new(None);
         let mut context = NodeContext::new(NodeParts {
@@ -54,10 +55,12 @@ impl OfflineAdmin {
             tls: None,
             modules: REGISTRY,
         })?;
+
         althing_admin::add_state(&mut context)?;
         althing_plugins::add_offline_state(&mut context);
         // No room is started: each one reads its rows when the server runs it.
         context.add_state(LocalRooms(|_, batch| Box::pin(std::future::ready(Some(refuse_changes(&batch))))));
+
         let context = Arc::new(context);
         executor.set_node(&context);
         Ok(OfflineAdmin(NodeAdmin::new(Arc::clone(&context), status::single(&context), None), context))

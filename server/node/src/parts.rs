@@ -47,6 +47,7 @@ impl CoreServices {
         if config.storage.backend == Backend::Embedded {
             ensure_unused(&config.node.data_dir)?;
         }
+
         if config.cluster.enabled {
             let fresh = ClusterId(u128::from_be_bytes(random_bytes()?));
             let part = ClusterPart::start(config, node, fresh, registry).await?;
@@ -62,6 +63,7 @@ impl CoreServices {
                 part: Some(part),
             });
         }
+
         let executor = NodeExecutor::new(None);
         let tasks = Arc::clone(&executor) as Arc<_>;
         let database = config.storage.postgres().map(|options| Database::of_single(config, options, node));

@@ -97,6 +97,7 @@ pub fn serve(
     // Probes must not use up the file descriptors that the store needs.
     let max_connections = bounds.connections.min(descriptors::reserve(descriptors::limit()) / 2).max(1);
     listener.set_nonblocking(true)?;
+
     let (stop, stopping) = oneshot::channel();
     let (running, stopped) = oneshot::channel();
     let (report_start, start) = std::sync::mpsc::channel();
@@ -115,6 +116,7 @@ pub fn serve(
         });
         let _ = report_start.send(served);
     })?;
+
     start.recv().map_err(std::io::Error::other)??;
     Ok(ProbeServer { stop, stopped })
 }

@@ -124,6 +124,7 @@ impl NodeExecutor {
     ) -> Result<(), TaskRefusal> {
         let own = source.node == node.node_id;
         let index = if own { 0 } else { source.applied.max(bind.log_index()) };
+
         // Repeat until both conditions hold at the same time: the lease can be lost while the table catches up. If this task were
         // refused then and the next one ran, their order would change.
         loop {
@@ -145,6 +146,7 @@ impl NodeExecutor {
                 return Err(TaskRefusal::Suspended);
             }
         }
+
         if own {
             return Ok(());
         }
@@ -628,6 +630,7 @@ async fn deliver(
     if lane_named(&task.to).is_some() {
         return Ok(Begun::Done(reply(to_component::deliver_task(node, &task, &stanza).await)));
     }
+
     if let Some(session) = node.sessions.get(task.owner) {
         let is_paced = room_pace::is_paced(node, &stanza);
         let found = deliver_to_session(node, Some(&session), &task, stanza, share);
@@ -642,6 +645,7 @@ async fn deliver(
         }
         return Ok(Begun::Done(reply(found)));
     }
+
     // If the session is about to start here, the stanza waits for it. If it were refused, later stanzas could overtake it.
     let own = Arc::clone(node);
     let to = task.to.clone();
@@ -669,6 +673,7 @@ fn deliver_to_session(
         Some(session) => deliver::deliver_to(node, session, stanza.clone(), share.clone()),
         None => Err(Refused::Gone),
     };
+
     if result.is_err()
         && !matches!(stanza.kind(), Kind::Presence(_))
         && matches!(&share, OtherReceivers::Copy(copies) if copies.record_failure())
@@ -681,6 +686,7 @@ fn deliver_to_session(
         }
         return SessionFound::Done;
     }
+
     match (result, session) {
         (Ok(()), Some(session)) if session.pressure().is_congested() => SessionFound::Slowly,
         (Ok(()), _) => SessionFound::Done,

@@ -25,6 +25,7 @@ pub(crate) async fn follow(node: Arc<NodeContext>, cluster: Arc<Cluster>) {
     let (sender, ended) = mpsc::channel::<Ended>(LOSSES);
     let announcing = node_loss::announce(Arc::clone(&node), ended);
     actix_rt::spawn(node.links.supervisor().finite("node_losses", announcing));
+
     let lease = cluster.lease().clone();
     let mut serves = Box::pin(lease.held());
     let mut state_log = NodeStateLog::default();
@@ -39,6 +40,7 @@ pub(crate) async fn follow(node: Arc<NodeContext>, cluster: Arc<Cluster>) {
             event = events.next() => event,
         };
         let Some(event) = event else { return };
+
         match event {
             RouteEvent::Ended(ended) => {
                 if ended.node != node.node_id
@@ -60,6 +62,7 @@ pub(crate) async fn follow(node: Arc<NodeContext>, cluster: Arc<Cluster>) {
                         }
                     }
                 }
+
                 if let Some(NodeState::Down(through)) = node.routes.node_state(ended.node) {
                     // Requests to this node fail now. The links connect to it again, because it may come back.
                     node.routing().overflow.forget(ended.node);
@@ -69,6 +72,7 @@ pub(crate) async fn follow(node: Arc<NodeContext>, cluster: Arc<Cluster>) {
                         fences.set(&node, ended.node, through).await;
                     }
                 }
+
                 if sender.send(ended).await.is_err() {
                     return;
                 }

@@ -92,6 +92,7 @@ impl Journal {
                 }
             }
         }
+
         for group in groups {
             let Some(leader) = group.leader else { continue };
             if self.leaders.insert(group.name, leader) != Some(leader) {
@@ -133,6 +134,7 @@ pub(crate) async fn follow_standing(cluster: Arc<Cluster>, metrics: ClusterMetri
             }
             LeaseState::Suspended | LeaseState::Lost => {}
         }
+
         before = now;
         if changes.changed().await.is_err() {
             return;

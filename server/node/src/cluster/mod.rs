@@ -78,9 +78,11 @@ impl ClusterPart {
         let replica = Arc::new(EmbeddedReplica::new(Arc::clone(&embedded)));
         let fresh = if config.storage.postgres().is_some() { fresh.with_external_store() } else { fresh };
         let database = open_database(config, node, fresh, &replica).await?;
+
         let late = Arc::new(store::StoreSlot::default());
         let executor = NodeExecutor::new(Some(Arc::clone(&late) as Arc<_>));
         let metrics = ClusterMetrics::register(registry)?;
+
         let certificate = NodeCertificate::load(config, althing_base::runtime::clock::now())?;
         metrics.certificate_expires(certificate.until);
         if let Some(reason) = &certificate.refused {
@@ -88,6 +90,7 @@ impl ClusterPart {
         }
         let listener = TcpListener::bind(config.cluster.listen)
             .with_context(|| format!("cluster.listen: cannot listen on {}", config.cluster.listen))?;
+
         let batches = metrics.clone();
         let downs = metrics.clone();
         let hooks = Hooks {
@@ -102,6 +105,7 @@ impl ClusterPart {
             tokio::task::spawn_blocking(move || Cluster::start(part, listener, tasks, replica, hooks));
         let cluster = Arc::new(started.await.context("the cluster could not be started")??);
         registry.register(Box::new(ClusterCollector::new(Arc::clone(&cluster))?))?;
+
         let remote =
             Arc::new(store::LinkStore { links: Arc::clone(cluster.links()), metrics: metrics.clone() });
         let replicated = Arc::new(Replicated::new(cluster.store_log(), Some(embedded), remote));

@@ -58,6 +58,7 @@ fn group(view: &ClusterView, group: &GroupNumbers, wanted: &BTreeSet<NodeId>) ->
         names.sort_by(|left, right| name::compare(left, right));
         names
     };
+
     let name = group.name.to_owned();
     let seats = &view.state.metadata.seats;
     if group.name == "store"
@@ -72,6 +73,7 @@ fn group(view: &ClusterView, group: &GroupNumbers, wanted: &BTreeSet<NodeId>) ->
         let leader = leader.map(|leader| view.state.name(leader));
         return GroupStatus { name, leader, term: 0, last_log: None, applied: None, voters, learners };
     }
+
     // Without a majority, Raft keeps the name of the last leader.
     let is_leading = |leader: &NodeId| {
         let reached = group.voters.iter().filter(|voter| is_connected(view, **voter)).count();
@@ -100,6 +102,7 @@ fn member(
         (false, false) if wanted.contains(&member.id) => Role::Copying,
         (false, false) => Role::Spare,
     };
+
     MemberStatus {
         id: member.id.to_string(),
         name: member.name.clone(),

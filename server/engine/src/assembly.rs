@@ -121,6 +121,7 @@ impl NodeContext {
 fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     let NodeParts { config, metrics, modules, tls, .. } = parts;
     let mut state = State::default();
+
     // State that each message needs comes first, because the list is searched from the start.
     state.add(RoutingState::default());
     state.add(FailureLog::default());
@@ -129,6 +130,7 @@ fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     state.add(crate::core::why::Ring::default());
     state.add(HeavyShare::new(workers(config), tokio::time::Instant::now()));
     state.add(ComponentRegistry::new(component_config(config)?));
+
     state.add(Logouts::default());
     state.add(NodeLossWatch::default());
     state.add(Sleepers::default());
@@ -156,11 +158,13 @@ fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     state.add(crate::session::busiest::History::default());
     state.add(Offered::before_modules(stream_config(config, modules, tls.is_some(), parts.decoy_secret)?));
     state.add(ServedCertificate::new(tls.clone()));
+
     state.add(PairQueues::default());
     state.add(Senders::default());
     state.add(IncomingStreams::default());
     state.add(RefusedCertificates::default());
     state.add(Strangers::default());
+
     for module in *modules {
         module.start(config, &mut state)?;
     }
@@ -184,6 +188,7 @@ pub fn stream_config(
     let limits = &config.limits;
     let limits_after = stream_limits(config);
     let token_bytes = if config.sources.jwt.is_empty() { 0 } else { oauth::ELEMENT_BYTES };
+
     Ok(StreamConfig {
         domains: prepared(&config.xmpp.domains).context("xmpp.domains")?,
         starttls: tls,

@@ -164,6 +164,7 @@ fn combine(stored: &[TokenDevice], sessions: &[AccountSession], now: Timestamp) 
         })
         .collect();
     devices.sort_by(|one, other| other.last_login.cmp(&one.last_login));
+
     let others = sessions.iter().filter(|session| session.device.is_none());
     DeviceList {
         devices,
@@ -182,17 +183,18 @@ fn describe(
     let token = stored.and_then(|it| {
         [&it.tokens.new, &it.tokens.current].into_iter().flatten().find(|token| token.expires > now)
     });
-    let own = || sessions.iter().filter(move |session| session.device == Some(id));
-    let states = own().map(|session| match session.is_detached {
+    let own_sessions = || sessions.iter().filter(move |session| session.device == Some(id));
+    let states = own_sessions().map(|session| match session.is_detached {
         true => DeviceState::Detached,
         false => DeviceState::Connected,
     });
+
     ListedDevice {
         id: id.to_string(),
         software: record.map(|record| record.agent.software.clone()).filter(|name| !name.is_empty()),
         device: record.map(|record| record.agent.device.clone()).filter(|name| !name.is_empty()),
         state: states.min().unwrap_or(DeviceState::Offline),
-        sessions: own().map(|session| session.jid.to_string()).collect(),
+        sessions: own_sessions().map(|session| session.jid.to_string()).collect(),
         first_login: record.map(|record| record.first_login.to_xep0082()),
         last_login: record.map(|record| record.last_login.to_xep0082()),
         mechanism: token.map(|token| token.mechanism.clone()),
@@ -233,7 +235,8 @@ pub(super) async fn end_sessions(
     let mut ended = Ended { sessions: 0, unanswered: sessions.iter().filter(|it| !it.is_known).count() };
     sessions.retain(|it| it.is_known && (device.is_none() || it.device == device));
     sessions.retain(|it| Some(&it.jid) != except);
-    let asked = sessions.iter().map(|session| {
+
+    let requests = sessions.iter().map(|session| {
         let jid = session.jid.clone();
         let owner = session.route.index;
         let task = match session.device {
@@ -242,7 +245,7 @@ pub(super) async fn end_sessions(
         };
         node.links.request(session.route.node, task, ANSWER_TIMEOUT)
     });
-    for reply in join_all(asked).await {
+    for reply in join_all(requests).await {
         match reply {
             Ok(Reply::EndRevokedSession(SessionFound::Done) | Reply::EndTokenSession(true)) => {
                 ended.sessions += 1
@@ -251,6 +254,7 @@ pub(super) async fn end_sessions(
             Err(_) => ended.unanswered += 1,
         }
     }
+
     if ended.unanswered > 0 {
         warn!(
             jid = %user, sessions = ended.unanswered,
@@ -299,11 +303,12 @@ async fn find_sessions(node: &NodeContext, user: &BareJid) -> Vec<AccountSession
             is_detached: false,
         });
     });
+
     let members: BTreeSet<_> = sessions.iter().map(|session| session.route.node).collect();
-    let asked = members.iter().map(|member| {
+    let requests = members.iter().map(|member| {
         node.links.request(*member, FindDeviceSessions { account: user.clone() }, ANSWER_TIMEOUT)
     });
-    let replies = join_all(asked).await;
+    let replies = join_all(requests).await;
     for (member, reply) in members.into_iter().zip(replies) {
         let Ok(found) = reply else { continue };
         for session in sessions.iter_mut().filter(|session| session.route.node == member) {
@@ -311,6 +316,7 @@ async fn find_sessions(node: &NodeContext, user: &BareJid) -> Vec<AccountSession
             session.is_known = true;
         }
     }
+
     sessions
 }
 

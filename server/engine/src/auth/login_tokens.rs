@@ -53,6 +53,7 @@ pub fn issue(
         claims.insert(issuer.user_claim.clone(), user.as_str().into());
     }
     claims.insert(EXPIRES.to_owned(), expires.as_millis().into());
+
     let head = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(serde_json::to_vec(&claims).ok()?));
     let signature = hmac::sign(&key(node)?, &signed_bytes(&head, user, account));
     Some(Secret::new(format!("{head}.{}", URL_SAFE_NO_PAD.encode(signature))))
@@ -68,23 +69,25 @@ pub(super) async fn check(node: &NodeContext, user: &BareJid, secret: &Secret) -
         [API_KEY, ACCOUNT_ID, GENERATION].map(|name| claims.get(name).and_then(Value::as_u64));
     let rights = Rights { access, key: api_key };
     let identity = Identity { id: AccountId(id.unwrap_or(0)), generation: generation.unwrap_or(0) };
+
     let (head, signature) = token.rsplit_once('.')?;
     let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
-    let standing = node.storage.ask(GetAccess { user: user.clone() }).await;
-    let is_known = matches!(standing, Ok(Some(_)));
+
+    let stored = node.storage.ask(GetAccess { user: user.clone() }).await;
+    let is_known = matches!(stored, Ok(Some(_)));
     let mut grant = None;
-    let verdict = match (standing, key(node)) {
+    let verdict = match (stored, key(node)) {
         (Err(error), _) => {
             tracing::warn!(%error, "storage request failed: the client cannot log in");
             PasswordVerdict::Unavailable
         }
         (Ok(_), None) => PasswordVerdict::Unavailable,
-        (Ok(Some(standing)), Some(key))
-            if hmac::verify(&key, &signed_bytes(head, user, &standing.account), &signature).is_ok() =>
+        (Ok(Some(stored)), Some(key))
+            if hmac::verify(&key, &signed_bytes(head, user, &stored.account), &signature).is_ok() =>
         {
             let expired = (node.now() >= expires).then_some(AccountRestriction::Expired);
             expired
-                .or(login_bar(&standing, grant.insert(AccessGrant { identity, ..standing.grant() })))
+                .or(login_bar(&stored, grant.insert(AccessGrant { identity, ..stored.grant() })))
                 .map_or(PasswordVerdict::Right, PasswordVerdict::Barred)
         }
         (Ok(_), Some(_)) => PasswordVerdict::Wrong,
@@ -93,6 +96,7 @@ pub(super) async fn check(node: &NodeContext, user: &BareJid, secret: &Secret) -
         (PasswordVerdict::Right, Some(id)) => check_api_key(node, id).await,
         _ => verdict,
     };
+
     // Without a stamp the client gets no token for its device (XEP-0484), which would outlive this one.
     Some(PasswordCheck { verdict, is_known, stamp: None, rights, grant })
 }

@@ -303,10 +303,13 @@ pub async fn fetch_device_passwords(
     if !sign_on::applies_to(node, user) {
         return Vec::new();
     }
+
     match Box::pin(node.storage.ask(ListDevicePasswords { user: user.clone() })).await {
         Ok(passwords) => {
             // The reply supplies the salt.
-            if let Some(first) = passwords.first().filter(|_| credentials.is_empty()) {
+            if credentials.is_empty()
+                && let Some(first) = passwords.first()
+            {
                 **credentials = first.credentials.clone();
             }
             passwords.into_iter().map(|password| (password.agent.id, password.credentials)).collect()
@@ -385,35 +388,39 @@ pub async fn check_password(node: &Arc<NodeContext>, user: &BareJid, password: S
 
 /// Checks a password against the account's own keys.
 async fn check_stored_password(node: &Arc<NodeContext>, user: &BareJid, password: Secret) -> PasswordCheck {
-    let standing = match node.storage.ask(GetAccess { user: user.clone() }).await {
-        Ok(standing) => standing,
+    let access = match node.storage.ask(GetAccess { user: user.clone() }).await {
+        Ok(access) => access,
         Err(error) => {
             tracing::warn!(%error, "storage request failed: the client cannot log in");
             return PasswordCheck::new(PasswordVerdict::Unavailable, false);
         }
     };
+
     let secret = node.decoy_secret;
     let iterations = node.config().auth.scram_iterations;
     let name = user.as_str().to_owned();
-    let grant = standing.as_deref().map(Access::grant);
-    let is_known = standing.is_some();
-    let bar = standing.as_deref().zip(grant).and_then(|(access, grant)| login_bar(access, &grant));
-    let stored = standing.map(|standing| standing.account.credentials).filter(|keys| !keys.is_empty());
+    let grant = access.as_deref().map(Access::grant);
+    let is_known = access.is_some();
+    let restriction = access.as_deref().zip(grant).and_then(|(access, grant)| login_bar(access, &grant));
+    let stored = access.map(|access| access.account.credentials).filter(|keys| !keys.is_empty());
     let stamp = stored.as_ref().and_then(Credentials::stamp);
     let is_incomplete = |keys: &&Credentials| !Hash::ALL.into_iter().all(|hash| keys.has(hash));
     let incomplete =
         stored.as_ref().filter(is_incomplete).map(|keys| (Box::new(keys.clone()), password.clone()));
+
     let checked = on_blocking_pool(node, move || {
         let credentials = stored.unwrap_or_else(|| decoy(&secret, &name, iterations));
         // `&` instead of `&&`: the password is also checked for unknown users.
         credentials.verify_password(password.expose()) & is_known
     });
     let verdict = match checked.await {
-        Some(true) => bar.map_or(PasswordVerdict::Right, PasswordVerdict::Barred),
+        Some(true) => restriction.map_or(PasswordVerdict::Right, PasswordVerdict::Barred),
         Some(false) => PasswordVerdict::Wrong,
         None => PasswordVerdict::Unavailable,
     };
-    if let Some((keys, password)) = incomplete.filter(|_| verdict == PasswordVerdict::Right)
+
+    if verdict == PasswordVerdict::Right
+        && let Some((keys, password)) = incomplete
         && let Err(error) = boxed::future(complete_keys(node, user, keys, password)).await
     {
         tracing::warn!(

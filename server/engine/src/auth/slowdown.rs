@@ -159,19 +159,22 @@ impl Counts {
         let account_rate = Rate::per_hour(auth.wrong_passwords_per_account_per_hour, account_burst);
         let address_rate =
             Rate::per_hour(auth.wrong_passwords_per_ip_per_hour, auth.wrong_passwords_per_ip_burst);
-        // So few wrong passwords that one address cannot use up the burst of the account.
+        // This rate is so low that one address cannot use up the burst of the account.
         let few_failures = Rate::per_hour(1, (account_burst / 2).max(1));
         let delay_of = |buckets: &Buckets, key: u64, rate: Rate| buckets.get(&key, rate).delay(rate, 1, now);
+
         let pair = self.keys.hash_one((login.user, login.network));
         let is_known = self.known.contains(&pair) || self.known_earlier.contains(&pair);
         let has_few_failures = delay_of(&self.pairs, pair, few_failures).is_zero();
         let account = if is_known { pair } else { self.keys.hash_one((has_few_failures, login.user)) };
         let address = (!is_known && !login.is_shared).then(|| self.keys.hash_one(login.network));
-        let of_address = address.map(|address| delay_of(&self.addresses, address, address_rate));
-        let delay = delay_of(&self.accounts, account, account_rate).max(of_address.unwrap_or_default());
+
+        let address_delay = address.map(|address| delay_of(&self.addresses, address, address_rate));
+        let delay = delay_of(&self.accounts, account, account_rate).max(address_delay.unwrap_or_default());
         if delay > login.max_delay {
             return None;
         }
+
         if login.is_wrong {
             self.accounts.take(account, account_rate, 1, now);
             if let Some(address) = address {

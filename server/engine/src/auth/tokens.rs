@@ -108,11 +108,12 @@ pub async fn check(node: &NodeContext, login: TokenLogin) -> (TokenCheck, Device
     let agent = login.agent.id;
     let unknown = |condition| (TokenCheck { verdict: Err(condition), is_known: false, grant: None }, agent);
     let Some(lifetime) = lifetime(node, &login.user) else { return unknown(REFUSED) };
+
     let device = GetTokenDevice { user: login.user.clone(), device: login.agent.id };
     match node.storage.ask((GetAccess { user: login.user.clone() }, device)).await {
-        Ok((Some(access), Some(standing))) => {
-            let verdict = Box::pin(admit(node, login, &access, &standing, lifetime)).await;
-            let basis = standing.device.as_ref().map(|device| TokenBasis::of(device.record.stamp));
+        Ok((Some(access), Some(status))) => {
+            let verdict = Box::pin(admit(node, login, &access, &status, lifetime)).await;
+            let basis = status.device.as_ref().map(|device| TokenBasis::of(device.record.stamp));
             let grant = match basis {
                 Some(TokenBasis::Ticket(_) | TokenBasis::DevicePassword(_)) => {
                     AccessGrant { identity: access.identity, stamp: None }
@@ -137,11 +138,11 @@ async fn admit(
     node: &NodeContext,
     login: TokenLogin,
     access: &Access,
-    standing: &DeviceStatus,
+    status: &DeviceStatus,
     lifetime: Duration,
 ) -> Result<TokenAccepted, SaslCondition> {
     let now = node.now();
-    let device = standing.device.as_ref().ok_or(REFUSED)?;
+    let device = status.device.as_ref().ok_or(REFUSED)?;
     let plan = Plan::new(&login, device, lifetime, now).ok_or(REFUSED)?;
     let basis = TokenBasis::of(device.record.stamp);
     check_basis(node, &login.user, basis).await?;
@@ -149,6 +150,7 @@ async fn admit(
     if access.check(&access.grant()).is_err() {
         return Err(SaslCondition::AccountDisabled);
     }
+
     let next = plan.issue.and_then(|mechanism| new_token(node, mechanism, now.after(lifetime)));
     let responder = login.proof.responder(&plan.secret);
     let mut token = next.as_ref().map(for_client).or(plan.resend);
@@ -170,6 +172,7 @@ async fn admit(
                 }
             }
         }
+
         match node.storage.run(RecordTokenLogin { user, agent, secret, count, invalidate, next, now }).await {
             Ok(true) => {}
             Ok(false) => return Err(REFUSED),
@@ -183,6 +186,7 @@ async fn admit(
             }
         }
     }
+
     Ok(TokenAccepted { responder, token })
 }
 
@@ -251,28 +255,31 @@ impl Plan {
         };
         let first_use = tokens.new.as_ref().filter(is_valid);
         let used = first_use.or(tokens.current.as_ref().filter(is_valid))?;
+
         // §3.4 demands a count only with early data of TLS, which the server does not accept. A proof that is bound to the
         // exporter is of no use on another connection. Clients may begin at 0, the store begins at 1.
-        let count = login.count.filter(|_| mechanism != TokenMechanism::Exporter);
+        let count = if mechanism == TokenMechanism::Exporter { None } else { login.count };
         let count = count.map(|count| count.saturating_add(1));
         if count.is_some_and(|count| count <= used.count) {
             return None;
         }
+
         // A token that expires much later than a new one was issued before the operator has shortened the lifetime.
         let age = ROTATION_AGE.min(lifetime / 2);
         let is_fresh = |token: &Token| token.expires.since(now).abs_diff(lifetime) < age;
         let wanted = login.request.or((!login.invalidate && !is_fresh(used)).then_some(mechanism));
-        let unused = tokens.new.as_ref().filter(|_| first_use.is_none() && !login.invalidate);
+        let unused = if first_use.is_none() && !login.invalidate { tokens.new.as_ref() } else { None };
         let resend = unused
             .filter(|token| wanted.is_some_and(|wanted| token.mechanism == wanted.name()) && is_fresh(token));
-        let issue = wanted.filter(|_| resend.is_none());
-        let is_news = first_use.is_some()
+        let issue = if resend.is_none() { wanted } else { None };
+
+        let is_record_outdated = first_use.is_some()
             || login.agent != device.record.agent
             || now.since(device.record.last_login) >= LAST_LOGIN_PRECISION;
         let write =
             if count.is_some() || login.invalidate || (first_use.is_some() && tokens.current.is_some()) {
                 Write::Required
-            } else if issue.is_some() || is_news {
+            } else if issue.is_some() || is_record_outdated {
                 Write::Optional
             } else {
                 Write::None

@@ -158,6 +158,7 @@ impl Runner<'_> {
             }
             return;
         }
+
         loop {
             sleep_until(self.due.min(tick::next(scope.check_interval()))).await;
             while !scope.includes(node) {
@@ -165,11 +166,12 @@ impl Runner<'_> {
                 self.seen.take_if(|_| scope == Scope::OneNode);
                 sleep(scope.check_interval()).await;
             }
-            let now = Membership {
+
+            let membership = Membership {
                 losses: node.routes.losses() + node.lease.losses(),
                 placement_index: (scope == Scope::Share).then(|| node.routes.placement_index()),
             };
-            if self.seen.replace(now) != self.seen || Instant::now() >= self.due {
+            if self.seen.replace(membership) != self.seen || Instant::now() >= self.due {
                 return;
             }
         }
@@ -221,7 +223,8 @@ impl Runner<'_> {
             Ok(Ok(Next::NotReady)) => retry,
             Ok(Ok(next)) => {
                 node.metrics.upkeep.job_succeeded(name, node.now());
-                (self.warn_at, self.panics) = (None, RESTART_BACKOFF);
+                self.warn_at = None;
+                self.panics = RESTART_BACKOFF;
                 if let Next::After(delay) = next { delay } else { interval }
             }
             Ok(Err(error)) => {

@@ -134,29 +134,31 @@ pub fn is_eligible(stanza: &Stanza, way: CopyDirection) -> bool {
     else {
         return false;
     };
-    let mut spoken = false;
-    let mut invites = false;
-    let mut from_room = false;
+
+    let mut is_conversation = false;
+    let mut is_invitation = false;
+    let mut is_from_room = false;
     for child in stanza.element().children() {
         match (child.name(), &*namespace_of(child)) {
             // §9: a copy, or a message that looks like one, is not copied again.
             ("private" | "received" | "sent", ns::CARBONS) | ("no-copy", ns::HINTS) => return false,
-            ("body", ns::CLIENT) => spoken |= kind == MessageType::Normal,
-            (_, ns::RECEIPTS | ns::CHAT_STATES | ns::CHAT_MARKERS) => spoken = true,
-            ("x", ns::DIRECT_INVITATION) => invites = true,
+            ("body", ns::CLIENT) => is_conversation |= kind == MessageType::Normal,
+            (_, ns::RECEIPTS | ns::CHAT_STATES | ns::CHAT_MARKERS) => is_conversation = true,
+            ("x", ns::DIRECT_INVITATION) => is_invitation = true,
             ("x", ns::MUC_USER) if child.children().any(|child| child.is("invite", ns::MUC_USER)) => {
-                invites = true;
+                is_invitation = true;
             }
-            ("x", ns::MUC_USER) => from_room = true,
+            ("x", ns::MUC_USER) => is_from_room = true,
             _ => {}
         }
     }
+
     // A room sends private messages of occupants to each joined resource itself.
-    let by_occupant = from_room && stanza.from().is_some_and(|from| from.resource().is_some());
-    if way == CopyDirection::Received && by_occupant && !invites {
+    let is_from_occupant = is_from_room && stanza.from().is_some_and(|from| from.resource().is_some());
+    if way == CopyDirection::Received && is_from_occupant && !is_invitation {
         return false;
     }
-    kind == MessageType::Chat || spoken || invites
+    kind == MessageType::Chat || is_conversation || is_invitation
 }
 
 /// The copies of a message for the account's resources, except for its sender and for the sessions that get the message itself.

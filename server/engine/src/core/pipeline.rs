@@ -363,21 +363,23 @@ impl Registry {
             Member { module, name, counts, queue }
         });
         let mut registry = Registry { members: members.collect(), ..Registry::default() };
-        for (at, member) in registry.members.iter().enumerate() {
+
+        for (index, member) in registry.members.iter().enumerate() {
             for stage in member.module.stages() {
                 match stage {
-                    Stage::Preprocess => registry.preprocessors.push(at),
-                    Stage::Postprocess => registry.postprocessors.push(at),
-                    Stage::Filter => registry.filters.push(at),
+                    Stage::Preprocess => registry.preprocessors.push(index),
+                    Stage::Postprocess => registry.postprocessors.push(index),
+                    Stage::Filter => registry.filters.push(index),
                 }
             }
+
             for interest in member.module.interests() {
                 let list = match interest.wanted {
                     Wanted::IqGet(_) | Wanted::IqSet(_) => &mut registry.iq,
                     Wanted::Presence => &mut registry.presence,
                     Wanted::Message => &mut registry.message,
                 };
-                list.push((*interest, at));
+                list.push((*interest, index));
             }
         }
         registry
@@ -501,12 +503,13 @@ fn immediate_effects(
     outcome: Outcome,
     waiting: &mut Option<BoxFuture<'static, Effects>>,
 ) -> Option<Effects> {
-    let aside = |future| Effect::Background(Job::new(Arc::clone(&member.queue), packet.clone(), future));
+    let in_background =
+        |future| Effect::Background(Job::new(Arc::clone(&member.queue), packet.clone(), future));
     let effects = match outcome {
         Outcome::Pass => return None,
         Outcome::Done(effects) => effects,
         Outcome::First(mut effects, future) => {
-            effects.push(aside(future));
+            effects.push(in_background(future));
             effects
         }
         Outcome::Later(future) => {
@@ -527,8 +530,9 @@ fn immediate_effects(
             });
             Vec::new()
         }
-        Outcome::Background(future) => vec![aside(future)],
+        Outcome::Background(future) => vec![in_background(future)],
     };
+
     member.counts.handled();
     Some(effects)
 }
@@ -537,9 +541,9 @@ fn immediate_effects(
 /// delivered. An unknown request to the server or an account is refused with `service-unavailable` (RFC 6120 §8.4, RFC 6121
 /// §8.5.1).
 pub fn postprocess(registry: &Registry, packet: &Packet, view: &View<'_>) -> Effects {
-    let watch = CallTimer::of(&POSTPROCESSED);
+    let timer = CallTimer::of(&POSTPROCESSED);
     for member in registry.in_stage(Stage::Postprocess) {
-        let outcome = watch.time(member, || member.module.postprocess(packet, view));
+        let outcome = timer.time(member, || member.module.postprocess(packet, view));
         let mut waiting = None;
         if let Some(mut effects) = immediate_effects(member, packet, outcome, &mut waiting) {
             debug!(stop = "pipeline.postprocess", module = member.name);
@@ -547,15 +551,19 @@ pub fn postprocess(registry: &Registry, packet: &Packet, view: &View<'_>) -> Eff
             return effects;
         }
     }
+
     match (&packet.pass, packet.stanza.kind()) {
         (Pass::Outbound, _) => vec![Effect::Route(packet.stanza.clone())],
         (Pass::Inbound, _) => vec![Effect::Deliver(packet.stanza.clone())],
         (_, Kind::Iq(IqType::Get | IqType::Set)) => {
             // R13: the child of the request has no namespace of its own, so its meaning is undefined (RFC 6120 §8.4).
-            let vague =
+            let lacks_namespace =
                 packet.stanza.payload().is_none_or(|child| child.is_ns(ns::CLIENT) || child.is_ns(""));
-            let condition =
-                if vague { StanzaCondition::BadRequest } else { StanzaCondition::ServiceUnavailable };
+            let condition = if lacks_namespace {
+                StanzaCondition::BadRequest
+            } else {
+                StanzaCondition::ServiceUnavailable
+            };
             refusal(packet, condition)
         }
         // RFC 6120 §8.2.3 rule 4: an unexpected answer gets no reply.

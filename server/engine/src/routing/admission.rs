@@ -114,11 +114,13 @@ pub(super) fn admit(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>)
         // These wait only for capacity: a room, for example, would delay all its occupants.
         Origin::Session(_) | Origin::AfterTurn(_) | Origin::Elsewhere => None,
     };
+
     if stream.is_some()
         && let Some(wait) = new_accounts::wait_for_recipient(node, &stanza, policy.is_some())
     {
         return Err(Delay::Retry(wait));
     }
+
     let Some(policy) = policy else {
         return match stream.and_then(|_| wait_behind_messages(node, &stanza, origin)) {
             Some(wait) => Err(Delay::Retry(wait)),
@@ -131,6 +133,7 @@ pub(super) fn admit(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>)
             }
         };
     };
+
     let can_queue = stream.is_none() || is_in_order(node, &stanza, origin.ack_guard());
     let turn = can_queue.then(|| request_turn(node, sender(node, stream, &stanza), &stanza));
     let capacity =
@@ -182,6 +185,7 @@ fn wait_behind_messages(node: &Arc<NodeContext>, stanza: &Stanza, origin: Origin
     if !in_flight.contains(Some(stanza.from()?), None) {
         return None;
     }
+
     let is_server = |to: &Jid| to.node().is_none() && node.serves(to.domain().as_str());
     let is_own = |to: &Jid| origin.session().is_some_and(|own| own.account().as_str() == to.as_str());
     let recipient = stanza.to().filter(|to| !is_server(to) && !is_own(to)).map(Jid::to_bare);
@@ -190,6 +194,7 @@ fn wait_behind_messages(node: &Arc<NodeContext>, stanza: &Stanza, origin: Origin
     if is_keepalive && failover::is_active(node) {
         return None;
     }
+
     in_flight.contains(stanza.from(), recipient.as_ref()).then(|| {
         let node = Arc::clone(node);
         let stanza = stanza.clone();
@@ -228,11 +233,13 @@ impl Queued {
             let turn = requested
                 .take()
                 .unwrap_or_else(|| request_turn(node, sender(node, self.stream, stanza), stanza));
+
             // Waiting for a turn is deliberate throttling, so only a message that already has one is timed.
             let is_timed = self.stream.is_some() && turn.is_ok();
             let timer = is_timed.then(|| node.metrics.chats.begin(stanza, ChatStage::Admission));
             let permit = Permit::acquire(node, turn, stanza.from(), self.policy).await;
             timer.into_iter().for_each(ChatTimer::pause);
+
             if self.stream.is_none() {
                 break permit;
             }
@@ -250,11 +257,13 @@ impl Queued {
                 node.routing().in_flight.wait_until_clear(stanza.from(), None).await;
                 return Err(vec![Effect::Route(self.stanza)]);
             }
+
             // The store may have failed meanwhile.
             if is_in_order(node, stanza, self.ack_guard.as_ref()) {
                 break permit;
             }
         };
+
         Ok(Admitted { stanza: self.stanza, permit, ack_guard: self.ack_guard })
     }
 

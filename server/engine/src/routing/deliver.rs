@@ -32,6 +32,7 @@ pub fn deliver(
             OtherReceivers::Copy(Copies::new(number, receivers.len(), is_one_node))
         }
     };
+
     let mut slow = Vec::new();
     for receiver in receivers {
         let item = InFlightStanza::new(node, stanza.clone(), share.clone()).with_ack_guard(ack_guard);

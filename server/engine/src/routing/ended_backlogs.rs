@@ -74,7 +74,11 @@ async fn send_without_session(node: &Arc<NodeContext>, message: &Stanza) -> bool
     let is_allowed = matches!(message.kind(), Kind::Message(MessageType::Chat | MessageType::Normal))
         && !message.to().is_some_and(|to| rooms::is_room(node, to))
         && least_rights.refusal(&node.config(), message).is_none();
-    let Some(id) = random_id(node).filter(|_| is_allowed) else { return false };
+    if !is_allowed {
+        return false;
+    }
+
+    let Some(id) = random_id(node) else { return false };
     let submission =
         Submission { stanza: message.clone(), id, application: 0, key: None, is_delivered: false };
     Box::pin(submission::submit(node, submission)).await.is_ok()

@@ -228,6 +228,7 @@ fn perform_for(node: &Arc<NodeContext>, effect: Effect, peer: Option<Origin<'_>>
         node.metrics.dropped(Dropped::Filter);
         return Next::NOTHING;
     }
+
     match effect {
         Effect::Route(stanza) => {
             if let Some(origin) = peer {

@@ -153,7 +153,7 @@ fn named_users(config: &Config, stanza: &Stanza, is_stored: bool) -> Vec<BareJid
 
     let invitations = stanza.element().get_child("x", ns::MUC_USER).into_iter().flat_map(|x| x.children());
     let invitees = invitations.take(MAX_INVITEES).filter_map(|invite| Jid::new(invite.attr("to")?).ok());
-    let recipient = stanza.to().filter(|_| is_stored).map(Jid::to_bare);
+    let recipient = if is_stored { stanza.to().map(Jid::to_bare) } else { None };
     recipient.into_iter().chain(invitees.map(Jid::into_bare)).collect()
 }
 

@@ -116,7 +116,8 @@ pub fn deliver_to(
     share: OtherReceivers,
 ) -> Result<(), Refused> {
     debug!(stop = "delivery.local", to = %session.jid);
-    let presence = matches!(stanza.kind(), Kind::Presence(_));
+    let is_presence = matches!(stanza.kind(), Kind::Presence(_));
+
     if is_unsolicited_presence(node, session.shown(), &stanza) {
         let fits = has_capacity_for_stranger(node, session, &stanza);
         match if fits { session.deliver(stanza, share) } else { Err(Refused::Full) } {
@@ -126,6 +127,7 @@ pub fn deliver_to(
         }
         return Ok(());
     }
+
     if OccupantPresence::is_of_other(&stanza) && stanza.to().is_some_and(|to| to.resource().is_some()) {
         match session.deliver_occupant(stanza) {
             Ok(()) => node.metrics.delivery(Delivery::Delivered),
@@ -134,6 +136,7 @@ pub fn deliver_to(
         }
         return Ok(());
     }
+
     // Broadcasts and components wait for no receiver, so one contact or gateway could otherwise fill the mailbox.
     if matches!(stanza.kind(), Kind::Presence(PresenceType::Available | PresenceType::Unavailable))
         && stanza.to().is_some_and(|to| to.resource().is_none())
@@ -143,21 +146,22 @@ pub fn deliver_to(
         node.metrics.delivery(Delivery::Delivered);
         return Ok(());
     }
+
     let result = match session.deliver(stanza.clone(), share) {
         // Anybody can fill the mailbox with other stanzas.
-        Err(Refused::Full) if presence => session.deliver_occupant(stanza.clone()),
+        Err(Refused::Full) if is_presence => session.deliver_occupant(stanza.clone()),
         result => result,
     };
     match result {
         Ok(()) => node.metrics.delivery(Delivery::Delivered),
-        Err(Refused::Full) if presence && !is_from_known_sender(node, session, &stanza) => {
+        Err(Refused::Full) if is_presence && !is_from_known_sender(node, session, &stanza) => {
             node.metrics.mailbox_full();
             node.metrics.stranger_overflow();
             node.metrics.dropped(Dropped::Undeliverable);
         }
         Err(Refused::Full) => {
             node.metrics.mailbox_full();
-            if presence {
+            if is_presence {
                 node.metrics.dropped(Dropped::MailboxFull);
                 close_congested(session);
             }

@@ -96,6 +96,7 @@ impl<'a> RoutingAttempt<'a> {
         let stanza = &routable.stanza;
         let target = classify(stanza.to(), stanza.from(), &self.node.config().xmpp.domains);
         debug!(stop = "router", to = stanza.to().map(tracing::field::display));
+
         if self.is_first
             && matches!(
                 (stanza.kind(), &target),
@@ -105,6 +106,7 @@ impl<'a> RoutingAttempt<'a> {
         {
             self.node.modules.modules().for_each(|module| module.on_remote_presence(self.node, stanza));
         }
+
         match target {
             Target::Server => self.for_receiver(routable.stanza, Pass::Server),
             Target::Account(account) => self.to_account(routable, account),
@@ -136,11 +138,13 @@ impl<'a> RoutingAttempt<'a> {
         if let Origin::Client(session) = self.origin {
             rooms::count(self.node, session.account(), &room, &routable.stanza);
         }
+
         // The archive of the sender stores a private message.
         let plan = match self.plan(&mut routable, None) {
             Ok(plan) => plan,
-            Err(instead) => return instead,
+            Err(refusal) => return refusal,
         };
+
         let session = self.origin.session();
         let ack_guard = self.ack_guard(&routable);
         let sent = match self.origin {
@@ -152,6 +156,7 @@ impl<'a> RoutingAttempt<'a> {
         if let Err(error) = sent {
             return Next::Effects(routable.stanza.error(error).map(Effect::Route).into_iter().collect());
         }
+
         self.submit(routable, plan, &[]);
         match session.and_then(|session| session.wait_for_rooms(rooms::requests::MAX_UNHANDLED_PER_SESSION)) {
             Some(handled) => self.brake(vec![Slow::Elsewhere(Box::pin(handled))]),
@@ -183,12 +188,14 @@ impl<'a> RoutingAttempt<'a> {
                 return self.refuse(routable, |stanza| Next::Effects(failures::refuse(node, stanza, &error)));
             }
         };
+
         // With a full disk, users can still enter a room and read.
         if !sending::is_durable(&routable.stanza)
             || sending::is_join(&routable.stanza) && node.storage.engine.is_full()
         {
             routable.permit = None;
         }
+
         let plan = match self.plan(&mut routable, None) {
             Ok(Some(plan)) => plan,
             Err(refusal) => return refusal,
@@ -245,6 +252,7 @@ impl<'a> RoutingAttempt<'a> {
         if matches!(routable.stanza.kind(), Kind::Presence(presence) if presence.is_subscription()) {
             return self.absent(routable, full);
         }
+
         let node = self.node;
         let account = full.to_bare();
         let stanza = &routable.stanza;
@@ -265,6 +273,7 @@ impl<'a> RoutingAttempt<'a> {
             }
             None => return self.absent(routable, full),
         };
+
         match delivered {
             Ok(slow) => self.brake(slow).and(self.copies(stanza, &account, |jid, _| jid == full)),
             Err(Congested) => Next::Effects(bounce::congested(node, stanza)),
@@ -298,6 +307,7 @@ impl<'a> RoutingAttempt<'a> {
         sessions.retain(|session| Some(session.route.index) != self.excluded);
         let rule = waiting_messages::rule_for(stanza, reachable(&sessions));
         debug!(stop = "router.rules", ?rule);
+
         match rule {
             Rule::ToAccount => return self.for_receiver(routable.stanza, Pass::Account(account)),
             Rule::StoreForLater
@@ -316,10 +326,12 @@ impl<'a> RoutingAttempt<'a> {
             }
             _ => {}
         }
+
         let receivers = select_receivers(rule, sessions).unwrap_or_default();
         if routable.permit.is_some() {
             return self.store(routable, &account, &receivers);
         }
+
         let is_receiver = |_: &FullJid, index| receivers.iter().any(|receiver| receiver.route.index == index);
         let next = match self.deliver(stanza, &receivers) {
             Ok(_) if receivers.is_empty() => waiting_messages::no_recipient(node, stanza, &account),
@@ -351,13 +363,18 @@ impl<'a> RoutingAttempt<'a> {
         if pace == Some(Pace::Refuse) {
             return Next::Effects(bounce::congested(self.node, &routable.stanza));
         }
+
         match self.plan(&mut routable, Some(account)) {
             Ok(plan) => self.submit(routable, plan, receivers),
             Err(refusal) => return refusal,
         }
+
         let here = receivers.iter().filter_map(|receiver| self.node.sessions.get(receiver.route.index));
-        let mut slow: Vec<_> = here.filter(|own| own.pressure().is_congested()).map(Slow::Here).collect();
-        if let (Some(Pace::Pause(pause)), true) = (pace, slow.is_empty()) {
+        let mut slow: Vec<_> =
+            here.filter(|session| session.pressure().is_congested()).map(Slow::Here).collect();
+        if slow.is_empty()
+            && let Some(Pace::Pause(pause)) = pace
+        {
             slow.push(Slow::Elsewhere(Box::pin(sleep(pause))));
         }
         self.brake(slow)

@@ -122,7 +122,8 @@ impl SlowReceivers {
     /// Records how much is pending for a slow receiver. `quota` is the limit for an absent account.
     pub fn set_waiting(&self, receiver: &Jid, (waiting, quota): (InboxSummary, InboxQuota), now: Instant) {
         if let Some(slow) = self.receivers.lock().get_mut(receiver) {
-            (slow.last_count, slow.is_full) = (Some(now), waiting.is_beyond(extended_quota(quota)));
+            slow.last_count = Some(now);
+            slow.is_full = waiting.is_beyond(extended_quota(quota));
         }
     }
 }

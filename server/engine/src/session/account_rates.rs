@@ -73,7 +73,8 @@ impl AccountRate {
         let mut meter = self.0.lock();
         if meter.limit != limit {
             meter.limit = limit;
-            (meter.stanzas, meter.bytes) = (Bucket::default(), Bucket::default());
+            meter.stanzas = Bucket::default();
+            meter.bytes = Bucket::default();
             meter.paused_until = meter.paused_until.min(Some(now));
         }
         let AccountLimit { per_second, burst } = limit;
@@ -158,7 +159,8 @@ impl Meter {
     fn advance_window(&mut self, now: Instant) {
         let age = now.duration_since(self.window_start);
         if age >= 2 * WINDOW_DURATION {
-            (self.previous, self.current) = (Load::default(), Load::default());
+            self.previous = Load::default();
+            self.current = Load::default();
             self.window_start = now;
         } else if age >= WINDOW_DURATION {
             self.previous = std::mem::take(&mut self.current);

@@ -87,7 +87,7 @@ pub struct Session {
     /// While the effects of a finished background job are performed: delays the acknowledgement of the client's stanza.
     job_ack_guard: Option<AckGuard>,
     /// Whether no other session has received the stanza that is being delivered.
-    alone: bool,
+    is_sole_recipient: bool,
     /// Stanzas that the client has not received and that are delivered elsewhere when the session ends.
     unsent: Vec<UnacknowledgedStanza>,
     occupants: KnownOccupants,
@@ -167,10 +167,12 @@ impl Handler<Input> for Session {
             Input::RoomEvents(publication) => self.when_serving(|it| it.on_room_events(publication)),
             Input::Lost(lost) => self.when_serving(move |it| it.on_lost(&lost)),
             Input::Server(event) => self.when_serving(|it| it.on_server_event(event)),
+
             Input::JobEffects(effects, reply) => respond(reply, self.on_job_effects(effects)),
             Input::Advance(work, reply) => respond(reply, self.advance(work)),
             Input::CheckReceipts(reply) => respond(reply, self.check_receipts()),
             Input::CountReceived(positions, reply) => respond(reply, self.count_received(&positions)),
+
             Input::Detach(reply) => respond(reply, self.detach()),
             Input::CloseIfIdle(reply) => respond(reply, self.close_if_idle()),
             Input::BeginRebalancing(reply) => respond(reply, self.begin_rebalancing()),
@@ -187,6 +189,7 @@ impl Handler<Input> for Session {
                 });
             }
         }
+
         self.settle(ctx);
         if let Some(delay) = delays::draw(Seam::Mailbox) {
             ctx.wait(sleep(delay).into_actor(self));
@@ -231,7 +234,7 @@ impl Session {
             sender_queues: SenderQueues::default(),
             received: None,
             job_ack_guard: None,
-            alone: false,
+            is_sole_recipient: false,
             unsent: Vec::new(),
             occupants: KnownOccupants::default(),
             inbox_space: InboxQuota::default(),

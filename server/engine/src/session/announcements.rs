@@ -122,21 +122,24 @@ async fn sweep(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
     if !servers::is_active(node) {
         return Ok(Next::NotReady);
     }
+
     let mut after = None;
     let mut suspects = Vec::new();
     loop {
         let page = node.storage.ask(ListAnnouncements { of: None, after }).await?;
-        after = page.last().filter(|_| page.len() == LISTED_ANNOUNCEMENTS).cloned();
+        after = if page.len() == LISTED_ANNOUNCEMENTS { page.last().cloned() } else { None };
         let is_live =
-            |row: &Announcement| node.routes.locate(&row.jid).is_some_and(|own| own.index == row.bind);
+            |row: &Announcement| node.routes.locate(&row.jid).is_some_and(|route| route.index == row.bind);
         suspects.extend(page.into_iter().filter(|row| !is_live(row)));
         if after.is_none() {
             break;
         }
     }
+
     if suspects.is_empty() {
         return Ok(Next::Interval);
     }
+
     sleep(ENDING_GRACE).await;
     // A bind is committed before its row, so after the barrier a missing route means that the session has ended.
     node.routes.barrier().await?;

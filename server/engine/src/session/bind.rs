@@ -59,7 +59,7 @@ pub async fn bind(
     features: SessionFeatures,
 ) -> Result<(Arc<SessionHandle>, Option<Element>), BindError> {
     // RFC 6120 §7.7.1: the server may change the resource.
-    let portable = resource.to_portable().filter(|_| node.config().federation.enabled);
+    let portable = if node.config().federation.enabled { resource.to_portable() } else { None };
     let jid = user.with_resource(portable.as_deref().unwrap_or(resource));
     let record = |reason, detail| {
         let event = Event::of(reason, &jid).detail(detail);
@@ -87,6 +87,7 @@ pub async fn bind(
         record(Reason::LoginForbidden, "it belongs to a bot, or is in auth.blocked_accounts");
         return Err(BindError::NotAllowed);
     }
+
     let ends_another = node.routes.locate(&jid).is_some() || eviction::excess_sessions(node, user, &jid) > 0;
     // If the store fails, the session's own check decides.
     if ends_another && recheck::is_revoked(node, user, connection).await == Ok(true) {
@@ -103,6 +104,7 @@ pub async fn bind(
         record(Reason::TooManySessions, "");
         return Err(BindError::ResourceConstraint);
     }
+
     // The permit is held until the session has started, but not while an older session ends: that may take until its node is
     // declared down.
     let permit = node.admission().enter().await.map_err(|_| {
@@ -122,6 +124,7 @@ pub async fn bind(
         record(Reason::LoginUnavailable, "the cluster did not register the session in time");
         BindError::Unavailable
     })?;
+
     let (session, enabled) = Session::begin(node, jid.clone(), bound.index, outbox, connection, features);
     node.sessions.insert(Arc::clone(&session));
     let mut first = Work::default();
@@ -131,6 +134,7 @@ pub async fn bind(
     {
         first.effects.push_back(Effect::Session(SessionChange::TookOver));
     }
+
     // A later bind on another arbiter, or the stop of the node, may have looked for this session before it was registered. This
     // check comes after the registration, so one of them always notices the other. To the client, it looks as if the session
     // ended a moment later.
@@ -138,6 +142,7 @@ pub async fn bind(
         session.end(reason).await;
         return Ok((session, enabled));
     }
+
     // New messages of this user must arrive after those that a lost node had stored. After the timeout, the login continues
     // anyway.
     let _ = timeout(NODE_LOSSES_TIMEOUT, node.announced_losses().wait_until_processed(node)).await;
@@ -184,6 +189,7 @@ async fn end_displaced(node: &NodeContext, jid: &FullJid, by: BindIndex, old: &R
         }
         return ReplacedSession::Ended;
     }
+
     let task = ReplaceSession { jid: jid.clone(), owner: old.index, by };
     let is_up = || node.routes.node_state(old.node) == Some(NodeState::Up(old.incarnation));
     let is_owner = || node.routes.locate(jid).is_some_and(|route| route.index == by);

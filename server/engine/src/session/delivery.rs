@@ -437,7 +437,9 @@ impl Delivery {
             catch_up.held = earlier.held;
             // An acknowledgement belongs to the connection that has asked for it.
             catch_up.held.retain(|response| !is_resumed || matches!(response, Response::Ping(_)));
-            catch_up.deadline = earlier.deadline.filter(|_| !catch_up.held.is_empty());
+            if !catch_up.held.is_empty() {
+                catch_up.deadline = earlier.deadline;
+            }
         }
         self.catch_up = Some(Box::new(catch_up));
     }
@@ -473,6 +475,7 @@ impl Delivery {
         if let ReadResult::Page { messages, .. } = &result {
             self.remember_delayed(messages);
         }
+
         match (read, result) {
             (Read::Mailbox { after_crash }, ReadResult::Mailbox(Mailbox { last, pending })) => {
                 self.expect_up_to(last);
@@ -484,6 +487,7 @@ impl Delivery {
                 self.early = Early::Until(now + EARLY_MESSAGE_DELAY);
             }
             (Read::HasPending, _) => self.early = Early::Over,
+
             (Read::Page(_), ReadResult::Page { .. }) if !around.is_connected() => {
                 // By the time the client is back, these messages may be retracted or with another session.
                 self.page = None;
@@ -501,6 +505,7 @@ impl Delivery {
                 self.swept_to = self.swept_to.max(next.unwrap_or(page.known_to));
                 self.page = next.map(|after| Page { after: Some(after), ..page });
             }
+
             (Read::Gap { .. }, ReadResult::Gap { messages, through }) => {
                 let entries = messages.into_iter().filter_map(|mut entry| {
                     // Once a device has acknowledged a message, the store no longer knows which sessions were chosen.
@@ -511,6 +516,7 @@ impl Delivery {
                 });
                 self.buffer.fill_gap(entries, through);
             }
+
             (read, _) => {
                 self.has_crashed |= read == Read::Mailbox { after_crash: true };
                 if read == (Read::Mailbox { after_crash: false }) {
@@ -524,7 +530,9 @@ impl Delivery {
     fn add_claimed(&mut self, claimed: Queued, around: &impl Surroundings) {
         let (Some(number), id) = (claimed.entry.number, claimed.entry.id) else { return };
         let is_new = !around.is_unreceived(id) && !self.recent.contains(id);
-        if let Some(late) = self.buffer.replace(number, claimed).filter(|_| is_new) {
+        if let Some(late) = self.buffer.replace(number, claimed)
+            && is_new
+        {
             self.late.insert(number, late);
         }
     }
@@ -589,6 +597,7 @@ impl Delivery {
                     is_held && !faults::makes(Fault::OrphanSkipped)
                 }),
             };
+
             if is_held {
                 // Without a connection there is no pass, so later messages have to stay in the store.
                 if around.is_connected() {
@@ -598,6 +607,7 @@ impl Delivery {
                 }
                 return None;
             }
+
             match item? {
                 Item::Unnumbered(Unnumbered::Stanza(incoming)) => return Some(Action::Stanza(incoming)),
                 Item::Message(queued) | Item::Unnumbered(Unnumbered::Entry(queued)) => {
@@ -633,20 +643,23 @@ impl Delivery {
             Reading::Idle | Reading::Failed(_) => now + REORDER_TIME,
         };
         self.reading = Reading::Idle;
+
         if self.has_crashed || self.recheck_at.take_if(|at| *at <= now).is_some() {
             return Some(Read::Mailbox { after_crash: std::mem::take(&mut self.has_crashed) });
         }
         if self.early == Early::Unchecked && self.has_pending() {
             return Some(Read::HasPending);
         }
+
         self.buffer.set_limit(self.limit(around));
-        if let Some((first, last)) = self.buffer.gap().filter(|_| may_send) {
+        if may_send && let Some((first, last)) = self.buffer.gap() {
             // Messages that were pending have no notifications to wait for.
             if gap_at <= now || self.is_blocked(around) {
                 return Some(Read::Gap { first, last });
             }
             self.reading = Reading::Reordering(gap_at);
         }
+
         let is_due = matches!(self.next_pass, NextPass::Leftovers | NextPass::Complete);
         if is_due && self.page.is_none() && around.is_connected() {
             self.passes += 1;
@@ -654,6 +667,7 @@ impl Delivery {
             self.page =
                 Some(Page { pass: self.passes, after: None, takes_own, known_to: self.buffer.highest() });
         }
+
         // Each page is sent before the next is read, so the first messages arrive soon, however many are pending.
         let page = self.page.filter(|page| around.is_connected() && self.has_sent(page.after.unwrap_or(0)));
         page.map(Read::Page)
@@ -679,12 +693,15 @@ fn is_orphan(entry: &Entry, around: &impl Surroundings) -> bool {
 /// Whether the router would choose the session for a stored message now.
 fn is_chosen(entry: &Entry, around: &impl Surroundings) -> bool {
     let is_received = entry.way == CopyDirection::Received && entry.number.is_some();
-    entry.message.as_ref().filter(|_| is_received).is_some_and(|message| {
-        match message.to().filter(|to| to.resource().is_some()) {
-            Some(to) => to.as_str() == around.session().0.as_str(),
-            None => around.is_preferred_for(message),
-        }
-    })
+    if !is_received {
+        return false;
+    }
+    let Some(message) = &entry.message else { return false };
+
+    match message.to().filter(|to| to.resource().is_some()) {
+        Some(to) => to.as_str() == around.session().0.as_str(),
+        None => around.is_preferred_for(message),
+    }
 }
 
 /// Whether the client gets the message itself, and not its copy.

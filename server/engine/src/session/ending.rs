@@ -103,6 +103,7 @@ async fn end(
             ClusterTask::from(EndSessionWithReason { jid: jid.clone(), owner, reason: reason.to_owned() })
         }
     };
+
     let reply = node.links.request(route.node, task, ANSWER_TIMEOUT).await;
     match reply {
         Ok(Reply::EndSession(found) | Reply::EndSessionWithReason(found)) => Some(found),

@@ -86,6 +86,7 @@ pub(super) async fn make_space(node: &Arc<NodeContext>, account: &BareJid, jid: 
                 break;
             }
         };
+
         debug!(%jid, sessions = evicted.len(), "evicting disconnected sessions: limits.sessions_per_account");
         // A session that was resumed meanwhile has a new bind index, and stays.
         let evicted: Vec<_> = evicted.into_iter().map(|session| (session.jid, session.route)).collect();
@@ -96,9 +97,11 @@ pub(super) async fn make_space(node: &Arc<NodeContext>, account: &BareJid, jid: 
             Some("the account has too many sessions"),
         )
         .await;
+
         if node.routes.barrier().await.is_err() || excess_sessions(node, account, jid) == 0 {
             break;
         }
     }
+
     excess_sessions(node, account, jid) == 0
 }

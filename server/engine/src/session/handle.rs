@@ -565,15 +565,17 @@ impl SessionHandle {
         self.ask(|reply| Input::Prepare(prepare, opened, reply))
             .await
             .unwrap_or(Err(TransferError::Unknown))?;
+
         let (answer, handed) = oneshot::channel();
         let sent = {
-            let _shut = self.gate.write();
+            let _gate = self.gate.write();
             self.pressure.set_ending();
             self.mailbox.send(Input::HandOver(HandOver { to, answer, given }))
         };
         // If the session has ended, the sender of the answer was dropped with the input.
         sent.await;
         let mut handed = handed.await.unwrap_or(Err(TransferError::Unknown))?;
+
         // The session's own password change has revoked its device, for which the next node would end it.
         let at_login = self.client().and_then(|connection| connection.grant?.stamp);
         if self.own_passwords.lock().first().is_some_and(|own| Some(*own) != at_login) {

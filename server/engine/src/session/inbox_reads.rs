@@ -90,6 +90,7 @@ pub(super) async fn page(
         claim_page(&node, &account, recipient, page).await?;
     // The store does not have the latest acknowledgements yet.
     messages.retain(|message| !node.routing().acks.is_acknowledged(&account, message.id, recipient.device));
+
     let entry = |InboxMessage { id, seq, stamp, xml, retracted }| Entry {
         account: account.clone(),
         number: Some(seq),
@@ -222,6 +223,7 @@ async fn read_shared(
     if others.is_empty() {
         return Ok(Drained::default());
     }
+
     let list = ListInbox { user: account.clone(), device, after: read.after, limit: u32::MAX };
     let mut entries = node.storage.ask(list).await?;
     let mut next = entries.get(MAX_PAGE - 1).map(|last| last.seq);
@@ -229,6 +231,7 @@ async fn read_shared(
     if entries.is_empty() {
         return Ok(Drained { messages: Vec::new(), next });
     }
+
     let detached = overview::find_detached(node, others.clone()).await;
     others.retain(|route| !detached.contains(&route.index));
     if detached.is_empty() || others.iter().any(|route| route.priority > priority) {
@@ -236,6 +239,7 @@ async fn read_shared(
     }
     let connected: Vec<_> = others.iter().map(|route| route.index).collect();
     entries.retain(|entry| !entry.is_pending(device, &connected));
+
     let mut seqs = Vec::new();
     let mut bytes = 0;
     for entry in entries {
@@ -246,6 +250,7 @@ async fn read_shared(
         bytes += entry.size as usize;
         seqs.push(entry.seq);
     }
+
     let mut messages = node.storage.ask(ReadInbox { user: account.clone(), seqs }).await?;
     messages.retain(|message| {
         !message.retracted && own_xml::read_stanza(&message.xml).is_some_and(|it| is_shared(account, &it))

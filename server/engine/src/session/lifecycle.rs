@@ -229,14 +229,18 @@ impl Lifecycle {
     /// Whether a claim comes from an attempt that the client has given up, because it has since resumed on a connection that is
     /// still in use. That one was opened after the claiming one, or has acknowledged more than the claim does.
     pub(crate) fn is_superseded(&self, opened: Option<Instant>, is_count_outdated: bool) -> bool {
-        let current = self.opened.filter(|_| self.phase == Phase::Connected);
-        current.is_some_and(|current| is_count_outdated || opened.is_some_and(|opened| opened < current))
+        let Some(current) = self.opened else { return false };
+        self.phase == Phase::Connected && (is_count_outdated || opened.is_some_and(|opened| opened < current))
     }
 
     /// When [`Event::Timeout`] is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let absence = self.absence.as_ref().filter(|_| !self.is_over())?;
-        let share_at = absence.share_at.filter(|_| self.phase == Phase::Detached);
+        if self.is_over() {
+            return None;
+        }
+        let absence = self.absence.as_ref()?;
+
+        let share_at = if self.phase == Phase::Detached { absence.share_at } else { None };
         match absence.wait {
             Wait::Step(at) | Wait::Resumption(at) => Some(share_at.map_or(at, |share_at| share_at.min(at))),
             Wait::Nothing | Wait::WakeCheck(_) => share_at,
@@ -253,7 +257,8 @@ impl Lifecycle {
             (_, Event::Ended) => self.phase = Ended,
             (Starting, Event::Arrived { opened, waited }) => {
                 self.absence = waited.map(|waited| Box::new(Absence::new(now, waited, true)));
-                (self.opened, self.follows_client) = (opened, opened.is_none() && waited.is_none());
+                self.opened = opened;
+                self.follows_client = opened.is_none() && waited.is_none();
             }
             (Starting, Event::Loaded) if self.is_detached() => return self.detach(schedule, now),
             (Starting, Event::Loaded) => self.phase = Connected,
@@ -271,7 +276,9 @@ impl Lifecycle {
                 return self.claim(Transferring, now, Duration::ZERO);
             }
             (Claimed, Event::Attached { opened }) => {
-                (self.phase, self.absence, self.opened) = (Connected, None, opened.or(Some(now)));
+                self.phase = Connected;
+                self.absence = None;
+                self.opened = opened.or(Some(now));
                 self.follows_client = false;
             }
             (Claimed, Event::AttachFailed) => return self.detach(schedule, now),
@@ -305,18 +312,19 @@ impl Lifecycle {
 
     /// Applies the events that leave the phase as it is.
     fn handle_absence(&mut self, event: Event, schedule: Schedule, now: Instant) -> Vec<Action> {
-        let is_resting = self.phase == Phase::Detached;
+        let is_detached = self.phase == Phase::Detached;
         let mut actions = Vec::new();
         let Some(absence) = &mut self.absence else { return actions };
-        if is_resting && absence.share_at.take_if(|at| *at <= now).is_some() {
+        if is_detached && absence.share_at.take_if(|at| *at <= now).is_some() {
             actions.push(Action::ShareChats);
         }
+
         let (wait, action) = match (event, absence.wait) {
             (Event::ChatPending, wait) => {
                 absence.share_at.get_or_insert(now + SHARE_DELAY);
                 (wait, None)
             }
-            (Event::Crowded, wait) if is_resting && schedule.may_sleep() => {
+            (Event::Crowded, wait) if is_detached && schedule.may_sleep() => {
                 (wait, (!std::mem::replace(&mut absence.is_woken, true)).then_some(Action::Wake))
             }
             (Event::Timeout, Wait::Resumption(at)) if at <= now => (Wait::Nothing, Some(Action::Expire)),
@@ -337,6 +345,7 @@ impl Lifecycle {
             }
             (_, wait) => (wait, None),
         };
+
         absence.wait = wait;
         actions.extend(action);
         actions

@@ -83,12 +83,12 @@ impl Logouts {
     /// or discarded. The caller need not wait for it.
     pub fn note(node: &Arc<NodeContext>, logout: Logout) -> impl Future<Output = ()> + Send + use<> {
         let (done, recorded) = oneshot::channel();
-        let begin = {
+        let starts_writer = {
             let mut state = node.logouts().state.lock();
             let state = &mut *state;
-            let full = state.waiting.len() >= MAX_WAITING && !state.waiting.contains_key(&logout.user)
+            let is_full = state.waiting.len() >= MAX_WAITING && !state.waiting.contains_key(&logout.user)
                 || state.bytes + logout.presence.len() > MAX_WAITING_BYTES;
-            if full {
+            if is_full {
                 node.metrics.dropped(Dropped::LogoutsFull);
                 false
             } else {
@@ -97,13 +97,15 @@ impl Logouts {
                 let waiting = state.waiting.entry(user).or_insert_with(new);
                 if at >= waiting.at {
                     state.bytes = state.bytes - waiting.presence.len() + presence.len();
-                    (waiting.at, waiting.presence) = (at, presence);
+                    waiting.at = at;
+                    waiting.presence = presence;
                 }
                 waiting.done.push(done);
                 !std::mem::replace(&mut state.writing, true)
             }
         };
-        if begin {
+
+        if starts_writer {
             boxed::spawn(node.begin_write().during(node.restarting("logouts", write)));
         }
         async move {
@@ -186,7 +188,9 @@ pub fn note_lost(node: &Arc<NodeContext>, lost: Vec<FullJid>) {
     if node.routes.first_up() != Some(node.node_id) {
         return;
     }
-    let (node, now) = (Arc::clone(node), node.now());
+
+    let now = node.now();
+    let node = Arc::clone(node);
     boxed::spawn(async move {
         for lost in lost.chunks(LOST_SESSIONS_PER_BATCH) {
             let left = lost.iter().filter(|jid| node.routes.locate_account(&jid.to_bare()).is_empty());

@@ -227,12 +227,14 @@ impl Outbox {
         if !matches!(self.state.get(), State::Open | State::Detached) {
             return Ok(false);
         }
+
         if let Entry::Occupant(from, OccupantChange::Departure) = entry
             && let Some((arrival, length)) = self.change(|queue| queue.cancel_arrival(from))
         {
             self.discard(&arrival, length);
             return Ok(true);
         }
+
         let piece = match (piece, entry) {
             (Piece::Stanza(stanza), _) if self.fits_backlog(entry, length) => {
                 self.backlog.set(self.backlog.get() + length);
@@ -244,15 +246,18 @@ impl Outbox {
                 piece
             }
         };
-        let detached = self.state.get() == State::Detached;
-        let pressed = detached || self.bytes.get() + self.backlog.get() > PRESENCE_DEFERRAL_BYTES;
-        let older = self.change(|queue| queue.push(entry, piece, length, pressed));
+
+        let is_detached = self.state.get() == State::Detached;
+        let is_under_pressure =
+            is_detached || self.bytes.get() + self.backlog.get() > PRESENCE_DEFERRAL_BYTES;
+        let older = self.change(|queue| queue.push(entry, piece, length, is_under_pressure));
         match &older {
             Some((older, length)) => self.discard(older, *length),
             None => self.count(self.bytes.get()),
         }
+
         // Senders do not wait for a client without a connection.
-        if self.is_crowded() && !detached {
+        if self.is_crowded() && !is_detached {
             self.pressure.set_congested(true);
         }
         if self.queue.borrow().is_due() {
@@ -513,6 +518,7 @@ impl Outbox {
     pub fn take_now(&self, out: &mut Vec<u8>) -> bool {
         let before = out.len();
         self.stored.begin_buffer(before);
+
         if self.state.get() == State::Detached {
             out.extend_from_slice(&self.final_bytes.take().unwrap_or_default());
         } else if self.managed.borrow().is_some() {
@@ -535,6 +541,7 @@ impl Outbox {
                 out.len() - before < MAX_WRITE_BYTES
             });
         }
+
         out.len() > before
     }
 

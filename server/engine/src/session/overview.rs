@@ -67,7 +67,7 @@ pub struct Page {
     pub silent: Vec<NodeId>,
 }
 
-/// Returns the next `most` sessions of a selection. Another thread searches a copy of the route table, so that binds and other
+/// Returns the next `limit` sessions of a selection. Another thread searches a copy of the route table, so that binds and other
 /// sessions do not wait. Only one page is kept in memory.
 ///
 /// # Errors
@@ -75,15 +75,16 @@ pub struct Page {
 pub async fn page(
     node: &Arc<NodeContext>,
     selection: Selection,
-    most: usize,
+    limit: usize,
 ) -> Result<Page, tokio::task::JoinError> {
     let table = node.routes.table();
-    let found = tokio::task::spawn_blocking(move || select(&table, &selection, most.saturating_add(1)));
+    let found = tokio::task::spawn_blocking(move || select(&table, &selection, limit.saturating_add(1)));
     let mut found = found.await?;
-    let more = found.len() > most;
-    found.truncate(most);
+    let more = found.len() > limit;
+    found.truncate(limit);
+
     let owned = by_node(found.iter().map(|(_, route)| *route));
-    let asked = owned.into_iter().map(async |(owner, sessions)| {
+    let requests = owned.into_iter().map(async |(owner, sessions)| {
         let find = FindBoshSessions { sessions: sessions.clone() };
         let describe = DescribeSessions { sessions };
         let (found, described) = tokio::join!(
@@ -95,14 +96,15 @@ pub async fn page(
             Err(error) => (owner, Err(error), Vec::new()),
         }
     });
+
     let mut details = HashMap::new();
     let mut silent = Vec::new();
     let mut by_bosh: HashSet<BindIndex> = HashSet::new();
-    for (member, reply, found) in join_all(asked).await {
+    for (member, reply, found) in join_all(requests).await {
         by_bosh.extend(found);
         match reply {
-            Ok(some) => {
-                details.extend(some.into_iter().map(|session| (session.owner, session)));
+            Ok(described) => {
+                details.extend(described.into_iter().map(|session| (session.owner, session)));
             }
             Err(error) => {
                 warn!(
@@ -113,6 +115,7 @@ pub async fn page(
             }
         }
     }
+
     let described = found.into_iter().map(|(jid, route)| {
         let details = details.remove(&route.index);
         SessionEntry { is_bosh: by_bosh.contains(&route.index), jid, route, details }
@@ -148,7 +151,7 @@ pub fn describe_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<SessionD
         let session = node.sessions.get(*index)?;
         // A session that ends keeps its route for a while, but its device already needs push notifications.
         let is_connected = !session.shown().is_detached() && !session.pressure().is_ending();
-        let connection = session.client().filter(|_| is_connected);
+        let connection = if is_connected { session.client() } else { None };
         Some(SessionDetails {
             owner: session.index,
             since: session.since,

@@ -154,6 +154,7 @@ async fn check_sessions(node: &NodeContext) -> Result<(), StorageError> {
         let queries =
             Vec::from_iter(sessions.iter().map(|session| GetAccess { user: session.jid.to_bare() }));
         let accounts = node.storage.ask(queries).await?;
+
         for (session, access) in sessions.into_iter().zip(accounts) {
             let error = match access.filter(|access| may_continue(&session, access)) {
                 None => Some(StreamCondition::NotAuthorized.into()),
@@ -172,6 +173,7 @@ async fn check_sessions(node: &NodeContext) -> Result<(), StorageError> {
                 });
             }
         }
+
         sleep(BATCH_DELAY).await;
     }
     Ok(())

@@ -119,12 +119,13 @@ pub async fn keep_budget(node: Arc<NodeContext>) {
         althing_cluster::tick::wait(CHECK_INTERVAL).await;
         let budget = node.config().push.sleep_bytes;
         let sleepers = node.sleepers();
-        let wake_from = budget - budget / 4;
+        let wake_threshold = budget - budget / 4;
         let presence = sleepers.held_presence_bytes.load(Ordering::Relaxed);
         sleepers.is_short_of_memory.store(presence > budget, Ordering::Relaxed);
-        if sleepers.held_bytes() <= wake_from {
+        if sleepers.held_bytes() <= wake_threshold {
             continue;
         }
+
         let woken_before = std::mem::take(&mut woken);
         let mut total = 0;
         let holders = node.sessions.filter_map(|session| {
@@ -134,8 +135,9 @@ pub async fn keep_budget(node: Arc<NodeContext>) {
             (bytes > 0).then_some((bytes, session.index))
         });
         let mut largest = BinaryHeap::from(holders.await);
+
         let mut ended = Vec::new();
-        while total > wake_from
+        while total > wake_threshold
             && let Some((bytes, index)) = largest.pop()
         {
             consume_budget().await;
@@ -152,6 +154,7 @@ pub async fn keep_budget(node: Arc<NodeContext>) {
                 ended.push(async move { session.end(EndReason::ClientGone).await });
             }
         }
+
         if !ended.is_empty() {
             warn!(
                 sessions = ended.len(),
@@ -179,11 +182,13 @@ async fn sweep(node: &Arc<NodeContext>, woken: &mut Woken) -> anyhow::Result<Nex
     while losses.replace(node.routes.losses()) != losses {
         sleep(SWEEP_DELAY).await;
     }
+
     // A lost node may not have sent the notifications that it had queued.
     woken.retain(|_, (host, state)| node.routes.node_state(*host) == *state);
     // A record is found several times before it is deleted. Another node does not know these, and wakes their devices again.
     let mut found = Woken::new();
     let earlier: &Woken = woken;
+
     let wake_page = async |mut page: Vec<StreamRecord>| -> Result<(), StorageError> {
         page.retain(|it| Schedule::is_record_of_sleeper(&node.config(), it.seconds));
         page.retain(|record| node.routes.locate(&record.key.jid).is_none());
@@ -197,6 +202,7 @@ async fn sweep(node: &Arc<NodeContext>, woken: &mut Woken) -> anyhow::Result<Nex
         }
         Ok(())
     };
+
     let swept = records::sweep(node, node.now(), || node.lease.holds(), wake_page).await;
     if swept.is_ok() {
         woken.clear();

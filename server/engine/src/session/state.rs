@@ -121,6 +121,7 @@ impl SessionState {
             }
             contacts.set(item.jid, item.subscription);
         }
+
         SessionState {
             jid,
             account,
@@ -276,6 +277,7 @@ impl SessionState {
             SessionChange::Copied(hash) => self.note_copied(hash),
             SessionChange::Fetches => self.set_fetches(),
             SessionChange::GivesReceipts => self.set_gives_receipts(),
+
             // Handled by the session actor, which has access to the node.
             SessionChange::Arrive
             | SessionChange::Broadcast
@@ -387,11 +389,13 @@ impl SessionState {
             // XEP-0016 §2.2 rule 9: the roster groups of the contact may have changed.
             effects.push(Effect::Session(SessionChange::ReloadPrivacy));
         }
+
         let overtaken =
             |(version, contact): &(u64, BareJid)| *contact == change.contact && *version > change.version;
         if self.recent.iter().any(overtaken) {
             return effects;
         }
+
         // A new subscription request is not visible in the roster and does not change its version.
         match &change.pending {
             Some(request) => self.pending.insert(change.contact.clone(), request.clone()),
@@ -401,6 +405,7 @@ impl SessionState {
             // The roster that the session has loaded already contains the change.
             return effects;
         }
+
         let before = self.subscription(&change.contact);
         if before != change.subscription {
             Arc::make_mut(&mut self.contacts).set(change.contact.clone(), change.subscription);
@@ -411,7 +416,10 @@ impl SessionState {
                 self.recent.pop_front();
             }
         }
-        if let Some(presence) = self.announced_presence().filter(|_| self.may_be_seen_by(&change.contact)) {
+
+        if let Some(presence) = self.announced_presence()
+            && self.may_be_seen_by(&change.contact)
+        {
             match (before.is_from(), self.subscription(&change.contact).is_from()) {
                 (false, true) => effects.push(Effect::Route(presence.with_to(change.contact))),
                 (true, false) => {

@@ -199,7 +199,8 @@ impl Load {
         if cpu_time.saturating_sub(self.cpu_time) / share.threads >= elapsed / 100 * SATURATED_PERCENT {
             self.saturated_until = now + MEMORY_DURATION;
         }
-        (self.sampled_at, self.cpu_time) = (now, cpu_time);
+        self.sampled_at = now;
+        self.cpu_time = cpu_time;
     }
 }
 

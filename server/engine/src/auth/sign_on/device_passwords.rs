@@ -53,12 +53,14 @@ pub async fn issue(
     let agent = UserAgent::new(PREFIX, "", name)
         .filter(|agent| !agent.device.is_empty())
         .ok_or(IssueError::NoName)?;
+
     let queries = (GetAccess { user: user.clone() }, ListDevicePasswords { user: user.clone() });
     let (access, others) = node.storage.ask(queries).await?;
     let own = access.ok_or(IssueError::Revoked)?.account.credentials;
     if others.len() >= MAX_DEVICE_PASSWORDS {
         return Err(IssueError::TooMany);
     }
+
     let mut template = template(node, user, &others);
     for hash in Hash::ALL.into_iter().filter(|hash| others.is_empty() && own.has(*hash)) {
         template.keys_mut(hash).clone_from(own.keys(hash));
@@ -68,11 +70,13 @@ pub async fn issue(
     let text = secret.clone();
     let derived = on_blocking_pool(node, move || template.with_password(text.expose(), &Hash::ALL));
     let credentials = derived.await.flatten().ok_or(IssueError::Unavailable)?;
+
     let agent = UserAgent { id: DeviceId::of_password(id), ..agent };
     let password = Box::new(DevicePassword { agent, credentials, created: node.now() });
     if !node.storage.run(AddDevicePassword { user: user.clone(), identity, password }).await? {
         return Err(IssueError::Revoked);
     }
+
     tracing::info!(jid = %user, "device password issued");
     Ok(secret)
 }

@@ -50,8 +50,10 @@ pub(in crate::auth) async fn check(
     let access = node.storage.ask(GetAccess { user: user.clone() }).await?;
     let change = UseLoginTicket { user: user.clone(), hash: hash(&ticket), now: node.now() };
     let is_valid = is_signed(node, &ticket) && node.storage.run(change).await?;
-    let basis =
-        access.as_ref().filter(|_| is_valid).map(|access| TokenBasis::Ticket(access.identity.generation));
+    let basis = match &access {
+        Some(access) if is_valid => Some(TokenBasis::Ticket(access.identity.generation)),
+        _ => None,
+    };
     Ok(super::checked(access.as_deref(), basis))
 }
 

@@ -40,6 +40,7 @@ pub(super) async fn compare(
     if source.issuer.is_empty() {
         return Ok(Holder::Same);
     }
+
     let claims = unverified_claims(token.expose()).unwrap_or_default();
     if let Some(Person { issuer, id }) =
         sign_on::state_of(node, user).await?.filter(|it| !it.binding.is_open).map(|it| it.binding.person)
@@ -48,6 +49,7 @@ pub(super) async fn compare(
     {
         return Ok(Holder::Other);
     }
+
     Ok(match (node.storage.ask(GetTokenHolder { user: user.clone() }).await?, person_in(&claims, source)) {
         (None, Some(person)) => Holder::First(person),
         (holder, person) if holder == person => Holder::Same,

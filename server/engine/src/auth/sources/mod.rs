@@ -109,11 +109,13 @@ impl AccountSources {
                 lookups: Semaphore::new(LOOKUPS_AT_ONCE),
             }));
         }
+
         let mut providers = Vec::new();
         for source in &settings.oidc {
             let key = || format!("sources.oidc: \"{}\"", source.domain);
             providers.push(Arc::new(oidc::Provider::load(source, config).with_context(key)?));
         }
+
         Ok(AccountSources {
             sources: ArcSwap::from_pointee(all),
             providers: ArcSwap::from_pointee(providers),
@@ -142,9 +144,8 @@ impl AccountSources {
 
 /// The source that decides about `user`: that of the domain, unless the user is in `sources.local_accounts`.
 pub fn source_of(node: &NodeContext, user: &BareJid) -> Option<Arc<Source>> {
-    node.state::<AccountSources>()
-        .find(user.domain().as_str())
-        .filter(|_| allows(node, user, Ability::SourceLogin))
+    let source = node.state::<AccountSources>().find(user.domain().as_str())?;
+    allows(node, user, Ability::SourceLogin).then_some(source)
 }
 
 /// The source that checks `secret` as the login of `user`. `None` if the account's own password applies.
@@ -221,8 +222,9 @@ impl Source {
     /// The issuer, if it has to check `secret`. Beside another source it gets what has the form of a token, so that a token
     /// never counts as a wrong password there.
     fn issuer_for(&self, secret: Option<&Secret>) -> Option<&Issuer> {
+        let issuer = self.issuer.as_ref()?;
         let is_token = || secret.is_some_and(|secret| unverified_claims(secret.expose()).is_some());
-        self.issuer.as_ref().filter(|_| self.backend.is_none() || is_token())
+        (self.backend.is_none() || is_token()).then_some(issuer)
     }
 
     fn kind(&self, secret: Option<&Secret>) -> SourceKind {
@@ -269,10 +271,12 @@ impl Source {
         if has_guest_name(user) {
             return Err(Step::refused("name", "it is reserved for anonymous logins", "Use another name."));
         }
+
         // Tokens take no permit: those with an unknown key would delay the others while the issuer is slow.
         if let Some(issuer) = self.issuer_for(password) {
             issuer.check(user, password.take().map_or("", Secret::expose), self.time_limit, steps).await?;
         }
+
         // The user of a valid token must still exist.
         let Some(backend) = &self.backend else { return Ok(Found::default()) };
         let _permit = permits.acquire().await;
@@ -296,6 +300,7 @@ impl Source {
         let kind = self.kind(password);
         let mut steps = Vec::new();
         let result = self.ask(user, password, permits, &mut steps).await;
+
         for step in steps.iter().filter(|step| step.result == StepResult::Unavailable) {
             node.metrics.sources.failure(kind);
             let domain = self.domain.as_str();
@@ -305,6 +310,7 @@ impl Source {
         }
         let outage = result.as_ref().err().filter(|step| step.result == StepResult::Unavailable);
         node.incidents().update(Incident::AccountSource, self.domain.as_str(), outage.map(|step| &step.name));
+
         let answer = match &result {
             Ok(_) => SourceAnswer::Accepted,
             Err(step) if step.result == StepResult::Refused => SourceAnswer::Refused,
@@ -423,12 +429,14 @@ impl Source {
                 info!(jid = %user, "account linked to its directory entry");
             }
         }
+
         let mut access = node.storage.ask(GetAccess { user: user.clone() }).await?;
         if access.is_none() {
             create_account(node, user).await?;
             access = node.storage.ask(GetAccess { user: user.clone() }).await?;
         }
         let access = access.ok_or_else(|| StorageError::UnknownUser { user: user.clone() })?;
+
         let grant = access.grant();
         let verdict = login_bar(&access, &grant).map_or(PasswordVerdict::Right, PasswordVerdict::Barred);
         if had_left && verdict == PasswordVerdict::Right {
@@ -487,13 +495,15 @@ pub async fn explain_login(
     user: &BareJid,
     password: Secret,
 ) -> Result<Vec<Step>, StorageError> {
-    let is_of_device = sign_on::applies_to(node, user) && sign_on::device_passwords::has_form(&password);
-    let source = source_for_login(node, user, &password).filter(|_| !is_of_device);
+    let is_device_password =
+        sign_on::applies_to(node, user) && sign_on::device_passwords::has_form(&password);
+    let source = if is_device_password { None } else { source_for_login(node, user, &password) };
     let is_token = source.as_ref().is_some_and(|source| source.takes_as_token(&password));
-    if sign_on::refuses_passwords(node, user) && !is_of_device && !is_token {
+    if sign_on::refuses_passwords(node, user) && !is_device_password && !is_token {
         let cure = "The user creates a device password on the account page.";
         return Ok(vec![Step::refused("password", "passwords_until in sources.oidc has been reached", cure)]);
     }
+
     let mut steps = Vec::new();
     if let Some(source) = &source {
         let Ok(Found { entry, .. }) = source.ask(user, Some(&password), &source.logins, &mut steps).await
@@ -525,13 +535,15 @@ pub async fn explain_login(
             return Ok(steps);
         }
     }
+
     let state = holds::read_one(node, user).await?;
     if is_token && old_tokens::predates_deletion(node, user, &password).await? {
         steps.push(Step::refused("account", "it was deleted after this token was issued", old_tokens::CURE));
         return Ok(steps);
     }
+
     if source.is_none() && state.is_some() {
-        let check = match is_of_device {
+        let check = match is_device_password {
             true => sign_on::device_passwords::check(node, user, password).await?,
             false => super::check_password(node, user, password).await,
         };
@@ -555,6 +567,7 @@ pub async fn explain_login(
             }
         }
     }
+
     steps.push(match state {
         Some(state) if state.access.disabled.is_some() => {
             explain_holds(&state, source.is_some_and(|source| source.is_directory()))

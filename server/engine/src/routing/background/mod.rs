@@ -55,6 +55,7 @@ fn submit_within(
         since: Instant::now(),
         losses: node.lease.losses(),
     };
+
     let offered = {
         let mut schedule = queue.schedule.lock();
         match share == Share::Half && schedule.is_half_full() {
@@ -62,6 +63,7 @@ fn submit_within(
             false => schedule.offer(key, urgency, started),
         }
     };
+
     match offered {
         Ok(next) => {
             queue.counts.queued(1);
@@ -122,6 +124,7 @@ async fn run(queue: Arc<Queue>, key: u64, started: Started) {
     let Started { node, job, home, since, losses, .. } = started;
     let mut order_guard = OrderGuard { queue, key, is_running: true };
     let Job { packet, future, permit, .. } = job;
+
     // The future is not used after a panic, so this is unwind safe.
     let effects = match AssertUnwindSafe(future).catch_unwind().await {
         Ok(effects) => effects,
@@ -135,11 +138,13 @@ async fn run(queue: Arc<Queue>, key: u64, started: Started) {
     };
     order_guard.queue.counts.waited(since.elapsed().as_secs_f64());
     order_guard.finish_running();
+
     if node.lease.losses() != losses {
         // The other nodes treat this node as restarted, and its earlier sessions as ended.
         node.metrics.dropped(Dropped::SessionGone);
         return;
     }
+
     hand_over(&node, effects, home, order_guard).await;
     // Held until here, to limit the number of answers that a client has requested and does not read.
     drop(permit);

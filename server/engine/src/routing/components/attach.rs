@@ -46,6 +46,7 @@ pub async fn attach(
     let domain = node.components().remember(Arc::new(Domain::new(domain).ok_or_else(internal)?));
     let address = HEXLOWER.encode(&node.random::<ADDRESS_BYTES>().ok_or_else(internal)?);
     let jid = domain.bare().with_resource_str(&address).map_err(|_| internal())?;
+
     if !node.lease.holds() && !matches!(timeout(LEASE_TIMEOUT, node.lease.serving()).await, Ok(true)) {
         return Err(cut_off());
     }
@@ -54,6 +55,7 @@ pub async fn attach(
         info!(%jid, %error, "component not attached");
         internal()
     })?;
+
     let inbox = {
         let config = node.config();
         let limits = &config.components;
@@ -63,10 +65,12 @@ pub async fn attach(
     let handle = Arc::new(ComponentHandle::new(start, Arc::clone(&domain), origin, inbox));
     node.components().insert(Arc::clone(&handle));
     node.metrics.component_attached();
+
     // The log orders the binds: if several connections attach at the same time, all nodes agree which one is the first.
-    let mut earlier = false;
-    node.routes.visit_account(domain.bare(), &mut |_, route: &Route| earlier |= route.index < bound.index);
-    let refusal = if exclusive && earlier {
+    let mut has_earlier = false;
+    node.routes
+        .visit_account(domain.bare(), &mut |_, route: &Route| has_earlier |= route.index < bound.index);
+    let refusal = if exclusive && has_earlier {
         let text = "this component is already connected, and is configured as exclusive";
         Some(StreamError::new(StreamCondition::Conflict, text))
     } else if *node.stopping.borrow() {
@@ -76,6 +80,7 @@ pub async fn attach(
     } else {
         None
     };
+
     match refusal {
         Some(error) => {
             detach(node, &handle, VecDeque::new()).await;
@@ -88,14 +93,18 @@ pub async fn attach(
     }
 }
 
-/// Removes a component from the route table. Its unhandled stanzas are first routed again in order, beginning with `left`, and
-/// new ones for it wait behind them. Only then the route is removed. So if another node no longer sees the connection, the
+/// Removes a component from the route table. Its unhandled stanzas are first routed again in order, beginning with `undelivered`,
+/// and new ones for it wait behind them. Only then is the route removed. So if another node no longer sees the connection, the
 /// earlier stanzas of its senders are already with another one. Idempotent.
-pub async fn detach(node: &Arc<NodeContext>, handle: &Arc<ComponentHandle>, left: VecDeque<QueuedStanza>) {
-    let lost = node.lease.losses() != handle.losses;
+pub async fn detach(
+    node: &Arc<NodeContext>,
+    handle: &Arc<ComponentHandle>,
+    undelivered: VecDeque<QueuedStanza>,
+) {
+    let has_lost_lease = node.lease.losses() != handle.losses;
     let mut lanes = BTreeSet::new();
-    handle.inbox.close(left, |item| {
-        if lost {
+    handle.inbox.close(undelivered, |item| {
+        if has_lost_lease {
             // After a node has lost its lease, it must not deliver these stanzas, now or later.
             node.record(Event::stanza(Reason::HeldByLostNode, &item.stanza).counted(Dropped::SessionGone));
         } else {
@@ -109,16 +118,19 @@ pub async fn detach(node: &Arc<NodeContext>, handle: &Arc<ComponentHandle>, left
             );
         }
     });
+
     if node.components().get(handle.index).is_none() {
         return;
     }
+
     let released = lanes
         .iter()
         .map(|lane| node.routing().transit.wait_until_unblocked(handle.lanes().lane(*lane), REROUTE_TIMEOUT));
     join_all(released).await;
-    if !lost && let Err(error) = node.routes.unbind(&handle.jid, handle.index).await {
+    if !has_lost_lease && let Err(error) = node.routes.unbind(&handle.jid, handle.index).await {
         debug!(jid = %handle.jid, %error, "cannot remove the component's route");
     }
+
     node.components().remove(handle.index);
     node.metrics.component_detached();
     handle.set_detached();

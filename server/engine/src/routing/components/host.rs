@@ -90,10 +90,12 @@ pub async fn run(node: Arc<NodeContext>, handle: Arc<ComponentHandle>, mut compo
             }
         }
     });
+
     // After a panic the component is detached too, so that its owner can attach it again.
     let reason = catch_panic("component", steps)
         .await
         .unwrap_or_else(|_| Ending::Error(StreamCondition::InternalServerError.into()));
+
     let items = std::mem::take(&mut host.items);
     let mut detaching = boxed::spawn({
         let node = Arc::clone(&node);
@@ -101,10 +103,11 @@ pub async fn run(node: Arc<NodeContext>, handle: Arc<ComponentHandle>, mut compo
         async move { attach::detach(&node, &handle, items).await }
     });
     if matches!(reason, Ending::Gone(_)) {
-        // A component that ends in order sees from the answer that no more stanzas follow. It does not wait for this without
-        // limit.
+        // A component that closes its stream takes our closing tag to mean that no more stanzas follow. So the tag waits for
+        // the detachment, but only for a limited time.
         let _ = timeout(DETACH_TIMEOUT, &mut detaching).await;
     }
+
     component.end(&reason).await;
     handle.detached().await;
 }
@@ -123,19 +126,20 @@ impl Host<'_> {
     /// Handles one event: stanzas, a notification from the server, or the timeout for a tick.
     async fn step(&mut self, component: &mut impl Component) -> Result<(), Ending> {
         let tick_interval = component.patience().unwrap_or(NEVER);
-        let handed = if self.items.is_empty() || self.is_stuck {
+        let received = if self.items.is_empty() || self.is_stuck {
             tokio::select! {
                 biased;
                 reason = self.handle.asked_to_end() => return Err(reason),
-                handed = self.handle.inbox.take() => Some(handed),
+                received = self.handle.inbox.take() => Some(received),
                 () = sleep(tick_interval) => None,
             }
         } else {
             self.handle.inbox.take_now()
         };
-        let is_tick = handed.is_none() && (self.items.is_empty() || self.is_stuck);
+        let is_tick = received.is_none() && (self.items.is_empty() || self.is_stuck);
+
         // Recorded before the next wait, so that nothing is lost if the component ends there.
-        match handed {
+        match received {
             Some(InboxItem::StanzaBatch(items)) => {
                 for item in &items {
                     self.see(item);
@@ -154,11 +158,13 @@ impl Host<'_> {
             }
             None => {}
         }
+
         let lease = &self.node.lease;
         // The losses are counted, because the node may have lost its lease and have a new one by now.
         if (!lease.holds() && !lease.serving().await) || lease.losses() != self.handle.losses {
             return Err(Ending::LeaseLost);
         }
+
         if is_tick {
             let effects = component.tick(self.node).await?;
             drive(self.node, effects).await;
@@ -232,11 +238,15 @@ impl Host<'_> {
 
 /// The answer to a service discovery request to the domain itself. `None` for any other stanza.
 fn answer(component: &impl Component, about: &Info, domain: &str, stanza: &Stanza) -> Option<Stanza> {
-    let query = stanza.payload().filter(|_| stanza.kind() == Kind::Iq(IqType::Get))?;
+    if stanza.kind() != Kind::Iq(IqType::Get) {
+        return None;
+    }
+    let query = stanza.payload()?;
     let is_info = query.is("query", ns::DISCO_INFO);
     if stanza.to().map(Jid::as_str) != Some(domain) || !(is_info || query.is("query", ns::DISCO_ITEMS)) {
         return None;
     }
+
     if query.attr("node").is_some() {
         return stanza.error(StanzaCondition::ItemNotFound);
     }

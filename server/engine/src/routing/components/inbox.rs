@@ -90,7 +90,8 @@ impl Inbox {
     /// Changes the limits. Stanzas that are waiting stay.
     pub fn set_bounds(&self, max_stanzas: usize, most_bytes: usize) {
         let mut state = self.state.lock();
-        (state.max_stanzas, state.most_bytes) = (max_stanzas, most_bytes);
+        state.max_stanzas = max_stanzas;
+        state.most_bytes = most_bytes;
         self.show(&state);
     }
 
@@ -183,7 +184,8 @@ impl Inbox {
     pub fn close(&self, taken: VecDeque<QueuedStanza>, mut back: impl FnMut(QueuedStanza)) {
         let mut state = self.state.lock();
         state.closed = true;
-        (state.items, state.bytes) = (0, 0);
+        state.items = 0;
+        state.bytes = 0;
         taken.into_iter().for_each(&mut back);
         for entry in state.entries.drain(..) {
             if let Entry::QueuedStanza(item) = entry {

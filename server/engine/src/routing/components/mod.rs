@@ -129,18 +129,20 @@ pub fn listed(node: &NodeContext, host: &str) -> Vec<(String, Option<String>)> {
     let mut found: Vec<(String, Option<String>)> =
         external.map(|external| (external.domain.clone(), external.name.clone())).collect();
     for handle in node.components().all() {
-        let is_of_other = config.domain_of(handle.domain()).is_some_and(|owner| owner != host);
-        if !is_of_other && !found.iter().any(|(domain, _)| domain == handle.domain()) {
+        let belongs_to_other_host = config.domain_of(handle.domain()).is_some_and(|owner| owner != host);
+        if !belongs_to_other_host && !found.iter().any(|(domain, _)| domain == handle.domain()) {
             let identity = handle.description.as_ref().and_then(|info| info.identities.first());
             let name = identity.and_then(|identity| identity.name.clone());
             found.push((handle.domain().to_owned(), name));
         }
     }
+
     // The proxy for file transfers may run on other nodes only.
     let is_missing = |proxy: &String| !found.iter().any(|(domain, _)| domain == proxy);
     if let Some(proxy) = config.proxy65_service(host).filter(is_missing) {
         found.push((proxy, None));
     }
+
     found.retain(|(domain, _)| {
         config.domain_of(domain) == Some(host) || is_listed_by(domain, host, &config.xmpp.domains)
     });

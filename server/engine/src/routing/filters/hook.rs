@@ -146,14 +146,19 @@ impl Hook {
         if self.health.lock().is_down(Instant::now()) {
             return Err(HookError::Down);
         }
+
         let holder = entrance.holder(&message.from, &self.hasher);
         let _request = self.requests.take(holder).await;
         if !self.health.lock().admit(Instant::now(), self.timeout) {
             return Err(HookError::Down);
         }
         let answer = self.exchange(rule, message, receiver).await;
+
         // A remote server can make up any number of senders.
-        let origin = holder.group.filter(|_| matches!(entrance, Entrance::Peer)).unwrap_or(holder.sender);
+        let origin = match holder.group {
+            Some(group) if matches!(entrance, Entrance::Peer) => group,
+            _ => holder.sender,
+        };
         let seems_down = self.health.lock().record(origin, answer.as_ref().err());
         if seems_down && let Ok(_probing) = self.probing.try_lock() {
             let probed = Box::pin(self.probe(rule, receiver.kinds, PROBE_ADDRESSES)).await;
@@ -162,6 +167,7 @@ impl Hook {
                 health.next_attempt = Some(Instant::now() + RETRY_DELAY);
             }
         }
+
         if let Err(error) = &answer {
             self.warn(rule, error);
         }
@@ -185,6 +191,7 @@ impl Hook {
             text: message.texts.join("\n"),
             stanza: str::from_utf8(&xml).map_err(|_| HookError::Request)?,
         };
+
         let response = match self.post(&question).await {
             Err(HookError::Http(HttpError::Status(StatusCode::PAYLOAD_TOO_LARGE))) => {
                 return Ok(Answer::Refuse(Some(TOO_LONG.to_owned())));
@@ -192,6 +199,7 @@ impl Hook {
             Err(HookError::Http(error)) => return Err(Box::pin(self.classify(error, question)).await),
             response => response?,
         };
+
         match serde_json::from_slice(&response).map_err(|_| HookError::Malformed)? {
             Reply::Pass => Ok(Answer::Pass),
             // The refusal holds even if its reason cannot be sent.

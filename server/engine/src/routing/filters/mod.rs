@@ -214,7 +214,10 @@ pub(crate) fn screen_permitted(
     if receivers.is_empty() && hooks.is_none() {
         return Screening::PASS;
     }
-    let (node, rules, stanza) = (Arc::clone(node), node.state::<ActiveRules>().0.load_full(), stanza.clone());
+
+    let rules = node.state::<ActiveRules>().0.load_full();
+    let node = Arc::clone(node);
+    let stanza = stanza.clone();
     let (turn, has_turn) = oneshot::channel();
     let verdict = Box::pin(async move {
         let verdict = if receivers.is_empty() {
@@ -227,6 +230,7 @@ pub(crate) fn screen_permitted(
             stop_timer(timer, &verdict);
             if is_request { for_subscription_request(verdict) } else { verdict }
         };
+
         let (hooks, stanza) = match (hooks, &verdict) {
             (Some(hooks), FilterVerdict::Pass) => (hooks, stanza),
             (Some(hooks), FilterVerdict::Rewrite(rewritten)) => (hooks, rewritten.clone()),
@@ -245,9 +249,9 @@ pub(crate) fn screen_permitted(
         }
 
         let timer = start_timer(&node, &stanza, entrance, ChatStage::Plugins);
-        let of_plugins = hooks.screen(node, stanza, entrance).await;
-        stop_timer(timer, &of_plugins);
-        match of_plugins {
+        let plugin_verdict = hooks.screen(node, stanza, entrance).await;
+        stop_timer(timer, &plugin_verdict);
+        match plugin_verdict {
             FilterVerdict::Pass => verdict,
             other => other,
         }
@@ -356,6 +360,7 @@ impl<E: Environment> Case<'_, E> {
                     continue;
                 }
             }
+
             let record = |result| {
                 self.environment.record(&Match {
                     rule,
@@ -394,6 +399,7 @@ impl<E: Environment> Case<'_, E> {
                 }
             }
         }
+
         rewritten.map_or(FilterVerdict::Pass, |rewritten| FilterVerdict::Rewrite(rewritten.message.stanza))
     }
 

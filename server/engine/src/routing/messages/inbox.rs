@@ -165,13 +165,14 @@ impl Reader {
         limit: usize,
     ) -> Result<Page, StorageError> {
         let limit = limit.min(MAX_PAGE);
-        let most = u32::try_from(limit).unwrap_or(u32::MAX);
+        let max_entries = u32::try_from(limit).unwrap_or(u32::MAX);
         let mut entries = self
             .node
             .storage
-            .ask(ListInbox { user: self.account.clone(), device: self.device, after, limit: most })
+            .ask(ListInbox { user: self.account.clone(), device: self.device, after, limit: max_entries })
             .await?;
-        let next = entries.last().filter(|_| entries.len() == limit).map(|entry| entry.seq);
+
+        let next = if entries.len() == limit { entries.last().map(|entry| entry.seq) } else { None };
         entries.retain(|entry| self.shows(entry, live));
         Ok(Page { entries, next })
     }

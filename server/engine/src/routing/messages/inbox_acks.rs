@@ -227,10 +227,12 @@ async fn write(node: Arc<NodeContext>) {
         if acks.state.lock().can_collect() {
             let _is_early = timeout(BATCH_DELAY, acks.write_now.notified()).await;
         }
-        // This batch answers all calls so far. One that stayed would cut the next wait short.
+
+        // This batch serves all notifications so far. A leftover one would cut the next wait short.
         let _is_called = acks.write_now.notified().now_or_never();
         let Some((batch, is_urgent)) = acks.state.lock().take_batch() else { return };
         delays::pause(Seam::Acknowledgements).await;
+
         let mut writes = join_all(batch.chunks(MAX_PAGE).map(|change| write_batch(&node, change, is_urgent)));
         // The writes are polled first, so that they are queued before the change that hurries them.
         let written = tokio::select! {
@@ -242,6 +244,7 @@ async fn write(node: Arc<NodeContext>) {
             Some(unknown) => unknown,
             None => writes.await,
         };
+
         let known = batch.len().saturating_sub(unknown.into_iter().sum());
         node.metrics.stored_messages.add_received(known as u64);
         let mut state = acks.state.lock();

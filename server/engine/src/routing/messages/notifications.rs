@@ -63,18 +63,20 @@ impl Notified {
 
 /// Notifies all sessions of the account. Each gets the notifications in the order of the calls.
 pub fn notify_sessions(node: &Arc<NodeContext>, entry: &Arc<Entry>) -> Notified {
-    let (mut found, mut nodes) = (Recipient::None, BTreeMap::<NodeId, bool>::new());
+    let mut found = Recipient::None;
+    let mut nodes = BTreeMap::<NodeId, bool>::new();
     for session in Receiver::each_of_account(node, &entry.account) {
         match session.route.node {
             own if own == node.node_id => found = found.max(notify_session(node, entry, session)),
             other => *nodes.entry(other).or_default() |= entry.is_recipient(session.route.index),
         }
     }
+
     let is_copied =
         || entry.message.as_ref().is_some_and(|message| message_entry::is_eligible(message, entry.way));
     let mut elsewhere = Vec::new();
     for (target, has_recipient) in nodes {
-        let xml = entry.message.as_ref().filter(|_| has_recipient || is_copied());
+        let message = if has_recipient || is_copied() { entry.message.as_ref() } else { None };
         let task = NotifyMessage {
             account: entry.account.clone(),
             number: entry.number.unwrap_or(0),
@@ -82,8 +84,9 @@ pub fn notify_sessions(node: &Arc<NodeContext>, entry: &Arc<Entry>) -> Notified 
             sent: entry.way == CopyDirection::Sent,
             is_pending: entry.is_pending,
             owed: entry.owed.clone(),
-            xml: xml.map_or_else(Bytes::new, |message| message.to_standalone().into()),
+            xml: message.map_or_else(Bytes::new, |message| message.to_standalone().into()),
         };
+
         let task = task.into();
         let (answer, answered) = oneshot::channel();
         match node.links.request_then(target, &task, move |reply| drop(answer.send(reply))) {
@@ -93,6 +96,7 @@ pub fn notify_sessions(node: &Arc<NodeContext>, entry: &Arc<Entry>) -> Notified 
             Err(_) => {}
         }
     }
+
     Notified { here: found, elsewhere }
 }
 

@@ -364,9 +364,11 @@ impl PreparedMessage {
         if message.owners.is_empty() && self.outbox.is_none() && self.key().is_none() {
             return self.answer_submitter(Ok(Vec::new()));
         }
+
         let options = self.options(node, None);
         let mut ack_guard = ack_guard.filter(|_| options.is_durable);
         let handled = ack_guard.as_mut().and_then(AckGuard::assign_position);
+
         // A client's message stays on the thread of its session: waking another thread costs more than the work. The timers of the
         // first attempt must belong to the runtime that waits for it.
         let is_local = matches!(origin, Origin::Client(_) | Origin::Server(_) | Origin::AfterTurn(_));
@@ -374,15 +376,17 @@ impl PreparedMessage {
         if is_local {
             self.timer = node.metrics.chats.begin(&self.stanza, ChatStage::Commit);
         }
+
         node.routing().in_flight.begin_announcement();
         let is_deferred =
             options.is_durable && self.can_defer(node, origin) && !node.routing().receipts.admit();
         let guard = node.routing().in_flight.start(self.stanza.from(), self.stanza.to().map(Jid::to_bare));
         let options = StoreOptions { handled, ..options };
-        let first = match is_deferred {
+        let first_attempt = match is_deferred {
             true => deferred_receipts::submit(&node.storage, message, options, &guard),
             false => self.submit(node, message, options),
         };
+
         if faults::makes(Fault::AckBeforeCommit)
             && let Some(ack_guard) = ack_guard.take()
         {
@@ -394,25 +398,27 @@ impl PreparedMessage {
             let node = Arc::clone(node);
             tokio::spawn(async move { node.storage.ask(storage::GetAccountStatus { user }).await });
         }
-        let own = Arc::clone(node);
+
+        let node = Arc::clone(node);
         let losses = node.lease.losses();
         let task = async move {
-            let outcome = self.commit(&own, &recipients, first, (ack_guard.as_mut(), &guard)).await;
+            let outcome = self.commit(&node, &recipients, first_attempt, (ack_guard.as_mut(), &guard)).await;
             if is_deferred {
-                // Fair queuing must not take the intended wait for a slow store.
+                // The wait was intended, so fair queuing must not mistake it for a slow store.
                 self.turn = None;
             }
-            if own.lease.losses() != losses {
+            if node.lease.losses() != losses {
                 // The sender's session ended with the lease, and the other nodes look for new messages themselves.
                 if let (Err(_), Some(ack_guard)) = (outcome, ack_guard) {
                     ack_guard.never_acknowledge();
                 }
                 return;
             }
-            let is_known = !matches!(outcome, Err(StorageError::Unknown));
-            self.finish(&own, outcome, recipients, (ack_guard, guard)).await;
-            if is_known {
-                own.routing().in_flight.end_announcement();
+
+            let is_outcome_known = !matches!(outcome, Err(StorageError::Unknown));
+            self.finish(&node, outcome, recipients, (ack_guard, guard)).await;
+            if is_outcome_known {
+                node.routing().in_flight.end_announcement();
             }
         };
         if is_local { workers::spawn_batched(task) } else { drop(tokio::spawn(task)) }
@@ -432,6 +438,7 @@ impl PreparedMessage {
         let mut backoff = BACKOFF;
         let mut may_be_stored = false;
         let is_resumable = ack_guard.as_deref().and_then(AckGuard::resumable_session).is_some();
+
         loop {
             let result = tokio::select! {
                 biased;
@@ -445,7 +452,8 @@ impl PreparedMessage {
                 Ok(numbers) => return Ok(numbers),
                 Err(error) => error,
             };
-            // A burst has one timeout, and not one for each part that fits into the window.
+
+            // A burst has one timeout, not one for each part that fits into the window.
             let is_late = failover::has_expired(node, since + STORE_RETRY_TIMEOUT)
                 || !may_be_stored
                     && matches!(error, StorageError::Unavailable { .. })
@@ -464,6 +472,7 @@ impl PreparedMessage {
             if is_final {
                 return failed;
             }
+
             if let Some(ack_guard) = &mut ack_guard {
                 ack_guard.void_position();
             }
@@ -480,6 +489,7 @@ impl PreparedMessage {
             {
                 return failed;
             }
+
             let handled = ack_guard.as_mut().and_then(|ack_guard| ack_guard.assign_position());
             storing = self.submit(node, self.message(node, recipients), self.options(node, handled));
         }
@@ -488,13 +498,17 @@ impl PreparedMessage {
     /// The command that stores the message for these sessions.
     fn message(&self, node: &NodeContext, recipients: &[DeliverySession]) -> StoreMessage {
         let config = node.config();
-        let archived = self.policy.archive && config.has_archive_for(self.stanza.from(), self.stanza.to());
+        let is_archived = self.policy.archive && config.has_archive_for(self.stanza.from(), self.stanza.to());
         let archive_of = |owner: &BareJid| {
-            let has_archive = archived && config.settings_of(owner.domain().as_str()).archive;
+            let has_archive = is_archived && config.settings_of(owner.domain().as_str()).archive;
             has_archive.then(|| config.archive.default.into())
         };
+
         let mut owners = Vec::with_capacity(2);
-        if let (Some(sender), Some(to), true) = (self.sender(node), self.stanza.to(), archived) {
+        if is_archived
+            && let Some(sender) = self.sender(node)
+            && let Some(to) = self.stanza.to()
+        {
             let archive = archive_of(&sender);
             owners.push(MessageOwner {
                 owner: sender,
@@ -504,6 +518,7 @@ impl PreparedMessage {
                 inbox: None,
             });
         }
+
         if let Some(account) = &self.account {
             let inbox = self.policy.is_pending.then(|| match self.is_for_bot(node) {
                 true => bots::inbox_delivery(self.stamp),
@@ -515,14 +530,15 @@ impl PreparedMessage {
                 },
             });
             let peer = self.stanza.from().cloned().unwrap_or_else(|| Jid::from(account.clone()));
-            if archived || inbox.is_some() {
+            if is_archived || inbox.is_some() {
                 let archive = archive_of(account);
                 owners.push(MessageOwner { owner: account.clone(), peer, outgoing: false, archive, inbox });
             }
         }
+
         // The name by which the sender can retract the message (XEP-0424 §5).
         let name = match self.stanza.kind() {
-            Kind::Message(MessageType::Chat | MessageType::Normal) if archived => {
+            Kind::Message(MessageType::Chat | MessageType::Normal) if is_archived => {
                 self.stanza.id().zip(self.stanza.to())
             }
             _ => None,
@@ -549,15 +565,20 @@ impl PreparedMessage {
         if outcome.as_deref() == Ok(&[OwnerOutcome::Repeated]) {
             return self.answer_submitter(outcome);
         }
+
         let result = match &outcome {
             Ok(outcome) if outcome.contains(&OwnerOutcome::Closed) => StoreResult::Closed,
             Ok(_) => StoreResult::Stored,
             Err(_) => StoreResult::Refused,
         };
         node.metrics.stored_messages.record_result(result, self.since.elapsed());
-        if let Some(wait) = self.turn.take().filter(|_| outcome.is_ok()).and_then(Turn::finish) {
+        if let Some(turn) = self.turn.take()
+            && outcome.is_ok()
+            && let Some(wait) = turn.finish()
+        {
             node.metrics.stored_messages.record_wait(wait);
         }
+
         match outcome {
             // The client continued on another stream, was told there that this message was not handled, and sends it again.
             Ok(outcome) if outcome.contains(&OwnerOutcome::Closed) => {
@@ -586,6 +607,7 @@ impl PreparedMessage {
                     // Sessions cannot put messages into order without a number.
                     guard.wait_until_first().await;
                 }
+
                 let chosen = recipients.iter().map(|recipient| recipient.bind).collect();
                 let owed = match is_duplicate {
                     true => Box::pin(self.replace_with_stored(node, &outcome, chosen)).await,
@@ -596,12 +618,14 @@ impl PreparedMessage {
                     // The error follows the carbon copies of the message, and precedes the acknowledgement.
                     Box::pin(drive(node, bounce::no_account(node, &self.stanza))).await;
                 }
+
                 if let Some(ack_guard) = ack_guard {
                     ack_guard.mark_committed();
                 }
                 let is_refused = outcome.last() == Some(&OwnerOutcome::Refused);
                 self.answer_submitter(Ok(outcome));
                 drop(self.permit);
+
                 let Some((entry, notified)) = notified else { return };
                 if is_refused {
                     // Each session applies its own privacy list, and records its decision. But they may all have ended.
@@ -615,6 +639,7 @@ impl PreparedMessage {
                 if entry.owed.is_empty() {
                     return waiting_messages::spawn_find_next_recipient(node, entry);
                 }
+
                 let recipient = notified.recipient().await;
                 drop(self.timer);
                 if recipient != Recipient::None {
@@ -665,10 +690,13 @@ impl PreparedMessage {
     /// Handles a message that may or may not be stored. An error could be wrong, so a stream that can be resumed ends instead: the
     /// answer to `<resume/>` tells its client whether the message was handled (XEP-0198 §5). The stream of another server ends too.
     async fn finish_unknown(self, node: &Arc<NodeContext>, mut ack_guard: Option<AckGuard>) {
-        if let Some(account) = self.account.filter(|_| self.policy.is_pending) {
+        if self.policy.is_pending
+            && let Some(account) = self.account
+        {
             node.runtime.spawn(waiting_messages::release_when_possible(Arc::clone(node), account, self.id));
         }
-        // An application that gets no result takes it as unknown.
+
+        // An application that gets no result treats the outcome as unknown.
         if self.submitter.is_some() || ack_guard.as_ref().is_some_and(AckGuard::abandon_stream) {
             return;
         }
@@ -677,6 +705,7 @@ impl PreparedMessage {
             let refusal = bounce::not_stored(node, &self.stanza, &StorageError::Unknown);
             return refusals::refuse(node, &self.stanza, refusal, ack_guard.as_ref()).await;
         };
+
         ack_guard.into_iter().for_each(AckGuard::never_acknowledge);
         if let Some(session) = node.sessions.get(sender) {
             let text = "the store is not responding: resume the stream to learn which messages were stored";
@@ -706,6 +735,7 @@ impl PreparedMessage {
             // Only the outbox has the stanza.
             return None;
         }
+
         let number = |outcome: Option<&OwnerOutcome>| match outcome {
             Some(OwnerOutcome::At(number)) => Some(*number),
             _ => None,
@@ -723,13 +753,15 @@ impl PreparedMessage {
             };
             Arc::new(Entry { account, number, id, way, message, owed, is_pending })
         };
+
         if let Some(sender) = self.sender(node) {
-            let entry =
-                entry(sender, outcome.first().filter(|_| is_for_both), CopyDirection::Sent, Vec::new());
+            let sender_outcome = if is_for_both { outcome.first() } else { None };
+            let entry = entry(sender, sender_outcome, CopyDirection::Sent, Vec::new());
             if entry.number.is_some() || message_entry::is_eligible(&self.stanza, CopyDirection::Sent) {
                 drop(notify_sessions(node, &entry));
             }
         }
+
         if self.outbox.is_some() {
             return None;
         }
@@ -741,6 +773,7 @@ impl PreparedMessage {
             }
             return None;
         }
+
         let entry = entry(self.account.clone()?, outcome, CopyDirection::Received, owed);
         let notified = notify_sessions(node, &entry);
         Some((entry, notified))

@@ -169,6 +169,7 @@ async fn submit_after(
 ) -> Result<Sent, SendError> {
     let is_retraction = removal.is_some();
     submission.stanza = submission.stanza.without_forgeries(|domain| node.serves(domain));
+
     let stanza = &submission.stanza;
     let (Some(from), Some(to)) = (stanza.from(), stanza.to()) else { return Err(SendError::NoReceiver) };
     if node.separates(from, to) {
@@ -190,6 +191,7 @@ async fn submit_after(
         Err(SendError::Disabled(_) | SendError::Blocked) if is_retraction => {}
         Err(error) => return Err(error),
     }
+
     let is_for_room = rooms::is_room(node, to);
     if is_for_room && !to.is_bare() {
         return Err(SendError::NoReceiver);
@@ -203,6 +205,7 @@ async fn submit_after(
         // The modules may change the store, so a message that cannot be sent must not reach them.
         find_destination(node, stanza, to)?;
     }
+
     let from = from.clone();
     let to = to.clone();
     submission.stanza = pass_filters(node, &submission).await?;
@@ -211,6 +214,7 @@ async fn submit_after(
         Some(removal) => removal.await?,
         None => pass_modules(node, &submission.stanza).await?,
     }
+
     node.metrics.stanza(submission.stanza.kind(), Direction::In);
     match is_for_room {
         true => post(node, &submission, &to.to_bare()).await,
@@ -267,11 +271,13 @@ async fn check_parties(
             return Err(SendError::Unavailable("the account directory is not responding"));
         }
     }
+
     let statuses = Vec::from_iter(users.iter().map(|user| GetAccountStatus { user: user.clone() }));
     let owner = sender.filter(|sender| Some(sender) != receiver.as_ref());
     let policy = Vec::from_iter(owner.map(|owner| CheckPeer { owner, peer: to.clone() }));
     let record = Vec::from_iter(key.map(|key| GetSend { name: key.name }));
     let (statuses, (policy, record)) = node.storage.ask((statuses, (policy, record))).await?;
+
     if let Some((record, key)) = record.into_iter().flatten().next().zip(*key) {
         return repeated(record, key).map(Some);
     }
@@ -282,6 +288,7 @@ async fn check_parties(
             Some(_) => {}
         }
     }
+
     let is_blocked = policy.iter().any(|policy| policy.denied.meets(Kinds::outbound(stanza.kind())));
     if is_blocked { Err(SendError::Blocked) } else { Ok(None) }
 }
@@ -367,6 +374,7 @@ async fn send(
     let policy = policy.unwrap_or_default();
     let turn = admission::request_turn(node, Some(Sender::Application(*application)), stanza);
     let permit = Permit::acquire(node, turn, Some(from), policy).await.ok_or(StorageError::Closed)?;
+
     let destination = find_destination(node, stanza, to)?;
     let account = match &destination {
         Destination::Account(account, _) if is_stored => Some(account.clone()),
@@ -377,6 +385,7 @@ async fn send(
     let submitter = Submitter { key: *key, cause, is_retraction, reply: Some(reply) };
     let message = permit.prepare(node, stanza, account, None).with_submitter(*id, submitter);
     let sent = Sent { id: *id, stamp: message.stamp(), is_repeated: false };
+
     let is_delivered_by_commit = match &destination {
         Destination::Account(_, sessions) if is_stored => {
             message.store(node, sessions, None, Origin::Elsewhere);
@@ -392,6 +401,7 @@ async fn send(
             false
         }
     };
+
     match (committed.await.unwrap_or(Err(StorageError::Unknown)), *key) {
         (Ok(outcome), Some(key)) if outcome == [OwnerOutcome::Repeated] => {
             return find_sent(node, key).await?.ok_or(StorageError::Unknown.into());
@@ -400,6 +410,7 @@ async fn send(
         (Err(StorageError::Full { .. }), _) => return Err(SendError::Full),
         (Err(error), _) => return Err(error.into()),
     }
+
     if !is_delivered_by_commit
         && !is_delivered
         && let Err(error) = deliver_unstored(node, stanza, &destination)

@@ -109,6 +109,7 @@ impl Turns {
             Sender::Application(number) => self.hashes.hash_one(number),
         };
         let cost = 1 + u32::from(u16::try_from(bytes / BYTES_PER_UNIT).unwrap_or(u16::MAX));
+
         let state = &mut *self.state.lock();
         let busy = state.senders.entry(sender).or_default();
         busy.messages += 1;
@@ -117,11 +118,13 @@ impl Turns {
             state.quiet_messages += 1;
             return Ok(self.turn(sender, None));
         }
+
         state.window_senders += usize::from(!std::mem::replace(&mut busy.uses_window, true));
         if state.queue.is_empty() && state.has_space() {
             state.busy_cost += cost;
             return Ok(self.turn(sender, Some(cost)));
         }
+
         let busy = state.senders.entry(sender).or_default();
         // A sender is forgotten between single messages, so such a message is charged in advance.
         let advance = if is_only_message { u64::from(cost) } else { 0 };

@@ -61,7 +61,8 @@ pub fn notify(node: &Arc<NodeContext>, account: &BareJid, event: &UserEvent) {
 /// after it. Sessions that do not answer in time are skipped.
 pub async fn notify_and_wait(node: &Arc<NodeContext>, account: &BareJid, event: &UserEvent) {
     notify_components(node, account, event);
-    let (mut here, mut elsewhere) = (Vec::new(), BTreeMap::<NodeId, Vec<FullJid>>::new());
+    let mut here = Vec::new();
+    let mut elsewhere = BTreeMap::<NodeId, Vec<FullJid>>::new();
     node.routes.visit_account(account, &mut |jid, route| {
         if route.node == node.node_id {
             here.extend(node.sessions.get(route.index));
@@ -69,9 +70,11 @@ pub async fn notify_and_wait(node: &Arc<NodeContext>, account: &BareJid, event: 
             elsewhere.entry(route.node).or_default().push(jid.clone());
         }
     });
+
     for session in &here {
         receivers::notify(node, session.index, event);
     }
+
     let here = join_all(here.iter().map(|session| session.caught_up()));
     let elsewhere = elsewhere.into_iter().map(async |(target, sessions)| match to_task(account, event) {
         Ok(task) => send_and_wait(node, target, task, sessions).await,

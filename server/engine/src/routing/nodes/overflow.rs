@@ -125,6 +125,7 @@ impl Overflow {
     fn send_waiting(&self, node: &NodeContext, target: NodeId) -> bool {
         let mut queues = self.queues.lock();
         let Some(queue) = queues.get_mut(&target) else { return false };
+
         while let Some((task, bytes)) = queue.tasks.front() {
             let bytes = *bytes;
             match node.links.send_to_peer(target, task) {
@@ -144,6 +145,7 @@ impl Overflow {
             queue.tasks.pop_front();
             queue.bytes = queue.bytes.saturating_sub(bytes);
         }
+
         queues.remove(&target);
         self.count.store(queues.len(), Ordering::Release);
         false

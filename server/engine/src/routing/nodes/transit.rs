@@ -172,6 +172,7 @@ impl Transit {
 fn update<T>(node: &Arc<NodeContext>, to: &FullJid, change: impl FnOnce(&mut Queues) -> T) -> T {
     let transit = &node.routing().transit;
     let delays_senders = |queues: &Queues| [queues.is_blocked(to), queues.count(to) > MAX_UNANSWERED / 2];
+
     let mut queues = transit.queues.lock();
     let before = delays_senders(&queues);
     let result = change(&mut queues);
@@ -179,20 +180,21 @@ fn update<T>(node: &Arc<NodeContext>, to: &FullJid, change: impl FnOnce(&mut Que
     let wakes_senders = before.contains(&true) && before != delays_senders(&queues);
     transit.has_stanzas.store(!queues.is_empty(), Ordering::Release);
     drop(queues);
+
     if wakes_senders {
         transit.progress.notify_waiters();
     }
     if let Some((item, failure)) = due {
-        let own = Arc::clone(node);
+        let task_node = Arc::clone(node);
         let to = to.clone();
         node.runtime.spawn(async move {
-            let retried = async { drive(&own, retry(&own, &to, item, failure).await).await };
+            let retried = async { drive(&task_node, retry(&task_node, &to, item, failure).await).await };
             // A panic must not block the address forever.
             if AssertUnwindSafe(retried).catch_unwind().await.is_err() {
                 error!(%to, "rerouting a stanza panicked: the stanza is dropped");
-                own.metrics.dropped(Dropped::Undeliverable);
+                task_node.metrics.dropped(Dropped::Undeliverable);
             }
-            end_retry(&own, &to);
+            end_retry(&task_node, &to);
         });
     }
     result
@@ -252,6 +254,7 @@ fn send_to_node(
     if node.routing().overflow.holds(route.node) {
         return Err(Congested);
     }
+
     let task = item.task(to, route.index, false);
     let (number, unanswered) =
         match update(node, to, |queues| (queues.push_sent(to, route.index, item), queues.count(to))) {
@@ -261,6 +264,7 @@ fn send_to_node(
     let record = move |node: &Arc<NodeContext>, to: &FullJid, result| {
         update(node, to, |queues| queues.record_answer(to, number, result));
     };
+
     // Weak, because the links own this closure, and the node owns the links.
     let weak = Arc::downgrade(node);
     let address = to.clone();
@@ -279,6 +283,7 @@ fn send_to_node(
         }
         Err(error) => record(node, to, read_reply(node, to, route, Err(error))),
     }
+
     if unanswered >= MAX_UNANSWERED {
         return Ok(Some(delay_sender(node, to, |queues, to| queues.count(to) <= MAX_UNANSWERED / 2)));
     }
@@ -319,6 +324,7 @@ fn read_reply(
         Err(LinkError::Refused(TaskRefusal::StaleSender)) => return Err(Failure::StaleSender),
         Err(_) => return Err(Failure::Unknown(route)),
     };
+
     match found {
         SessionFound::Done => node.routing().slow.remove(to),
         SessionFound::Slowly => _ = node.routing().slow.add(to, Instant::now()),
@@ -376,10 +382,12 @@ pub fn take_back(
 
 /// If the stanza is a stored message, lets the next session read it from the store.
 async fn leave_in_store(node: &Arc<NodeContext>, to: &FullJid, stanza: &Stanza) -> bool {
-    let account = to.to_bare();
-    let Some(id) = message_entry::id_of(stanza, &account).filter(|_| lane_named(to).is_none()) else {
+    if lane_named(to).is_some() {
         return false;
-    };
+    }
+    let account = to.to_bare();
+    let Some(id) = message_entry::id_of(stanza, &account) else { return false };
+
     if timeout(NODE_CHANGE_TIMEOUT, node.lease.held()).await.is_ok() {
         waiting_messages::release(node, &account, id).await;
     }
@@ -399,8 +407,11 @@ async fn retry(
         Some(Failure::NoOwner { owner, .. }) => Some(owner),
         _ => None,
     });
+
     let has_owner = loop {
-        if let Some(reason) = failure.filter(|_| !has_lost_lease()) {
+        if let Some(reason) = failure
+            && !has_lost_lease()
+        {
             debug!(stop = "delivery.remote", %to, tries = tried.len(), ?reason, "not delivered");
             if let OtherReceivers::Copy(copies) = &item.share {
                 if !copies.record_failure() {
@@ -410,6 +421,7 @@ async fn retry(
             }
             wait_for_change(node, to, reason).await;
         }
+
         if has_lost_lease() {
             // The sender's stream has ended. Another node tells its client which stanzas were handled; a server repeats them.
             item.ack_guard.take().into_iter().for_each(AckGuard::never_acknowledge);
@@ -420,6 +432,7 @@ async fn retry(
             }
             return Effects::new();
         }
+
         let Some(route) = to_component::owner(node, to).filter(|route| item.is_for(to, route)) else {
             break false;
         };
@@ -428,12 +441,14 @@ async fn retry(
         {
             break true;
         }
+
         tried.push(route.index);
         match attempt(node, to, route, &item).await {
             Ok(()) => return Effects::new(),
             Err(reason) => failure = Some(reason),
         }
     };
+
     let InFlightStanza { stanza, share, .. } = item;
     if !share.record_failure() {
         node.metrics.dropped(Dropped::SessionGone);

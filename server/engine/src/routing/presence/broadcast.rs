@@ -41,32 +41,37 @@ pub fn to_accounts(node: &Arc<NodeContext>, stanza: Stanza, to: &[BareJid], hidd
     let mut elsewhere: BTreeMap<NodeId, Recipients> = BTreeMap::new();
     let mut here = Vec::new();
     let mut notices = EndNotices::of(broadcast.stanza());
+
     // RFC 6121 §8.5.2.1.1: a headline for an account is for sessions with a priority that is not negative. Notifications of
     // contacts are for each client that wants them, which its own node knows. This node's route table may not show yet that it is
     // available, although it has already got the last items.
-    let least_priority = match broadcast.stanza().kind() {
+    let min_priority = match broadcast.stanza().kind() {
         _ if notices.pubsub_node.is_some() => None,
         Kind::Message(_) => Some(0),
         _ => Some(i8::MIN),
     };
+
     let has_isolation = node.config().has_isolation();
-    for (at, account) in to.iter().enumerate() {
+    for (position, account) in to.iter().enumerate() {
         if has_isolation && isolation::stops(node, broadcast.stanza(), account) {
             continue;
         }
         if !node.serves(account.domain().as_str()) {
             // Another server chooses the resources itself, so only a rule for the whole account applies.
-            if hidden.is_some_and(|hidden| hidden.is_from(at, account)) {
+            if hidden.is_some_and(|hidden| hidden.is_from(position, account)) {
                 continue;
             }
             let copy = broadcast.stanza().with_to(account.clone());
             spawn_effects(node, route(node, copy, Origin::Elsewhere).into());
             continue;
         }
+
         here.clear();
         node.routes.visit_account(account, &mut |jid, route| {
-            if route.priority < least_priority || hidden.is_some_and(|hidden| hidden.is_from(at, jid)) {
-            } else if route.node == node.node_id {
+            if route.priority < min_priority || hidden.is_some_and(|hidden| hidden.is_from(position, jid)) {
+                return;
+            }
+            if route.node == node.node_id {
                 here.push(route.index);
             } else {
                 elsewhere.entry(route.node).or_default().push((jid.clone(), route.index));
@@ -84,6 +89,7 @@ pub fn to_accounts(node: &Arc<NodeContext>, stanza: Stanza, to: &[BareJid], hidd
         }
     }
     notices.probe_successor(node);
+
     if elsewhere.is_empty() {
         return;
     }
@@ -137,9 +143,11 @@ struct EndNotices {
 impl EndNotices {
     fn of(stanza: &Stanza) -> EndNotices {
         let is_end = stanza.kind() == Kind::Presence(PresenceType::Unavailable);
-        let gone = stanza.from().filter(|_| is_end).and_then(|from| from.try_as_full().ok()).cloned();
-        let is_of_account = stanza.from().is_some_and(|from| from.node().is_some());
-        let pubsub_node = pubsub::notified_node(stanza).filter(|_| is_of_account).map(str::to_owned);
+        let gone =
+            if is_end { stanza.from().and_then(|from| from.try_as_full().ok()).cloned() } else { None };
+        let is_from_account = stanza.from().is_some_and(|from| from.node().is_some());
+        let pubsub_node =
+            if is_from_account { pubsub::notified_node(stanza).map(str::to_owned) } else { None };
         EndNotices { gone, sessions: Vec::new(), pubsub_node }
     }
 

@@ -61,6 +61,7 @@ pub fn ask(
         }
         found = found.and(node, account, |route| route.priority.is_some() && route.index != asker);
     }
+
     let SessionsByNode { mut here, elsewhere } = found;
     for (target, sessions) in elsewhere {
         for sessions in sessions.chunks(MAX_ASKED) {
@@ -68,7 +69,12 @@ pub fn ask(
             node.routing().overflow.send(node, target, task.into());
         }
     }
-    let Some(session) = node.sessions.get(asker).filter(|_| !here.is_empty()) else { return Vec::new() };
+
+    if here.is_empty() {
+        return Vec::new();
+    }
+    let Some(session) = node.sessions.get(asker) else { return Vec::new() };
+
     let from = Jid::from(from.clone());
     let step = here.len().min(STEP);
     let asked = while_shown(node, &here[..step], |shown| {

@@ -94,11 +94,13 @@ pub(crate) fn submit(
     let sender = Sender { user: from.to_bare(), room };
     let is_remote = node.is_remote(from);
     let bytes = REQUEST_OVERHEAD_BYTES + stanza.to_bytes().len();
+
     let mut queues = node.state::<Backlog>().0.lock();
     if queues.first(&sender).is_none() && pace(node, &sender.user, &sender.room, stanza).is_none() {
         drop(queues);
         return send_now(sender.room);
     }
+
     let is_full = !queues.has_capacity(&sender, bytes, is_remote);
     if is_full && !is_remote && is_paced(stanza) {
         let text = "too many of your stanzas are waiting for this room's rate limit: send more slowly";
@@ -108,6 +110,7 @@ pub(crate) fn submit(
         queues.flush(node, &sender);
         return send_now(sender.room);
     }
+
     let since = Instant::now();
     let losses = node.lease.losses();
     let ack_guard = is_remote.then(|| ack_guard.clone());

@@ -83,6 +83,7 @@ pub fn notify_sessions(node: &Arc<NodeContext>, mut publication: Publication) {
         }
         true
     });
+
     let publication = Arc::new(publication);
     let room = &publication.room;
     if publication.is_for_all() {
@@ -101,6 +102,7 @@ pub fn notify_sessions(node: &Arc<NodeContext>, mut publication: Publication) {
             }
         }
     }
+
     spawn_effects(node, forwarded);
 }
 

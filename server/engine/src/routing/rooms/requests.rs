@@ -316,6 +316,7 @@ pub fn send_stanza(
             _ => return Err(error),
         }
     }
+
     let counter = session.map(|session| session.room_stanza_counter().clone());
     let is_groupchat = stanza.kind() == Kind::Message(MessageType::Groupchat);
     let waiters = Waiters {
@@ -325,6 +326,7 @@ pub fn send_stanza(
         _timer: is_groupchat.then(|| node.metrics.chats.begin(stanza, ChatStage::Commit)),
     };
     let fingerprint = fingerprint(node, session, stanza, shared.xml());
+
     let is_unavailable = stanza.kind() == Kind::Presence(PresenceType::Unavailable);
     // A client that follows the activity of its rooms (XEP-0437) enters and leaves them as it needs.
     let follows =
@@ -332,6 +334,7 @@ pub fn send_stanza(
     let leaving =
         session.filter(|session| is_unavailable && session.directed_to(&room).is_some() && !follows(session));
     let left = leaving.map(|it| (room.clone(), it.account().clone()));
+
     let session = session.map(SessionState::index);
     enqueue(node, room, Request::Stanza { stanza: shared, session, fingerprint }, waiters)?;
     if let Some((room, user)) = left {
@@ -354,10 +357,12 @@ fn fingerprint(
     ) {
         return None;
     }
+
     let place_in_stream = || session?.ack_guard()?.stanza_id(node.stream_secret.get()?, message, xml);
     if !message.element().has_child("origin-id", ns::STANZA_ID) {
         return place_in_stream();
     }
+
     // The new session can have another resource.
     let author = match session {
         Some(session) => session.account().clone(),
@@ -365,6 +370,7 @@ fn fingerprint(
     };
     let first = as_first_sent(message).as_ref().unwrap_or(message).with_from(author);
     let id = StanzaId::derived(b"origin-id", &[&hashed_form(&first.to_bytes())]);
+
     // The room knows only the bind of the first copy, which may be from before a move or from an earlier session.
     let is_repetition = session.is_some_and(|session| {
         let number = session.ack_guard().map(AckGuard::number);
@@ -420,6 +426,7 @@ fn enqueue(
             | Request::Left(_)
             | Request::Caused(..) => 0,
         };
+
     // Other servers can fill only half of each limit.
     let divisor = if request.is_from_other_server(node) { 2 } else { 1 };
     let queues = &mut *node.state::<RoomQueues>().0.lock();
@@ -429,6 +436,7 @@ fn enqueue(
         let text = "too many stanzas are waiting for this room: try again later";
         return Err(StanzaError::new(StanzaCondition::ResourceConstraint, text));
     }
+
     let queue = match queues.rooms.entry(room) {
         Entry::Occupied(entry) => entry.into_mut(),
         Entry::Vacant(entry) => {
@@ -437,6 +445,7 @@ fn enqueue(
             entry.insert(Queue::default())
         }
     };
+
     queues.last_number += 1;
     queues.bytes += bytes;
     queue.bytes += bytes;
@@ -513,6 +522,7 @@ async fn send_batch(node: &Arc<NodeContext>, room: &BareJid, queued: &[Queued]) 
             let text = "the room is not responding: try again later";
             return Err(Failure::Refused(StanzaError::new(StanzaCondition::RemoteServerTimeout, text)));
         }
+
         let batch = Batch {
             room: room.clone(),
             node: node.node_id,
@@ -571,6 +581,7 @@ async fn finish(
             error.text.clone()
         }
     };
+
     if let Request::Stanza { stanza, .. } = &queued.request
         && let Some(RateLead(lead)) = refusal.as_deref().and_then(RateLead::decode)
         && let Some(stanza) = stanza.stanza()
@@ -578,6 +589,7 @@ async fn finish(
     {
         record_lead(node, &from.to_bare(), room, stanza, lead);
     }
+
     if let Some(caller) = queued.waiters.caller.take() {
         // The caller may have stopped waiting.
         let _ = caller.send(refusal.map_or(Ok(()), Err));

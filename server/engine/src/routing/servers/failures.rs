@@ -83,9 +83,9 @@ pub fn is_certificate_refusal(answer: &Stanza) -> bool {
 /// The error stanza for the sender, unless nobody would act on it.
 fn error_for(node: &NodeContext, stanza: &Stanza, error: &StanzaError) -> Option<Stanza> {
     node.metrics.servers.record_failed();
-    let is_passing = is_chat_state(stanza)
+    let is_ephemeral = is_chat_state(stanza)
         || matches!(stanza.kind(), Kind::Presence(PresenceType::Unavailable | PresenceType::Probe));
-    let answer = stanza.error(error.clone()).filter(|_| !is_passing);
+    let answer = if is_ephemeral { None } else { stanza.error(error.clone()) };
     if answer.is_some() {
         node.metrics.delivery(Delivery::Bounced);
     }
@@ -181,6 +181,7 @@ impl FailedRow {
         {
             return None;
         }
+
         let session = to.try_as_full().ok().and_then(|full| {
             let device = stored_messages::device(node, full.resource().as_str());
             node.routes.locate(full).map(|route| DeliverySession { bind: route.index, device })
@@ -212,14 +213,16 @@ pub(super) async fn settle(
             None => drive(&node, vec![Effect::Route(row.answer)]).await,
         }
     }
+
     while !numbers.is_empty() || !pending.is_empty() {
-        let step: Vec<_> = pending.drain(..pending.len().min(MAX_PAGE)).collect();
+        let batch: Vec<_> = pending.drain(..pending.len().min(MAX_PAGE)).collect();
         let is_due = |number: &mut u64| pending.iter().all(|(row, _)| row.number != *number);
         let command = SettleOutbox {
             pair: pair.clone(),
             numbers: numbers.extract_if(.., is_due).take(MAX_PAGE).collect(),
-            errors: step.iter().map(|(_, message)| message.clone()).collect(),
+            errors: batch.iter().map(|(_, message)| message.clone()).collect(),
         };
+
         let outcomes = loop {
             match node.storage.run(command.clone()).await {
                 Ok(outcomes) => break outcomes,
@@ -227,7 +230,8 @@ pub(super) async fn settle(
             }
             sleep(RETRY_DELAY).await;
         };
-        for ((row, message), outcome) in step.into_iter().zip(outcomes) {
+
+        for ((row, message), outcome) in batch.into_iter().zip(outcomes) {
             deliver(&node, row, message, outcome).await;
         }
     }

@@ -121,16 +121,18 @@ impl Intake {
         if shared.stranger_filter.is_none() && shared.repeated_copies.borrow_mut().record(&stanza) {
             return node.metrics.dropped(Dropped::Rule);
         }
+
         let stanza = match (&shared.stranger_filter, stanza.from()) {
             // A component may name itself.
             (None, Some(from)) => {
-                let own = from.clone();
+                let sender = from.clone();
                 stanza.without_forgeries(|named| {
-                    named != own.domain().as_str() && node.config().is_own_domain(named)
+                    named != sender.domain().as_str() && node.config().is_own_domain(named)
                 })
             }
             _ => stanza.without_forgeries(|named| node.config().is_own_domain(named)),
         };
+
         let lane = lane_of(node, &stanza);
         let ack_guard = shared.received.begin();
         let since = Instant::now();
@@ -147,10 +149,12 @@ impl Intake {
             effects: VecDeque::new(),
             performed: 0,
         };
-        if let Some(behind) = shared.lanes.borrow_mut().get_mut(&lane) {
+
+        if let Some(queue) = shared.lanes.borrow_mut().get_mut(&lane) {
             shared.lane_bytes.set(shared.lane_bytes.get() + routing.bytes());
-            return behind.push_back(routing);
+            return queue.push_back(routing);
         }
+
         let Some(waiting) = shared.advance(&mut routing) else { return };
         shared.lane_bytes.set(shared.lane_bytes.get() + routing.bytes());
         shared.lanes.borrow_mut().insert(lane, VecDeque::new());
@@ -191,21 +195,22 @@ impl Shared {
     fn advance(&self, routing: &mut Routing) -> Option<BoxFuture<'static, Effects>> {
         let node = &self.node;
         while !routing.is_started || !routing.effects.is_empty() {
-            let holds = node.lease.holds();
+            let holds_lease = node.lease.holds();
             let is_lost =
-                node.lease.losses() != self.losses || !holds && node.lease.state() == LeaseState::Lost;
+                node.lease.losses() != self.losses || !holds_lease && node.lease.state() == LeaseState::Lost;
             if is_lost || self.received.is_abandoned() {
                 // The peer sends the stanza again, on another stream.
                 routing.ack_guard.clone().never_acknowledge();
                 return None;
             }
-            if !holds {
+            if !holds_lease {
                 let node = Arc::clone(node);
                 return Some(Box::pin(async move {
                     node.lease.serving().await;
                     Effects::new()
                 }));
             }
+
             routing.performed += 1;
             let next = match routing.effects.pop_front() {
                 None => self.start(routing),
@@ -244,11 +249,13 @@ impl Shared {
             }
             return Next::Wait(self.hold(may_bounce));
         }
+
         if routing.is_held {
             routing.screening = filters::screen(&self.node, &routing.stanza, Entrance::Peer);
         }
         routing.is_started = true;
         let stanza = routing.stanza.clone();
+
         let is_request = matches!(stanza.kind(), Kind::Iq(IqType::Get | IqType::Set));
         let is_for_domain =
             |to: &Jid| to.node().is_none() && self.node.config().is_own_domain(to.domain().as_str());
@@ -269,6 +276,7 @@ impl Shared {
                 vec![Effect::Route(stanza)]
             }));
         }
+
         match &self.stranger_filter {
             Some(_) if refusals::may_refuse_own_message(&self.node, &stanza) => {
                 let node = Arc::clone(&self.node);
@@ -276,7 +284,7 @@ impl Shared {
                 Next::Wait(Box::pin(refusals::receive(node, stanza, ack_guard)))
             }
             Some(stranger_filter) => stranger_filter.check(&self.node, stanza),
-            // A gateway brings all contacts of a user at once. The events of so many roster changes would overflow a mailbox.
+            // A gateway sends all contacts of a user at once. The events of so many roster changes would overflow a mailbox.
             None if matches!(stanza.kind(), Kind::Presence(kind) if kind.is_subscription()) => {
                 let permit = Arc::clone(&self.request_jobs).acquire_owned();
                 Next::Wait(Box::pin(permit.map(|permit| {
@@ -303,6 +311,7 @@ impl Shared {
                 if is_paced && let Some(pause) = room_pace::pause_before(&self.node, &stanza, routing.since) {
                     return Next::Wait(pause.map(|()| vec![Effect::Route(stanza)]).boxed());
                 }
+
                 let screening = std::mem::replace(&mut routing.screening, Screening::PASS);
                 let stanza = match filters::enforce(&self.node, stanza, screening) {
                     Ok(stanza) => stanza,
@@ -313,12 +322,14 @@ impl Shared {
                 {
                     return Next::Wait(preparation.map(|()| vec![Effect::Route(stanza)]).boxed());
                 }
+
                 let is_braked = !is_paced
                     && self.stranger_filter.is_some()
                     && routing.since.elapsed() < MAX_BACKPRESSURE_DELAY;
                 let origin = ServerOrigin { ack_guard: &routing.ack_guard, is_braked };
                 from_peer(&self.node, stanza, Origin::Server(origin))
             }
+
             // The lane does not wait for the commit. Strangers above their limit cause none.
             Effect::Route(answer)
                 if routing.is_admitted && refusals::is_refusal(&self.node, &routing.stanza, &answer) =>
@@ -331,6 +342,7 @@ impl Shared {
                 });
                 Next::NOTHING
             }
+
             // Other jobs may wait for an answer on this very stream, so they must not delay it.
             Effect::Background(job)
                 if matches!(routing.stanza.kind(), Kind::Iq(IqType::Get | IqType::Set)) =>

@@ -55,7 +55,11 @@ pub(super) fn pause_before(
     arrived: Instant,
 ) -> Option<BoxFuture<'static, ()>> {
     let deadline = arrived + if is_of_remote_room(node, stanza) { MAX_WAIT } else { MAX_OTHER_WAIT };
-    match stanza.to().filter(|_| Instant::now() < deadline)?.try_as_full() {
+    if Instant::now() >= deadline {
+        return None;
+    }
+
+    match stanza.to()?.try_as_full() {
         Ok(to) => pause_for_address(node, to, deadline),
         Err(account) => Receiver::of_account(node, account)
             .iter()

@@ -152,6 +152,7 @@ impl SendQueue {
                 && own_xml::read_stanza(&row.xml).is_some_and(|stanza| is_join(&stanza));
             let lifetime_ms = if is_join { lifetimes.join_ms } else { lifetimes.other_ms };
             let expires = Timestamp::from_millis(row.stamp.as_millis().saturating_add(lifetime_ms));
+
             let xml_bytes = row.xml.len();
             let contents = if row.to.is_empty() {
                 vec![Content::Xml(row.xml)]
@@ -164,6 +165,7 @@ impl SendQueue {
                 0 => self.finished.push(number),
                 copies => drop(self.open_copies.insert(number, copies)),
             }
+
             let size = xml_bytes / contents.len().max(1) + ITEM_OVERHEAD_BYTES;
             for content in contents {
                 self.stored_bytes += size;
@@ -179,6 +181,7 @@ impl SendQueue {
             }
             self.advance(number);
         }
+
         if !page.more {
             self.advance(through);
         }
@@ -186,7 +189,10 @@ impl SendQueue {
 
     /// The entry to write now.
     pub(super) fn next(&mut self) -> Option<&mut Entry> {
-        self.ready.front_mut().filter(|_| self.suspects == 0 || self.unconfirmed.is_empty())
+        if self.suspects > 0 && !self.unconfirmed.is_empty() {
+            return None;
+        }
+        self.ready.front_mut()
     }
 
     /// Notes that the [next](Self::next) entry is written.
@@ -231,7 +237,11 @@ impl SendQueue {
         while let Some(entry) = self.unconfirmed.pop_back() {
             self.ready.push_front(entry);
         }
-        let only = self.ready.front_mut().filter(|_| count == 1)?;
+
+        if count != 1 {
+            return None;
+        }
+        let only = self.ready.front_mut()?;
         only.breaks += 1;
         if only.breaks < MAX_BREAKS { None } else { self.reject_next() }
     }

@@ -238,6 +238,7 @@ impl Sender {
         let mut claiming = Box::pin(claim(Arc::clone(&self.node), self.pair.clone(), holder));
         let mut waiting = Vec::<Envelope>::new();
         let handle = Arc::clone(&self.handle);
+
         let last = loop {
             tokio::select! {
                 last = &mut claiming => break last,
@@ -256,6 +257,7 @@ impl Sender {
                 }
             }
         };
+
         self.queue.announce(last);
         waiting.into_iter().for_each(|envelope| self.accept(envelope));
         true
@@ -265,12 +267,14 @@ impl Sender {
         let mut checks = interval(CHECK_INTERVAL);
         let handle = Arc::clone(&self.handle);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             self.write();
             self.start_work();
             if self.leave_at.is_some_and(|at| Instant::now() >= at || !self.can_finish()) {
                 return;
             }
+
             let wants_capacity = self.queue.next().is_some() && self.node.lease.holds();
             let is_congested = self.stream.is_some() && self.queue.unstored_bytes() > MAX_UNSTORED_BYTES / 2;
             let takes_batch = !is_congested && self.leave_at.is_none() && self.delayed.is_none();
@@ -301,6 +305,7 @@ impl Sender {
                 () = handle.wake.notified() => true,
                 _ = checks.tick() => true,
             };
+
             if must_check {
                 self.check();
                 if self.is_idle() && envelopes.is_empty() && self.delayed.is_none() {
@@ -350,7 +355,7 @@ impl Sender {
     }
 
     fn accept(&mut self, Envelope { batch, taken }: Envelope) {
-        // Without a receiver of the answer, the batch was given up or is sent again.
+        // If nobody awaits the confirmation, the batch was abandoned or is being resent.
         if taken.send(()).is_err() {
             return;
         }
@@ -361,6 +366,7 @@ impl Sender {
             }
             *last = (batch.started, batch.number);
         }
+
         let byte_limit = self.byte_limit();
         let mut refused = Vec::new();
         for item in batch.items {
@@ -379,6 +385,7 @@ impl Sender {
             self.active_at = Instant::now();
             self.retry_at = self.retry_at.min(self.failed_at + BACKOFF_FOR_NEW_STANZAS);
         }
+
         if !refused.is_empty() {
             failures::refuse_items(&self.node, &refused, &failures::queue_full(&self.pair));
         }
@@ -485,8 +492,10 @@ impl Sender {
         self.node.metrics.servers.attempts.with_label_values(&[outcome]).inc();
         match result {
             Ok(stream) => {
-                (self.stream, self.confirmed) = (Some(stream), 0);
-                (self.failure, self.failing_since) = (None, None);
+                self.stream = Some(stream);
+                self.confirmed = 0;
+                self.failure = None;
+                self.failing_since = None;
                 if std::mem::take(&mut self.is_lost) | std::mem::take(&mut self.was_unreachable) {
                     reachability::announce(&self.node, &self.pair, Reachability::Returned);
                 }
@@ -526,7 +535,8 @@ impl Sender {
         if count > 0 {
             self.queue.confirm(count);
             self.node.metrics.servers.record_sent(count);
-            (self.confirmed, self.active_at) = (confirmed, Instant::now());
+            self.confirmed = confirmed;
+            self.active_at = Instant::now();
             self.backoff.reset();
         }
     }
@@ -568,7 +578,8 @@ impl Sender {
         if is_in_use && !self.has_permanent_failure() && config.forbids_pair(&self.pair) {
             // The next attempt begins at once, and finds the domain forbidden.
             self.read_confirmations(false);
-            (self.connecting, self.retry_at) = (None, Instant::now());
+            self.connecting = None;
+            self.retry_at = Instant::now();
         }
 
         let is_uncertified = self.stream.as_ref().is_some_and(|stream| !stream.is_certified);
@@ -652,11 +663,15 @@ impl Sender {
             Content::Copy(..) => None,
         };
         let mut items: Vec<Item> = self.queue.unstored().filter_map(item).collect();
-        let outage = self.failing_since.filter(|_| self.was_unreachable || self.is_lost);
-        items.extend(outage.map(|since| Item::Outage { duration: since.elapsed(), is_lost: self.is_lost }));
+        if let Some(since) = self.failing_since
+            && (self.was_unreachable || self.is_lost)
+        {
+            items.push(Item::Outage { duration: since.elapsed(), is_lost: self.is_lost });
+        }
         if items.is_empty() {
             return;
         }
+
         if host_of(&self.node, &self.pair) == self.node.node_id {
             let error = failures::unreachable(&self.pair, self.failure.as_ref());
             return failures::refuse_items(&self.node, &items, &error);

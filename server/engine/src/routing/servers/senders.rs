@@ -249,25 +249,28 @@ fn start(node: &Arc<NodeContext>, running: &mut HashMap<Pair, Running>, pair: &P
     if site.is_full(node) {
         return;
     }
+
     site.pairs.fetch_add(1, Ordering::Relaxed);
     let (mailbox, envelopes) = mpsc::channel(MAILBOX_BATCHES);
     let handle = Arc::new(SenderHandle { site: Arc::clone(&site), ..SenderHandle::default() });
     running.insert(pair.clone(), Running { mailbox, handle: Arc::clone(&handle) });
     node.metrics.servers.pairs.inc();
-    let own = Arc::clone(node);
+
+    let task_node = Arc::clone(node);
     let pair = pair.clone();
     threads::spawn(node, async move {
-        let sending = Box::pin(sender::run(Arc::clone(&own), pair.clone(), envelopes, handle));
+        let sending = Box::pin(sender::run(Arc::clone(&task_node), pair.clone(), envelopes, handle));
         // After a panic, the next stanza or sweep starts a new sender.
         let _ = catch_panic("s2s_sender", sending).await;
-        let senders = own.state::<Senders>();
+
+        let senders = task_node.state::<Senders>();
         let mut running = senders.running.lock();
         running.remove(&pair);
         if site.pairs.fetch_sub(1, Ordering::Relaxed) == 1 {
             senders.sites.lock().remove(&name);
         }
         drop(running);
-        own.metrics.servers.pairs.dec();
+        task_node.metrics.servers.pairs.dec();
         senders.ended.notify_waiters();
     });
 }

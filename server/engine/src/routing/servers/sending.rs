@@ -375,6 +375,7 @@ impl Queue {
         let mut in_batch = HashSet::new();
         let mut blocked = HashSet::new();
         let mut kept = Vec::new();
+
         while round.bytes < BATCH_BYTES
             && let Some(Queued { sender, state }) = self.waiting.pop_front()
         {
@@ -412,6 +413,7 @@ impl Queue {
                 }
             }
         }
+
         kept.into_iter().rev().for_each(|queued| self.waiting.push_front(queued));
         round
     }
@@ -448,12 +450,14 @@ async fn empty_queue(node: Arc<NodeContext>, pair: Pair) {
             changed.notified().await;
             continue;
         }
+
         let mut guard = RoundGuard { all, pair: &pair, round };
         let round = &mut guard.round;
         for (deferred, ticket) in std::mem::take(&mut round.commits) {
             let Deferred { message, ack_guard } = *deferred;
             message.with_outbox(ticket).store(&node, &[], ack_guard, Origin::Elsewhere);
         }
+
         if !round.items.is_empty() {
             let batch = Batch::new(&node, pair.clone(), number, std::mem::take(&mut round.items));
             let request_timeout = Duration::from_secs(node.config().federation.request_timeout_s);

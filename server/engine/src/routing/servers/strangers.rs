@@ -103,6 +103,7 @@ impl StrangerFilter {
                 refusal.unwrap_or_else(|| vec![Effect::Route(stanza)])
             }));
         }
+
         let invitation = rooms::subscription_requests::as_invitation(&node.config(), &stanza);
         let contact = invitation.as_ref().unwrap_or(&stanza);
         let (Some(attempt), Some(from), Some(to)) =
@@ -110,11 +111,13 @@ impl StrangerFilter {
         else {
             return Next::Effects(vec![Effect::Route(stanza)]);
         };
+
         let conversation = node.seen_keys.hash_one((from.node(), from.domain(), to.node(), to.domain()));
         if attempt != ContactAttempt::Subscription && node.state::<Strangers>().0.lock().recall(conversation)
         {
             return Next::Effects(vec![Effect::Route(stanza)]);
         }
+
         let node = Arc::clone(node);
         let sender = from.to_bare();
         let receiver = to.to_bare();
@@ -129,6 +132,7 @@ impl StrangerFilter {
                     "too many users of your domain are messaging strangers: try again later",
                 );
             }
+
             if attempt != ContactAttempt::Subscription {
                 node.state::<Strangers>().0.lock().remember(conversation);
             } else if !is_contact {

@@ -48,7 +48,7 @@ impl Session {
             // Other events lead to a `SessionChange`, which then changes what the session publishes.
             _ => self.state.on_event(event),
         };
-        self.alone = false;
+        self.is_sole_recipient = false;
         self.perform_in_order(effects);
     }
 
@@ -127,17 +127,19 @@ impl Session {
             let roster = node.storage.ask(LoadOwnRoster { owner: account.clone() }).await?;
             with_groups(&node, &account, roster).await
         };
+
         self.wait(read, |session, read| match read {
             Ok(Some((roster, groups))) => session.when_serving(move |session| {
                 if session.check_over() {
                     return session.forward_event(UserEvent::Groups);
                 }
+
                 let max_pushes = session.node.config().limits.outbox_bytes / OUTBOX_BYTES_PER_PUSH;
                 let shown = &session.shown;
                 let state = &mut session.state;
                 let effects = shown
                     .change_contacts(|| (state.on_groups(&roster, &groups, max_pushes), state.contacts()));
-                session.alone = false;
+                session.is_sole_recipient = false;
                 session.perform_in_order(effects);
             }),
             Ok(None) => {}

@@ -74,10 +74,12 @@ impl Session {
         if sender.is_none() && self.is_client_behind() && effects.lock().iter().all(Effect::is_answer) {
             return false;
         }
+
         let effects = std::mem::take(&mut *effects.lock());
         if sender.is_none() {
             self.charge_work(workload::of_results(&self.node, &effects));
         }
+
         self.when_serving(move |session| {
             if session.check_over() {
                 let effects = session.forward_deliveries(effects);
@@ -86,7 +88,9 @@ impl Session {
                 }
                 return;
             }
-            (session.job_ack_guard, session.alone) = (ack_guard, true);
+
+            session.job_ack_guard = ack_guard;
+            session.is_sole_recipient = true;
             session.perform_then(effects, move |session| {
                 session.job_ack_guard = None;
                 if let Some(sender) = sender {

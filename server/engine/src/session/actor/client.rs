@@ -175,7 +175,7 @@ impl Session {
         };
         // Carbon copies and archive results come from the account itself. Other resources have no use for them.
         let own = stanza.from().is_some_and(|from| from.as_str() == self.state.account().as_str());
-        (matters && !own && self.alone && (self.received.is_some() || self.outbox.is_fetched()))
+        (matters && !own && self.is_sole_recipient && (self.received.is_some() || self.outbox.is_fetched()))
             .then(|| self.node.now())
     }
 }
@@ -208,8 +208,8 @@ pub(crate) fn inactive_entry(stanza: &Stanza) -> Option<Entry<'_>> {
     let from = stanza.from()?.as_str();
     match stanza.kind() {
         Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => {
-            let alone = stanza.to().is_some_and(|to| to.resource().is_some());
-            alone.then_some(Entry::Directed(from))
+            let is_directed = stanza.to().is_some_and(|to| to.resource().is_some());
+            is_directed.then_some(Entry::Directed(from))
         }
         Kind::Message(MessageType::Error) => None,
         Kind::Message(_) => match copied(stanza) {
@@ -327,10 +327,13 @@ impl Session {
     /// Makes the stream resumable, if the client wants this and the server permits it. Returns the SM-ID and the time in seconds.
     /// Clients register for push later, so this is the time of a session that does not sleep.
     pub(super) fn make_ticket(&mut self, resume: bool, max: Option<u64>) -> Option<(String, u64)> {
-        let most_seconds = self.node.config().limits.resume_s;
-        let random = self.node.random().filter(|_| resume && most_seconds > 0);
-        let id = handover::sm_id(random?, self.state.jid());
-        let seconds = max.unwrap_or(most_seconds).min(most_seconds);
+        let max_seconds = self.node.config().limits.resume_s;
+        if !resume || max_seconds == 0 {
+            return None;
+        }
+
+        let id = handover::sm_id(self.node.random()?, self.state.jid());
+        let seconds = max.unwrap_or(max_seconds).min(max_seconds);
         self.lifecycle.client_max_s = max;
         self.lifecycle.ticket = Some(Ticket { hash: handover::hash(&id, self.state.jid()), seconds });
         Some((id, seconds))
@@ -393,12 +396,16 @@ fn unanswered(stanza: &Stanza, account: &BareJid) -> Option<Effect> {
 }
 
 /// Adds the time of delivery to a message that the client receives over another connection (XEP-0203 §2).
-pub(crate) fn add_delivery_time(left: &mut UnacknowledgedStanza, jid: &FullJid, now: Timestamp) {
-    let Some(since) = left.since.take().filter(|_| left.bytes.starts_with(b"<message")) else { return };
+pub(crate) fn add_delivery_time(stanza: &mut UnacknowledgedStanza, jid: &FullJid, now: Timestamp) {
+    let Some(since) = stanza.since.take() else { return };
+    if !stanza.bytes.starts_with(b"<message") {
+        return;
+    }
+
     let waited = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let at = Timestamp::from_millis(now.as_millis().saturating_sub(waited));
-    if let Some(bytes) = with_delay(&left.bytes, jid, at) {
-        left.bytes = bytes;
+    let arrival = Timestamp::from_millis(now.as_millis().saturating_sub(waited));
+    if let Some(bytes) = with_delay(&stanza.bytes, jid, arrival) {
+        stanza.bytes = bytes;
     }
 }
 

@@ -119,9 +119,9 @@ impl Session {
             Action::Expire => {
                 debug!(%jid, "session was not resumed in time");
                 self.recorded_device().record(&node, Reason::ResumptionExpired, None);
-                if let Some(own) = node.sessions.get(self.state.index()) {
+                if let Some(handle) = node.sessions.get(self.state.index()) {
                     // Through the handle, which closes the mailbox behind this input.
-                    actix_rt::spawn(async move { own.end(EndReason::ClientGone).await });
+                    actix_rt::spawn(async move { handle.end(EndReason::ClientGone).await });
                 }
             }
         }
@@ -208,6 +208,7 @@ impl Session {
         }
         self.check_over();
         self.lifecycle.check_claim(claim)?;
+
         let received = self.received.clone().ok_or(TransferError::Unknown)?;
         let is_count_outdated = claim.is_some_and(|claim| self.outbox.is_outdated(claim.handled));
         if self.outbox.is_open() && self.lifecycle.is_superseded(opened, is_count_outdated) {
@@ -215,6 +216,7 @@ impl Session {
             // After `<failed/>`, a pipelined bind would replace the session. This error closes the claiming stream instead.
             return Err(TransferError::Unavailable);
         }
+
         if let Some(claim) = claim {
             // §5: `h` counts like an `<a/>`.
             self.outbox.acknowledged(claim.handled).map_err(TransferError::TooHigh)?;
@@ -224,6 +226,7 @@ impl Session {
                 return Err(TransferError::Moving);
             }
         }
+
         self.transition(event);
         Ok(received)
     }
@@ -235,6 +238,7 @@ impl Session {
         let interrupted =
             self.can_attach(&attach).then(|| self.interrupt_stream(claim, attach.opened, event));
         let Some(Ok(received)) = interrupted else { return respond(reply, None) };
+
         let outbox = Rc::clone(&self.outbox);
         let has_burst = outbox.held_bytes() > self.node.bounds.outbox_bytes.get();
         let release_timeout = if has_burst { BURST_RELEASE_TIMEOUT } else { RELEASE_TIMEOUT };
@@ -244,13 +248,15 @@ impl Session {
             timeout(HANDLED_TIMEOUT, received.all_recorded()).await.ok()?;
             Some(received.answer_request())
         };
+
         self.spawn(settled, |session, handled| {
-            let handled = handled.filter(|_| !session.check_over() && session.can_attach(&attach));
-            match handled {
-                Some(_) => session.finish_attach(*attach),
-                None => session.transition(Event::AttachFailed),
+            if handled.is_some() && !session.check_over() && session.can_attach(&attach) {
+                session.finish_attach(*attach);
+                respond(reply, handled);
+            } else {
+                session.transition(Event::AttachFailed);
+                respond(reply, None);
             }
-            respond(reply, handled);
         });
     }
 
@@ -284,7 +290,8 @@ impl Session {
         *handle.attached.lock() = Some(Box::new(request.connection));
         self.transition(Event::Attached { opened });
         self.outbox.reopen(|stanza| add_delivery_time(stanza, self.state.jid(), self.node.now()));
-        (self.credit, self.inbox_space) = (Credit::default(), InboxQuota::default());
+        self.credit = Credit::default();
+        self.inbox_space = InboxQuota::default();
         // XEP-0352 §5.2: a resumed stream starts as active.
         self.set_client_state(false);
         // A pass also records that the device is still in use.
@@ -303,9 +310,9 @@ impl Session {
             Prepare::Resumed(claim) => {
                 (Some(claim), HANDLED_TIMEOUT, self.node.config().cluster.close() + DELIVERED_TIMEOUT)
             }
-            Prepare::Stopping(stored) => {
-                let left = stored.saturating_duration_since(Instant::now());
-                (None, left.max(HANDLED_TIMEOUT_AT_STOP), DELIVERED_TIMEOUT)
+            Prepare::Stopping(deadline) => {
+                let time_left = deadline.saturating_duration_since(Instant::now());
+                (None, time_left.max(HANDLED_TIMEOUT_AT_STOP), DELIVERED_TIMEOUT)
             }
         };
         let event = if claim.is_some() { Event::Claimed { moves: true } } else { Event::Offered };
@@ -313,18 +320,20 @@ impl Session {
             Ok(received) => received,
             Err(why) => return respond(reply, Err(why)),
         };
+
         // Held pings count as handled, so the client does not resend them.
         let responses = self.delivery.end_catch_up();
         let effects = self.release_responses(responses);
         self.perform_in_order(effects);
+
         let node = Arc::clone(&self.node);
         let jid = self.state.jid().clone();
-        let safe = async move {
+        let flushed = async move {
             if timeout(handled_timeout, received.all_recorded()).await.is_err() {
                 debug!("timed out storing the received stanzas of a stream that is being resumed");
             }
             stored_messages::flush_sender(&node, &jid, delivery_timeout).await;
         };
-        self.spawn(safe, |_, ()| respond(reply, Ok(())));
+        self.spawn(flushed, |_, ()| respond(reply, Ok(())));
     }
 }

@@ -49,6 +49,7 @@ impl Session {
         if let Some(shutdown) = &self.shutdown {
             return shutdown.clone();
         }
+
         self.outbox.pressure().set_ending();
         let error = match reason {
             _ if self.node.lease.losses() != self.losses => return self.cut_off(),
@@ -62,15 +63,17 @@ impl Session {
         };
         let condition = error.map(|error| error.condition.name());
         debug!(jid = %self.state.jid(), condition, "session ended");
+
         // After a conflict, the device has a new session.
         let is_replaced = error.is_some_and(|error| error.condition == StreamCondition::Conflict);
         if !is_replaced && !self.lifecycle.is_detached() && !self.outbox.pressure().watch().is_confirmed() {
             self.push_unacknowledged(self.outbox.end_watch());
         }
+
         self.transition(Event::Ended);
         let recorded = self.end_record(reason);
-        let mut left = std::mem::take(&mut self.unsent);
-        left.extend(self.outbox.take_undelivered());
+        let mut undelivered = std::mem::take(&mut self.unsent);
+        undelivered.extend(self.outbox.take_undelivered());
         let has_acks = self.has_acknowledgements();
         let leaves_messages = self.leaves_messages();
         self.outbox.release_waiting();
@@ -78,6 +81,7 @@ impl Session {
         for _ in 0..self.outbox.discard_burst() {
             self.node.metrics.dropped(Dropped::SessionGone);
         }
+
         let (logout, mut effects) = self.leave();
         let pressure = Arc::clone(self.outbox.pressure());
         self.show();
@@ -86,6 +90,7 @@ impl Session {
         let index = self.state.index();
         let turn = BurstThrottle::here(&self.node.metrics.turns).next();
         let rooms = self.state.wait_for_rooms(0);
+
         // The route is removed before the contacts are notified, so nothing is sent to a session that seems unavailable.
         let shutdown: BoxFuture<'static, ()> = Box::pin(async move {
             if let Some(recorded) = recorded {
@@ -99,6 +104,7 @@ impl Session {
                 // Otherwise the next session would get these messages again.
                 node.routing().acks.flush(&jid.to_bare()).await;
             }
+
             // Wait before the address is free. Otherwise the presence of a successor could arrive before the end of this session.
             turn.await;
             logouts::unbind(&node, &jid, index, logout).await;
@@ -112,12 +118,15 @@ impl Session {
                 waiting_messages::notify_available_now(&node, &jid.to_bare());
             }
         });
+
         let shutdown = self.start_shutdown(shutdown);
-        if let Some(own) = self.node.sessions.get(index).filter(|_| self.lifecycle.is_detached()) {
+        if self.lifecycle.is_detached()
+            && let Some(handle) = self.node.sessions.get(index)
+        {
             // There is no connection that would stop the actor.
-            actix_rt::spawn(async move { own.end(EndReason::Known).await });
+            actix_rt::spawn(async move { handle.end(EndReason::Known).await });
         }
-        self.give_up_unacknowledged(left);
+        self.give_up_unacknowledged(undelivered);
         self.reroute_queued();
         shutdown
     }
@@ -210,17 +219,22 @@ impl Session {
 
     /// The second step of a move: transfers the route and the state. The shutdown is complete when this has succeeded or failed.
     pub(super) fn hand_over(&mut self, HandOver { to: (node_id, incarnation), answer, given }: HandOver) {
-        let Some(ticket) = self.lifecycle.ticket.filter(|_| self.can_move()) else {
+        let Some(ticket) = self.lifecycle.ticket else { return respond(answer, Err(TransferError::Unknown)) };
+        if !self.can_move() {
             return respond(answer, Err(TransferError::Unknown));
-        };
+        }
+
         let (handled, safe) = self.received.as_ref().map(|received| received.freeze()).unwrap_or_default();
         let HandedOver { acknowledged, stanzas: mut unsent, sent } = self.outbox.hand_over();
         unsent.iter_mut().for_each(|stanza| add_delivery_time(stanza, self.state.jid(), self.node.now()));
         let from = self.node.node_id;
         let mut carried = self.state.carried();
         carried.arrived = self.outbox.received_copies();
-        // Stanzas that wait for background jobs are forwarded to the new actor, which must not take them for duplicates.
-        carried.recent.extend(self.delivery.recent().ids().filter(|_| self.sender_queues.is_empty()));
+        // Stanzas that wait for background jobs are forwarded to the new actor, which must not mistake them for duplicates.
+        if self.sender_queues.is_empty() {
+            carried.recent.extend(self.delivery.recent().ids());
+        }
+
         let mut handed = TransferredSession::new(
             (from, self.since),
             ticket,
@@ -240,22 +254,24 @@ impl Session {
         handed.more.interests = Interests::clone(&self.shown.interests());
         handed.sleep = Some(SleepFields {
             client_max_s: self.lifecycle.client_max_s,
-            waited: self.lifecycle.waited(Instant::now()).filter(|_| given.is_some()),
+            waited: if given.is_some() { self.lifecycle.waited(Instant::now()) } else { None },
             occupants: std::mem::take(&mut self.occupants),
         });
         if given.is_some() {
             // The node stops, and the client has not yet said what it has received. A client that resumes has done so already.
             handed.sent = sent;
         }
+
         // Keeps the known presences: if these contacts are lost during the transfer, the new actor has to know.
         let seen = self.state.seen_mut().clone();
         let (logout, unavailable) = self.leave();
         let row_writer = self.row_writer.clone();
         *self.state.seen_mut() = seen;
+
         let node = Arc::clone(&self.node);
         let jid = self.state.jid().clone();
         let index = self.state.index();
-        let own = node.sessions.get(index);
+        let handle = node.sessions.get(index);
         let acknowledger = self.acknowledger();
         let is_given = given.is_some();
         let has_acks = self.has_acknowledgements();
@@ -269,12 +285,13 @@ impl Session {
                 node.routing().acks.flush(&jid.to_bare()).await;
             }
             handed.carried.arrived.extend(acknowledger.unstored());
+
             let mut moved = node.routes.move_to(&jid, index, (node_id, incarnation)).await;
             if moved.is_err() && is_given && node.lease.holds() {
                 // The target may be down. The caller then finds another place for the session.
                 moved = node.routes.move_to(&jid, index, (node.node_id, node.links.incarnation())).await;
             }
-            let answer = match moved {
+            let is_answered = match moved {
                 Ok(index) => {
                     handed.index = index;
                     answer.send(Ok(handed)).is_ok()
@@ -299,11 +316,13 @@ impl Session {
                     answer.send(Err(TransferError::Unavailable)).is_ok()
                 }
             };
-            if !answer {
+
+            if !is_answered {
                 debug!(%jid, "the request for a transferred session was abandoned");
             }
             node.sessions.remove(index);
         });
+
         if let Some(given) = given {
             let outbox = Rc::clone(&self.outbox);
             let lease = self.node.lease.clone();
@@ -327,6 +346,7 @@ impl Session {
                 outbox.detach(outbox.closing_bytes(Some(&error)));
             });
         }
+
         let shutdown = self.start_shutdown(shutdown);
         self.transition(Event::HandedOver);
         self.shown.set(None);
@@ -335,8 +355,8 @@ impl Session {
         actix_rt::spawn(async move {
             shutdown.await;
             // The actor first handles the messages that are already in its mailbox.
-            if let Some(own) = own {
-                own.end(EndReason::ClientGone).await;
+            if let Some(handle) = handle {
+                handle.end(EndReason::ClientGone).await;
             }
         });
     }
@@ -374,7 +394,9 @@ impl Session {
 
     /// Forwards an event if the session has moved.
     pub(super) fn forward_event(&mut self, event: UserEvent) {
-        if let Some(shutdown) = self.shutdown.clone().filter(|_| self.has_moved()) {
+        if self.has_moved()
+            && let Some(shutdown) = self.shutdown.clone()
+        {
             let node = Arc::clone(&self.node);
             let jid = self.state.jid().clone();
             actix_rt::spawn(async move {

@@ -76,6 +76,7 @@ impl Session {
         if !self.must_queue(&incoming.stanza) {
             return Some(incoming);
         }
+
         if self.delivery.queued_stanzas() >= MAX_QUEUED_STANZAS / 2 {
             self.transition(Event::Crowded);
         }
@@ -85,6 +86,7 @@ impl Session {
         if !overtakes && self.drop_waiting_excess(&incoming) {
             return None;
         }
+
         if is_full
             || overtakes && !self.outbox.is_open()
             || !self.outbox.pressure().enter(incoming.stanza.to_bytes().len())
@@ -95,6 +97,7 @@ impl Session {
             }
             return None;
         }
+
         if is_incoming_call(&incoming.stanza) {
             self.push_if_allowed(&incoming.stanza);
         }
@@ -148,7 +151,7 @@ impl Session {
         if self.drop_excess(&incoming) {
             return Effects::new();
         }
-        self.alone = matches!(incoming.share, OtherReceivers::Alone);
+        self.is_sole_recipient = matches!(incoming.share, OtherReceivers::Alone);
         self.queue_behind_background_jobs(incoming).map_or_default(|stanza| self.pass_once(stanza))
     }
 

@@ -124,7 +124,7 @@ impl Session {
         match action {
             Action::Original(queued) => {
                 let entry = self.with_waiting_time(queued, now);
-                self.alone = false;
+                self.is_sole_recipient = false;
                 let pending_id = entry.is_pending.then_some(entry.id);
                 let effects = entry.into_stanza_with_id().map(|stanza| self.pass(stanza)).unwrap_or_default();
                 if let Some(id) = pending_id {
@@ -155,7 +155,11 @@ impl Session {
     /// Adds the time of arrival to a message that has waited long, or a phone would ring for an old call.
     fn with_waiting_time(&self, Queued { entry, since }: Queued, now: Instant) -> Arc<Entry> {
         let waited = now.saturating_duration_since(since);
-        let Some(message) = entry.message.as_ref().filter(|_| waited >= DELAY_AFTER) else { return entry };
+        if waited < DELAY_AFTER {
+            return entry;
+        }
+        let Some(message) = entry.message.as_ref() else { return entry };
+
         let millis = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
         let arrival = Timestamp::from_millis(self.node.now().as_millis().saturating_sub(millis));
         let message = inbox::delayed(message, &entry.account, arrival);
@@ -197,6 +201,7 @@ impl Session {
             )
             .boxed_local(),
         };
+
         self.spawn(reading, |session, result| {
             let result = result.unwrap_or_else(|error| {
                 warn!(jid = %session.state.jid(), %error, "cannot read messages from the store: they will arrive late");
@@ -241,7 +246,10 @@ impl Session {
 
     /// Whether only the store can tell if a late notification is for a duplicate.
     fn may_be_resent(&self, entry: &Entry) -> bool {
-        let Some(message) = entry.message.as_ref().filter(|_| entry.is_pending) else { return false };
+        if !entry.is_pending {
+            return false;
+        }
+        let Some(message) = &entry.message else { return false };
         message.from().is_some_and(|from| self.node.is_remote(from))
             || message.element().has_child("origin-id", ns::STANZA_ID)
                 && entry.is_recipient(self.state.index())
@@ -278,27 +286,34 @@ impl Session {
         {
             self.offer_chats(&entry.owed);
         }
+
         let is_left_in_store = self.leaves_messages_in_store();
         // The message or its copy is not written before the client is back, or has caught up.
         if is_left_in_store || self.is_client_behind() {
-            if let Some(stanza) = entry.with_stanza_id().filter(|_| entry.is_pending && is_recipient) {
+            if entry.is_pending
+                && is_recipient
+                && let Some(stanza) = entry.with_stanza_id()
+            {
                 self.push_if_allowed(&stanza);
                 if is_left_in_store {
                     self.leave_in_store(stanza);
                 }
-            } else if let Some(copy) =
-                entry.carbon_for(self.state.jid()).filter(|_| self.state.wants_carbons())
+            } else if self.state.wants_carbons()
+                && let Some(copy) = entry.carbon_for(self.state.jid())
             {
                 self.push_if_away(&copy);
                 self.outbox.watch_stanza(&copy);
             }
         }
+
         let (delivery, around) = self.delivery_mut();
         let Err(entry) = delivery.notify(entry, &around, Instant::now()) else { return };
         // The message is not stored in this account. Its sender gets an error; a copy for this session is only left out.
-        match entry.message.clone().filter(|_| is_recipient) {
-            Some(stanza) => self.congested(&IncomingStanza { stanza, share: OtherReceivers::Alone }),
-            None => self.node.metrics.dropped(Dropped::MailboxFull),
+        match entry.message.clone() {
+            Some(stanza) if is_recipient => {
+                self.congested(&IncomingStanza { stanza, share: OtherReceivers::Alone })
+            }
+            _ => self.node.metrics.dropped(Dropped::MailboxFull),
         }
     }
 
@@ -321,9 +336,11 @@ impl Session {
         let bytes = stanza.to_bytes().len() as u64;
         let space = &mut self.inbox_space;
         if space.messages > 0 && space.bytes >= bytes {
-            (space.messages, space.bytes) = (space.messages - 1, space.bytes - bytes);
+            space.messages -= 1;
+            space.bytes -= bytes;
             return;
         }
+
         let storage = self.node.storage.clone();
         let account = self.state.account().clone();
         self.spawn(async move { storage.ask(GetInboxUsage { user: account }).await }, |session, usage| {
@@ -404,7 +421,8 @@ impl Session {
 
     /// The id of a message that is pending in the store until the client has received it.
     pub(super) fn inbox_id(&self, stanza: &Stanza) -> Option<StanzaId> {
-        message_entry::id_of(stanza, self.state.account()).filter(|_| stored_messages::has_inbox(&self.node))
+        let id = message_entry::id_of(stanza, self.state.account())?;
+        stored_messages::has_inbox(&self.node).then_some(id)
     }
 
     /// Acknowledges a message that may have overtaken others. A push notification stays owed while one of them is outstanding.

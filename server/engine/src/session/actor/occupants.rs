@@ -52,19 +52,20 @@ impl Session {
     pub(super) fn track_room_stanza<'a>(&mut self, stanza: &'a Stanza) -> Option<Entry<'a>> {
         let sender = stanza.from()?;
         let from = sender.as_str();
-        // Everybody can send stanzas that look like those of a room.
+        // Anyone can send stanzas that look like they come from a room.
         let is_attended = || self.state.attendance(&sender.to_bare()) != Attendance::Absent;
         if stanza.kind() == Kind::Message(MessageType::Groupchat) {
             return (stanza.element().has_child("delay", ns::DELAY) && is_attended())
                 .then_some(Entry::History(from));
         }
+
         let presence = OccupantPresence::of(stanza)?;
         let occupant = hash_of(from)?;
         let entry = match presence {
             OccupantPresence::Own { has_left } => {
                 if has_left {
                     self.occupants.remove_room(occupant.room);
-                    // The room alerts of nothing more, until the client has entered again.
+                    // The room triggers no more alerts until the client has rejoined it.
                     self.transition(Event::Crowded);
                 }
                 return Some(Entry::OwnOccupant(from));
@@ -90,6 +91,7 @@ impl Session {
                 Entry::OccupantEvent { from, nickname: Some(nickname) }
             }
         };
+
         self.occupants.remove(occupant);
         Some(entry)
     }

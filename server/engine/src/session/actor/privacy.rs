@@ -33,6 +33,7 @@ impl Session {
             });
             available
         };
+
         let effects = match change {
             SessionChange::Privacy(change) => self.state.on_privacy(&change, keys, &sessions_of),
             SessionChange::PrivacyLoaded(loaded) => self.state.on_privacy_loaded(*loaded, keys, &sessions_of),
@@ -46,6 +47,7 @@ impl Session {
             SessionChange::BlocksLoaded(lists) => self.state.whole_block_list(&lists),
             _ => Vec::new(),
         };
+
         self.show();
         Next::Effects(effects)
     }

@@ -25,8 +25,11 @@ impl Session {
     }
 
     fn announce(&self, message: &Stanza) {
-        let from = message.from().filter(|_| message.kind() == Kind::Message(MessageType::Groupchat));
-        let Some(from) = from else { return self.announce_waiting(Some(message)) };
+        let from = match message.from() {
+            Some(from) if message.kind() == Kind::Message(MessageType::Groupchat) => from,
+            _ => return self.announce_waiting(Some(message)),
+        };
+
         let account = self.state.account();
         let resource = self.state.jid().resource().as_str();
         let nick = self.state.nick_in(&from.to_bare());

@@ -80,6 +80,7 @@ impl Session {
         if self.check_over() {
             return false;
         }
+
         self.receipt_check = (!self.receipts.is_empty()).then(|| Instant::now() + CHECK_INTERVAL);
         if !self.node.lease.holds() || self.receipts.is_empty() {
             return true;
@@ -88,6 +89,7 @@ impl Session {
             self.receipts.restart_time_limits(self.node.now());
             return true;
         }
+
         let config = self.node.config();
         let repeat = config.receipts.repeat();
         let validity = config.receipts.validity();
@@ -190,7 +192,8 @@ impl PendingReceipts {
     /// Restarts the time limits of all messages at `now`: nothing is sent to a client without a connection (R4).
     pub fn restart_time_limits(&mut self, now: Timestamp) {
         for message in self.messages.values_mut() {
-            (message.first, message.last) = (now, now);
+            message.first = now;
+            message.last = now;
         }
     }
 

@@ -49,6 +49,7 @@ impl Session {
         if stanza.from().map(Jid::as_str) != Some(self.state.jid().as_str()) || !self.is_federating() {
             return false;
         }
+
         let mut is_changed = false;
         for to in remote_receivers(&self.node, effect) {
             if kind == PresenceType::Unavailable {
@@ -61,6 +62,7 @@ impl Session {
                 is_changed = true;
             }
         }
+
         if is_changed && kind == PresenceType::Unavailable {
             drop(self.record_receivers());
         }
@@ -119,13 +121,18 @@ impl Session {
     /// Remembers a message of a room on another server by its stanza-id (XEP-0359). Returns `false` if the client has it already:
     /// servers repeat unacknowledged stanzas after a failure. The history is sent each time that the client enters.
     pub(super) fn remember_room_message(&mut self, stanza: &Stanza) -> bool {
-        let Some(from) = stanza.from().filter(|_| self.is_from_remote_room(stanza)) else { return true };
+        if !self.is_from_remote_room(stanza) {
+            return true;
+        }
+        let Some(from) = stanza.from() else { return true };
+
         let room = from.to_bare();
         let element = stanza.element();
         self.state.note_room_activity(&room);
-        let of_room = element.children().find(|child| message_entry::is_id_of(child, &room));
-        let Some(id) = of_room.and_then(|child| child.attr("id")) else { return true };
-        // With the occupant, so that nobody hides the messages of others in a room that passes forged ids on.
+
+        let id_element = element.children().find(|child| message_entry::is_id_of(child, &room));
+        let Some(id) = id_element.and_then(|child| child.attr("id")) else { return true };
+        // The key includes the occupant, so that nobody can hide others' messages in a room that forwards forged ids.
         let parts = [from.as_str(), id, stanza.id().unwrap_or_default()].map(str::as_bytes);
         self.remember_if_new(StanzaId::derived(b"room message", &parts))
             || element.has_child("delay", ns::DELAY)
@@ -156,9 +163,11 @@ impl Session {
         if self.state.remote().has_no_receivers() {
             return;
         }
+
         let node = Arc::clone(&self.node);
         let session = self.state.claim_announcement();
         let writer = Arc::clone(self.row_writer.get_or_insert_default());
+
         // Presence in memory could be lost with a node that stops, so it goes into the outboxes.
         let is_stopping = *node.stopping.borrow();
         if is_stopping {
@@ -177,6 +186,7 @@ impl Session {
                 _ => true,
             });
         }
+
         let pressure = Arc::clone(self.outbox.pressure());
         effects.push(Effect::Later(Later(Box::pin(async move {
             if pressure.is_displaced() {
@@ -211,7 +221,7 @@ impl Session {
             }
             ServerEvent::Row { first_bind } => return self.check_row(first_bind),
         };
-        self.alone = false;
+        self.is_sole_recipient = false;
         self.perform_in_order(effects);
     }
 

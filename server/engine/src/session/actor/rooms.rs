@@ -179,11 +179,13 @@ impl Session {
                 _ => {}
             }
         }
+
         if is_burst {
             let others = stanzas.iter().filter(|stanza| !OccupantPresence::is_of_other(stanza));
             self.outbox.allow_burst(others.map(|stanza| stanza.to_bytes().len()).sum());
         }
         self.node.metrics.deliveries(Delivery::Delivered, stanzas.len() as u64);
+
         let incoming = |stanza| IncomingStanza { stanza, share: OtherReceivers::Broadcast };
         if !self.outbox.is_open() {
             // One publication can have more private messages than fit into the outbox.
@@ -194,6 +196,7 @@ impl Session {
                 !is_held
             });
         }
+
         let effects = stanzas.into_iter().flat_map(|stanza| self.receive(incoming(stanza))).collect();
         self.perform_in_order(effects);
     }
@@ -238,6 +241,7 @@ async fn read_missed(node: Arc<NodeContext>, room: BareJid, position: u64) -> Op
         let head = node.storage.ask(GetRoomHead { room: room.clone() }).await?;
         Ok::<_, StorageError>(head.is_some_and(|head| head.expired_events <= position).then_some(rows))
     };
+
     let attempts = async {
         loop {
             match read().await {
@@ -253,6 +257,7 @@ async fn read_missed(node: Arc<NodeContext>, room: BareJid, position: u64) -> Op
             }
         }
     };
+
     tokio::select! {
         missed = attempts => missed,
         () = failover::timed_out(&node, CATCH_UP_TIMEOUT) => None,

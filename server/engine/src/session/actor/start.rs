@@ -86,23 +86,29 @@ impl Session {
                 waited: None,
                 occupants: KnownOccupants::incomplete(),
             });
-        (session.lifecycle.ticket, session.lifecycle.client_max_s) = (Some(ticket), client_max_s);
-        (session.since, session.device, session.occupants) = (handed.since, handed.device, occupants);
+        session.lifecycle.ticket = Some(ticket);
+        session.lifecycle.client_max_s = client_max_s;
+        session.since = handed.since;
+        session.device = handed.device;
+        session.occupants = occupants;
         session.shown.set_last_active(handed.rebalanced.map_or(handed.since, |last| last.last_active));
         if let Some(last) = handed.rebalanced {
             session.shown.set_rebalanced(last.at);
         }
+
         session.transition(Event::Arrived { opened: connection.map(|_| outbox.opened()), waited });
         outbox.add_received(&handed.carried.arrived);
         session.continue_stream((handed.handled, handed.acknowledged), (handed.take_unsent(), handed.sent));
         outbox.allow_burst(outbox.held_bytes().saturating_sub(node.bounds.outbox_bytes.get()));
         outbox.set_acknowledger(session.acknowledger());
+
         session.state.set_rights(handed.rights);
         *session.state.sent_messages.lock() = std::mem::take(&mut handed.sent_messages);
         if let Some(connection) = connection {
             handed.more.interests.nodes.retain(|name| connection.rights.may_read_node(name));
         }
         session.shown.set_interests(std::mem::take(&mut handed.more.interests));
+
         session.previous = Some(Box::new(handed));
         session.start_actor(connection)
     }
@@ -153,14 +159,15 @@ impl Session {
             let login = Login { user: account.clone(), documents: published_presence::login_documents() };
             let device =
                 Vec::from_iter(device.map(|device| GetTokenDevice { user: account.clone(), device }));
-            let own = LoadOwnRoster { owner: account.clone() };
+            let own_roster = LoadOwnRoster { owner: account.clone() };
             let last = GetLastNumber { user: account.clone() };
             let access = GetAccess { user: account.clone() };
             let history = GetTokenHistory { user: account.clone() };
-            let (((login, last), history), ((device, key), (own, access))) =
-                node.storage.ask((((login, last), history), ((device, key), (own, access)))).await?;
+            let (((login, last), history), ((device, key), (own_roster, access))) =
+                node.storage.ask((((login, last), history), ((device, key), (own_roster, access)))).await?;
+
             let has_reused_name = history.deletion.is_some();
-            let shared = with_groups(&node, &account, own).await?;
+            let shared = with_groups(&node, &account, own_roster).await?;
             let is_revoked =
                 device.into_iter().any(|status| status.is_none_or(|status| status.device.is_none()))
                     || key.iter().any(Option::is_none);
@@ -175,6 +182,7 @@ impl Session {
             };
             Ok::<_, StorageError>((login, shared, last, has_reused_name, refusal))
         };
+
         self.wait(load, |session, loaded| match loaded {
             Ok((.., Some(error))) => session.refuse_start(error),
             Ok((
@@ -187,21 +195,23 @@ impl Session {
                 let jid = session.state.jid().clone();
                 let index = session.state.index();
                 let shown = published_presence::from_document(documents.into_iter().flatten().next());
-                if let Some((own, groups)) = &shared {
+                if let Some((own_roster, groups)) = &shared {
                     let is_needed = privacy.list.as_ref().is_some_and(needs_roster);
-                    roster.items = if is_needed { own.items(&groups.0) } else { Vec::new() };
-                    roster.version = own.version;
+                    roster.items = if is_needed { own_roster.items(&groups.0) } else { Vec::new() };
+                    roster.version = own_roster.version;
                 }
+
                 let privacy = privacy::prepare_rules(privacy, &roster.items, &session.node.seen_keys);
                 let mut state = SessionState::new(jid, index, roster.version, roster.items);
-                if let Some((own, groups)) = &shared {
-                    state.set_groups(own, groups);
+                if let Some((own_roster, groups)) = &shared {
+                    state.set_groups(own_roster, groups);
                 }
                 state.online = Some(OnlineAccounts(Arc::clone(&session.node.routes)));
                 state.has_reused_name = has_reused_name;
                 state.set_rights(session.state.rights());
                 state.sent_messages = Arc::clone(&session.state.sent_messages);
                 state.set_carbons(session.state.wants_carbons());
+
                 session.state = state.with_avatar(shown);
                 session.state.set_privacy(privacy);
                 session.state.set_archive(archive);
@@ -239,11 +249,13 @@ impl Session {
             // By then, every node that still has its lease knows the route.
             self.delivery.recheck_at(Instant::now() + self.node.config().cluster.close());
         }
+
         let Some(previous) = self.previous.take() else {
             let (delivery, around) = self.delivery_mut();
             delivery.start(last, &around);
             return self.transition(Event::Loaded);
         };
+
         let TransferredSession { from, mut carried, rooms, remote, queued, more, .. } = *previous;
         let recent = RecentIds::new(std::mem::take(&mut carried.recent), Instant::now());
         self.delivery.start_moved(more.last, last, recent);
@@ -255,6 +267,7 @@ impl Session {
         self.restore_rooms(rooms);
         self.restore_remote(remote);
         self.show();
+
         for xml in queued {
             let Some(stanza) = own_xml::read_stanza(&xml) else {
                 self.node.metrics.dropped(Dropped::Malformed);
@@ -267,6 +280,7 @@ impl Session {
                 false => self.congested(&incoming),
             }
         }
+
         self.perform_then(effects, |session| session.transition(Event::Loaded));
     }
 

@@ -89,7 +89,10 @@ impl Outbox {
 
     /// When [`check_watch`](Self::check_watch) is due.
     pub(crate) fn watch_deadline(&self) -> Option<Instant> {
-        self.pressure.watch().deadline().filter(|_| self.is_open() && !faults::makes(Fault::SilenceIgnored))
+        if !self.is_open() || faults::makes(Fault::SilenceIgnored) {
+            return None;
+        }
+        self.pressure.watch().deadline()
     }
 
     /// Returns the stanzas that need a notification, if the client has not responded in time.
@@ -119,16 +122,18 @@ impl Outbox {
         let messages = examined
             .take(2 * MAX_EXAMINED)
             .filter_map(|(_, (bytes, _))| notified_message(&own_xml::read_stanza(bytes)?));
+
         let mut alerts = Vec::<Stanza>::new();
         let mut silent = None;
         let mut retracted = Vec::new();
         for message in messages.filter(|message| !is_history(message)) {
             let element = message.element();
-            let is_text = message.kind() == Kind::Message(MessageType::Groupchat);
+            let is_groupchat = message.kind() == Kind::Message(MessageType::Groupchat);
             let sender = message.from().map(|from| from.to_bare());
             if let Some(id) = element.get_child("retract", ns::RETRACTION).and_then(|it| it.attr("id")) {
                 retracted.push((sender.clone(), id.to_owned()));
             }
+
             let is_named =
                 |id: &str| message.id() == Some(id) || element.children().any(|it| it.attr("id") == Some(id));
             let is_retracted = retracted.iter().any(|(by, id)| *by == sender && is_named(id));
@@ -136,13 +141,15 @@ impl Outbox {
                 later.from().map(|from| from.to_bare()) == sender
                     && is_call(later.element()) == is_call(element)
             };
+
             if !is_alert_for(account, &message) || is_retracted {
-                silent = silent.or((!is_text).then_some(message));
-            } else if is_text || !alerts.iter().any(is_covered) {
-                // Only the user's setting tells which of a room's texts alert.
+                silent = silent.or((!is_groupchat).then_some(message));
+            } else if is_groupchat || !alerts.iter().any(is_covered) {
+                // Only the user's notification setting decides which room messages cause an alert.
                 alerts.push(message);
             }
         }
+
         if alerts.is_empty() { Vec::from_iter(silent) } else { alerts }
     }
 }
@@ -166,9 +173,11 @@ fn may_alert(stanza: &Stanza) -> bool {
 
 /// XEP-0045 §7.2.13: whether a room sends this text because the client has joined.
 fn is_history(message: &Stanza) -> bool {
-    let room = message.from().filter(|_| message.kind() == Kind::Message(MessageType::Groupchat));
+    if message.kind() != Kind::Message(MessageType::Groupchat) {
+        return false;
+    }
     let delayed_by = message.element().get_child("delay", ns::DELAY).and_then(|delay| delay.attr("from"));
-    room.zip(delayed_by).is_some_and(|(room, by)| room.to_bare().as_str() == by)
+    message.from().zip(delayed_by).is_some_and(|(room, by)| room.to_bare().as_str() == by)
 }
 
 /// Whether a client sends this because its user has written or read something. Receipts and presence are automatic.

@@ -168,16 +168,17 @@ impl Outbox {
         self.allow_burst(self.held_bytes().saturating_sub(self.limit.get()));
     }
 
-    /// Fills the empty outbox with the stanzas of an interrupted stream, of which the first `already` count as sent.
-    fn requeue(&self, mut waiting: Vec<UnacknowledgedStanza>, already: usize, most_bytes: usize) {
+    /// Fills the empty outbox with the stanzas of an interrupted stream, of which the first `already_sent` count as sent.
+    fn requeue(&self, mut waiting: Vec<UnacknowledgedStanza>, already_sent: usize, max_bytes: usize) {
         let now = Instant::now();
         let largest = waiting.iter().map(|stanza| stanza.bytes.len()).max().unwrap_or(0);
-        for stanza in waiting.drain(..already.min(waiting.len())) {
+        for stanza in waiting.drain(..already_sent.min(waiting.len())) {
             if let Some(managed) = self.managed.borrow_mut().as_mut() {
                 let length = stanza.bytes.len();
                 managed.change(|sent| sent.push(stanza, length, now));
             }
         }
+
         for stanza in waiting {
             let length = self.framing.length(&stanza.bytes);
             let is_backlog =
@@ -190,10 +191,11 @@ impl Outbox {
             self.change(|queue| queue.push(Entry::Stanza(None), piece, length, false));
         }
         self.count(self.bytes.get());
+
         // These stanzas are not the fault of the client, so they must not end the stream.
-        let waiting = self.bytes.get();
-        self.allowance.set(waiting.min(most_bytes.saturating_add(largest)));
-        if waiting > self.limit.get() / 2 {
+        let queued_bytes = self.bytes.get();
+        self.allowance.set(queued_bytes.min(max_bytes.saturating_add(largest)));
+        if queued_bytes > self.limit.get() / 2 {
             self.pressure.set_congested(true);
         }
         self.pressure.watch().on_resumed(self.line(), now);

@@ -39,6 +39,7 @@ impl SessionState {
         self.took_over = carried.took_over;
         self.invisible = carried.invisible;
         self.set_carbons(carried.carbons);
+
         if carried.fetches {
             self.set_fetches();
         }
@@ -53,6 +54,7 @@ impl SessionState {
         if carried.asked_for_blocks {
             self.ask_for_blocks();
         }
+
         let mut effects = Vec::new();
         if carried.active_list.is_some() {
             effects.push(Effect::Session(SessionChange::ActiveList(carried.active_list)));

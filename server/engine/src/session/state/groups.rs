@@ -21,10 +21,11 @@ impl SessionState {
 
     /// The online users who receive the account's presence through a visible group, and whom `contacts` does not list.
     pub(super) fn viewers(&self, contacts: &Contacts) -> Vec<BareJid> {
-        let Some(online) = self.online.as_ref().filter(|_| contacts.groups().is_visible(&self.account))
-        else {
+        let Some(online) = &self.online else { return Vec::new() };
+        if !contacts.groups().is_visible(&self.account) {
             return Vec::new();
-        };
+        }
+
         let mut users = online.list(&|domain| domain == self.account.domain().as_str());
         users.retain(|user| contacts.is_unlisted_viewer(user));
         users
@@ -50,7 +51,8 @@ impl SessionState {
                 self.pending.insert(contact.clone(), Bytes::from(request));
             }
         }
-        (self.has_groups, self.loaded_version) = (true, roster.version);
+        self.has_groups = true;
+        self.loaded_version = roster.version;
         std::mem::replace(&mut self.contacts, Arc::new(contacts))
     }
 
@@ -93,6 +95,7 @@ impl SessionState {
         let items = if is_toggled { roster.items(&groups.0) } else { Vec::new() };
         let local = items.iter().filter(|item| item.listed && item.jid.domain() == self.account.domain());
         changed.extend(local.map(|item| &item.jid));
+
         for contact in changed.into_iter().filter(is_wanted) {
             let item = roster.item(contact, &groups.0);
             // The changes of stored items have their own pushes.
@@ -122,6 +125,7 @@ impl SessionState {
             viewers.extend(self.viewers(before).into_iter().chain(self.viewers(&self.contacts)));
             changed.extend(self.contacts_with(&viewers).map(|(contact, _)| contact));
         }
+
         for contact in changed {
             let old = before.subscription(contact);
             let new = self.subscription(contact);
@@ -135,6 +139,7 @@ impl SessionState {
                 targets.push(contact.clone());
             }
         }
+
         let mut effects = Vec::new();
         if let Some(presence) = self.announced_presence() {
             for (stanza, contacts) in [(presence.clone(), gained), (self.unavailable(), lost)] {

@@ -14,7 +14,7 @@ impl SessionState {
 
     /// The presence that other users have seen.
     pub(crate) fn announced_presence(&self) -> Option<&Stanza> {
-        self.presence.as_ref().filter(|_| self.invisible.is_none())
+        if self.invisible.is_some() { None } else { self.presence.as_ref() }
     }
 
     /// Makes the session invisible, or visible again with `None`. `others` are the account's other available sessions.
@@ -47,7 +47,9 @@ impl SessionState {
         let gone = self.unavailable();
         self.leave(&gone);
         // The session itself stays available and receives stanzas.
-        (self.presence, self.seen, self.invisible) = (presence, seen, invisible);
+        self.presence = presence;
+        self.seen = seen;
+        self.invisible = invisible;
         let mut effects = self.take_untold();
         for effect in &mut effects {
             if let Effect::FanOut { to, .. } = effect {

@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn beyond_the_limit_no_occupant_counts_as_new() {
-        let (mut known, of) = (KnownOccupants::default(), |room, nickname| OccupantHash { room, nickname });
+        let mut known = KnownOccupants::default();
+        let of = |room, nickname| OccupantHash { room, nickname };
         assert!(known.insert(of(1, 1)) && !known.insert(of(1, 1)));
         known.remove_room(1);
         assert!((0..MAX_KNOWN_OCCUPANTS as u64).all(|nickname| known.insert(of(1, nickname))));

@@ -132,26 +132,27 @@ impl SessionState {
         own: Option<&BareJid>,
     ) -> Effect {
         let rules = self.privacy.rules.as_ref();
-        let single = rules.filter(|rules| rules.names_resources());
+        let resource_rules = rules.filter(|rules| rules.names_resources());
         let may_see = |contact: &BareJid, subscription: Subscription| {
             rules.is_none_or(|rules| {
                 is_own(contact, &self.account)
                     || rules.decide(contact, || subscription, Kinds::PRESENCE_OUT) == Decision::Allow
             })
         };
-        let seers = contacts.filter(|(contact, subscription)| {
-            subscription.is_from() && (single.is_some() || may_see(contact, *subscription))
+        let viewers = contacts.filter(|(contact, subscription)| {
+            subscription.is_from() && (resource_rules.is_some() || may_see(contact, *subscription))
         });
+
         let mut to = Vec::new();
         let mut subscriptions = Vec::new();
-        for (contact, subscription) in seers {
+        for (contact, subscription) in viewers {
             to.push(contact.clone());
-            if single.is_some() {
+            if resource_rules.is_some() {
                 subscriptions.push(subscription);
             }
         }
         to.extend(own.cloned());
-        let hidden = single.map(|rules| Box::new(Hidden { rules: Arc::clone(rules), subscriptions }));
+        let hidden = resource_rules.map(|rules| Box::new(Hidden { rules: Arc::clone(rules), subscriptions }));
         Effect::FanOut { stanza, to, hidden }
     }
 
@@ -172,17 +173,21 @@ impl SessionState {
         if change.version <= known {
             return Vec::new();
         }
+
         let mut effects: Vec<Effect> =
             change.edited.iter().map(|name| self.list_push(name, change.version)).collect();
         if change.version > known + 1 {
             effects.push(Effect::Session(SessionChange::ReloadPrivacy));
             return effects;
         }
+
         let default_changed = self.privacy.default != change.default;
-        (self.privacy.version, self.privacy.default) = (change.version, change.default);
+        self.privacy.version = change.version;
+        self.privacy.default = change.default;
         let applied = self.privacy.active.or(change.default);
         let applies = applied == Some(change.list);
         let before = self.privacy.rules.clone();
+
         if applies && change.blocks != BlockDelta::None {
             let mut rules = before.clone().unwrap_or_else(|| Arc::new(Rules::empty(keys)));
             // Copied before the change, because the old rules are compared with the new ones.
@@ -195,10 +200,11 @@ impl SessionState {
             self.privacy.rules = Some(rules);
             effects.extend(self.presence_changes(before.as_deref(), keys, sessions_of));
         }
+
         if self.privacy.asked_for_blocks {
             effects.extend(self.block_push(&change.blocks));
-            let of_default = default_changed || change.default == Some(change.list);
-            if of_default && change.blocks == BlockDelta::None && applied != change.default {
+            let affects_default = default_changed || change.default == Some(change.list);
+            if affects_default && change.blocks == BlockDelta::None && applied != change.default {
                 // This session does not use the changed list, so it does not know its previous content.
                 effects.push(Effect::Session(SessionChange::ReloadBlocks));
             }
@@ -222,15 +228,19 @@ impl SessionState {
             // The lists are older than those that the session has.
             return Vec::new();
         }
+
         let number = lists.list.as_ref().map(|list| list.number);
         let before = std::mem::replace(&mut self.privacy.rules, rules);
         let was_by_default = std::mem::replace(&mut self.privacy.by_default, number == lists.default);
-        (self.privacy.version, self.privacy.default) = (lists.version, lists.default);
+        self.privacy.version = lists.version;
+        self.privacy.default = lists.default;
         self.privacy.active = self.privacy.active.filter(|active| Some(*active) == number);
+
         // Changes for which the client has not got a push.
         let missed = lists.heads.iter().filter(|head| head.changed > known);
         let mut effects: Vec<Effect> = missed.map(|head| self.list_push(&head.name, head.changed)).collect();
         effects.extend(self.presence_changes(before.as_deref(), keys, sessions_of));
+
         if self.privacy.asked_for_blocks {
             match (was_by_default, self.privacy.by_default) {
                 (true, true) => effects.extend(self.compared(before.as_deref(), &lists)),
@@ -250,29 +260,32 @@ impl SessionState {
         keys: &RandomState,
         sessions_of: SessionsOf<'_>,
     ) -> Vec<Effect> {
-        let now = self.privacy.rules.clone();
-        let now = now.as_deref();
+        let after = self.privacy.rules.clone();
+        let after = after.as_deref();
         let names_resources = |rules: Option<&Rules>| rules.is_some_and(Rules::names_resources);
-        let single = names_resources(before) || names_resources(now);
+        let is_per_resource = names_resources(before) || names_resources(after);
         let allows =
             |rules: Option<&Rules>, peer: &Jid, kind| self.decide_by(rules, peer, kind) == Decision::Allow;
-        let change = |peer: &Jid, kind| match (allows(before, peer, kind), allows(now, peer, kind)) {
+        let change = |peer: &Jid, kind| match (allows(before, peer, kind), allows(after, peer, kind)) {
             (true, false) => Some(false),
             (false, true) => Some(true),
             _ => None,
         };
+
         let mut effects = Vec::new();
         let viewers = self.viewers(&self.contacts);
         for (contact, subscription) in self.contacts_with(&viewers) {
-            if let Some(presence) = self.announced_presence().filter(|_| subscription.is_from()) {
+            if subscription.is_from()
+                && let Some(presence) = self.announced_presence()
+            {
                 let mut update_peer = |peer: Jid| match change(&peer, Kinds::PRESENCE_OUT) {
                     Some(true) => effects.push(Effect::Route(presence.with_to(peer))),
                     Some(false) => effects.push(Effect::Route(self.unavailable().with_to(peer))),
                     None => {}
                 };
-                let sessions = if single { sessions_of(contact) } else { Vec::new() };
+                let sessions = if is_per_resource { sessions_of(contact) } else { Vec::new() };
                 // The resources of a contact on another server are unknown here, so the rule for its account applies.
-                if sessions.is_empty() && (!single || contact.domain() != self.account.domain()) {
+                if sessions.is_empty() && (!is_per_resource || contact.domain() != self.account.domain()) {
                     update_peer(contact.clone().into());
                 }
                 sessions.into_iter().for_each(|jid| update_peer(jid.into()));
@@ -281,13 +294,14 @@ impl SessionState {
                 effects.extend(self.contact_presence_changes(contact, &change, keys, sessions_of));
             }
         }
+
         // Receivers of directed presence who got no broadcast.
-        let told =
+        let got_broadcast =
             |peer: &Jid| self.announced_presence().is_some() && self.subscription(&peer.to_bare()).is_from();
         let gone = |peer: &&Jid| change(peer, Kinds::PRESENCE_OUT) == Some(false);
         let gone: Vec<Jid> = self.directed.iter().filter(gone).cloned().collect();
-        let untold = gone.iter().filter(|peer| !told(peer));
-        effects.extend(untold.map(|peer| Effect::Route(self.unavailable().with_to(peer.clone()))));
+        let unnotified = gone.iter().filter(|peer| !got_broadcast(peer));
+        effects.extend(unnotified.map(|peer| Effect::Route(self.unavailable().with_to(peer.clone()))));
         for peer in gone {
             self.directed.remove(&peer);
         }
@@ -308,6 +322,7 @@ impl SessionState {
         if change(contact, Kinds::PRESENCE_IN) == Some(true) {
             return vec![Effect::Route(probe(&self.jid, contact))];
         }
+
         if change(contact, Kinds::PRESENCE_IN).is_some()
             || self.privacy.rules.as_ref().is_some_and(|rules| rules.names_resources())
         {
@@ -318,6 +333,7 @@ impl SessionState {
                 return remote.iter().map(|jid| Effect::Deliver(gone(jid))).collect();
             }
         }
+
         if self.seen.is_empty() {
             return Vec::new();
         }

@@ -107,6 +107,7 @@ impl SessionState {
             None => (publication.room.clone(), None, false),
         };
         let stanzas = room_events::apply(&mut state, &self.jid, publication);
+
         if publication.events.iter().any(|event| event.receiver() == Some(&self.jid)) {
             // Forgets nicknames that were refused or given up.
             for stanza in &stanzas {
@@ -124,6 +125,7 @@ impl SessionState {
                 self.directed.insert(address);
             }
         }
+
         self.rooms.joined.extend(state.map(|state| (room, Joined { state, has_voice })));
         stanzas
     }

@@ -63,7 +63,8 @@ impl Schedule {
 
     /// The action that is due after `waited`.
     pub fn step(self, waited: Duration, can_wake: bool) -> Step {
-        if waited >= self.sleep.filter(|_| can_wake).unwrap_or(self.resume) {
+        let time_limit = if can_wake { self.sleep.unwrap_or(self.resume) } else { self.resume };
+        if waited >= time_limit {
             Step::End
         } else if can_wake && self.wake().is_some_and(|wake| waited >= wake) {
             Step::Wake

@@ -86,7 +86,7 @@ impl AckPacer {
 
     /// When a waiting request gets its response at the latest.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.repeat_at.filter(|_| self.waiting_requests > 0)
+        if self.waiting_requests > 0 { self.repeat_at } else { None }
     }
 
     fn record_sent(&mut self, count: Count, now: Instant) {

@@ -126,6 +126,7 @@ impl Records {
                 let _ = timeout(scaled(END_WRITE_TIMEOUT), written).await;
             });
         }
+
         // A stopping node writes these changes in full batches.
         let mut state = node.records.state.lock();
         if state.changes.len() < MAX_WAITING {
@@ -219,6 +220,7 @@ async fn create_with_retries(
     let Some((storage, lease)) = node.upgrade().map(|node| (node.storage.clone(), node.lease.clone())) else {
         return;
     };
+
     loop {
         let result = tokio::select! {
             biased;
@@ -228,6 +230,7 @@ async fn create_with_retries(
         };
         let Some(received) = received.upgrade() else { return };
         let Err(error) = result else { return received.record_stored(record.handled) };
+
         warn!(
             jid = %record.key.jid, %error,
             "cannot store a new stream's state: acknowledgements to the client may be delayed"
@@ -235,6 +238,7 @@ async fn create_with_retries(
         if !error.is_transient() {
             return received.record_missing();
         }
+
         tokio::time::sleep(CREATE_RETRY_DELAY).await;
         let route = node.upgrade().and_then(|node| node.routes.locate(&record.key.jid));
         if route.is_none_or(|route| route.index != record.bind) || !lease.serving().await {
@@ -309,28 +313,30 @@ pub async fn close(
     }
 }
 
-/// Marks the records of streams whose sessions no longer exist, and removes those that have been marked for long enough. `mine`
-/// returns whether this node is still responsible for the task. `visit` first gets each page of these records.
+/// Marks the records of streams whose sessions no longer exist, and removes those that have been marked for long enough.
+/// `may_continue` returns whether this node is still responsible for the task. `visit` first gets each page of these records.
 ///
 /// # Errors
 /// The error of the store, or of `visit`.
 pub async fn sweep(
     node: &NodeContext,
     now: Timestamp,
-    mine: impl Fn() -> bool,
+    may_continue: impl Fn() -> bool,
     mut visit: impl AsyncFnMut(Vec<StreamRecord>) -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
     let mut after: Option<FullJid> = None;
-    while mine() {
+    while may_continue() {
         let page = node.storage.ask(ListStreams { after: after.clone(), limit: u32::MAX }).await?;
         let Some(last) = page.last() else { break };
         after = Some(last.key.jid.clone());
+
         let is_gone = |record: &StreamRecord| {
             node.routes.locate(&record.key.jid).is_none_or(|route| route.index != record.bind)
         };
         if !page.iter().any(is_gone) {
             continue;
         }
+
         // The record may belong to a bind that is not in this node's route table yet.
         if let Err(error) = node.routes.barrier().await {
             return Err(StorageError::Unavailable { why: error.to_string() });

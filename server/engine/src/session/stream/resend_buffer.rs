@@ -186,25 +186,28 @@ impl<T> SentStanzas<T> {
         now: Instant,
         mut on_acknowledged: impl FnMut(T),
     ) -> Result<(), TooHigh> {
-        let many = u64::from(handled.since(self.handled).unwrap_or(0));
-        if self.acknowledged_to + many > self.position {
+        let newly_acknowledged = u64::from(handled.since(self.handled).unwrap_or(0));
+        if self.acknowledged_to + newly_acknowledged > self.position {
             return Err(TooHigh { handled, sent: self.last() });
         }
-        for _ in self.dropped()..many {
+
+        for _ in self.dropped()..newly_acknowledged {
             if let Some(stanza) = self.pop() {
                 on_acknowledged(stanza);
             }
         }
         // An idle session keeps no memory of its last burst.
         self.unacknowledged.shrink_to(self.unacknowledged.len() * 4);
+
         let request = self.requested.take();
-        if many > 0 {
+        if newly_acknowledged > 0 {
             self.handled = handled;
-            self.acknowledged_to += many;
+            self.acknowledged_to += newly_acknowledged;
         }
-        self.judge_count(request, many > 0, now);
+        self.judge_count(request, newly_acknowledged > 0, now);
+
         // Acknowledgements that say nothing new must not put off the next request.
-        let planned = self.repeat_at.filter(|_| many == 0);
+        let planned = if newly_acknowledged == 0 { self.repeat_at } else { None };
         let delay = Backoff::new(REQUEST_DELAY, MAX_REPEAT_DELAY).delay_after(self.attempt);
         self.repeat_at = (!self.is_settled()).then(|| planned.unwrap_or(now + delay));
         Ok(())
@@ -238,7 +241,8 @@ impl<T> SentStanzas<T> {
         if self.requested.is_some() || !(has_new || self.repeat_at.is_some_and(|at| now >= at)) {
             return false;
         }
-        (self.since_request, self.repeat_at) = (None, None);
+        self.since_request = None;
+        self.repeat_at = None;
         if !has_new && self.is_miscounting() {
             self.attempt = self.attempt.saturating_add(1);
         }
@@ -257,7 +261,8 @@ impl<T> SentStanzas<T> {
     /// Records that the socket has taken everything. The time that a request has waited for a slow line does not count.
     pub(crate) fn mark_written(&mut self, now: Instant) {
         if let Some(request) = self.requested.as_mut().filter(|request| !request.is_written) {
-            (request.since, request.is_written) = (now, true);
+            request.since = now;
+            request.is_written = true;
         }
     }
 

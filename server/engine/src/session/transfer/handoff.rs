@@ -206,6 +206,7 @@ async fn place(
     if let Some(route) = node.routes.locate(jid).filter(|route| route.index == handed.index) {
         asked = (route.node, route.incarnation);
     }
+
     let taken = loop {
         if send(node, jid, asked, &handed, time_limit).await {
             break true;
@@ -218,6 +219,7 @@ async fn place(
             Err(_) => break false,
         }
     };
+
     if !taken {
         lost(node, jid.clone(), handed).await;
     }
@@ -239,6 +241,7 @@ async fn send(
             return false;
         }
     };
+
     let sent = u32::try_from(handed.sent).unwrap_or(u32::MAX);
     let task = GiveStream { jid: jid.clone(), owner: handed.index, sent, session: bytes };
     match node.links.request(to.0, task, time_limit).await {

@@ -235,6 +235,7 @@ impl TransferredSession {
             unsent.into_iter().map(|UnacknowledgedStanza { bytes, elsewhere, known, pending_id, .. }| {
                 Unsent { bytes, elsewhere, known, pending_id }
             });
+
         TransferredSession {
             index: BindIndex(0),
             from,
@@ -306,19 +307,20 @@ impl TransferredSession {
     /// # Errors
     /// [`WireError`] if the data is damaged.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        let (handed, more) = wire::decode_first::<Self>(bytes)?;
-        let (more, rooms) = if more.is_empty() { Default::default() } else { wire::decode_first(more)? };
-        let (rooms, remote) = if rooms.is_empty() { Default::default() } else { wire::decode_first(rooms)? };
-        let ((remote, queued, device), sleep): ((Remote, Vec<Bytes>, Option<DeviceId>), _) =
-            if remote.is_empty() { Default::default() } else { wire::decode_first(remote)? };
-        let (sleep, rights) = match sleep.is_empty() {
-            true => (None, sleep),
-            false => wire::decode_first::<SleepFields>(sleep).map(|(sleep, rest)| (Some(sleep), rest))?,
+        let (handed, rest) = wire::decode_first::<Self>(bytes)?;
+        let (more, rest) = if rest.is_empty() { Default::default() } else { wire::decode_first(rest)? };
+        let (rooms, rest) = if rest.is_empty() { Default::default() } else { wire::decode_first(rest)? };
+        let ((remote, queued, device), rest): ((Remote, Vec<Bytes>, Option<DeviceId>), _) =
+            if rest.is_empty() { Default::default() } else { wire::decode_first(rest)? };
+        let (sleep, rest) = match rest.is_empty() {
+            true => (None, rest),
+            false => wire::decode_first::<SleepFields>(rest).map(|(sleep, rest)| (Some(sleep), rest))?,
         };
-        let (rights, sent) = if rights.is_empty() { Default::default() } else { wire::decode_first(rights)? };
+        let (rights, rest) = if rest.is_empty() { Default::default() } else { wire::decode_first(rest)? };
         let (sent_messages, rest) =
-            if sent.is_empty() { Default::default() } else { wire::decode_first(sent)? };
+            if rest.is_empty() { Default::default() } else { wire::decode_first(rest)? };
         let rebalanced = if rest.is_empty() { None } else { wire::decode(rest)? };
+
         Ok(TransferredSession {
             more,
             rooms,

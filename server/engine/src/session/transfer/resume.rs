@@ -148,6 +148,7 @@ pub async fn resume(
         node.metrics.streams.resumed(Resumed::Failed);
         return Err(UNKNOWN);
     };
+
     let mut permit = Some(node.admission().enter().await.map_err(|_| ResumeError::Unavailable)?);
     if is_futile(node, outbox) {
         return Err(ResumeError::Unavailable);
@@ -157,6 +158,7 @@ pub async fn resume(
         node.metrics.streams.resumed(Resumed::Failed);
         return Err(UNKNOWN);
     }
+
     let claim = Claim { hash: hash(previd, &jid), handled };
     let fetched = tokio::select! {
         biased;
@@ -167,6 +169,7 @@ pub async fn resume(
         // All clients of a dead node continue at the same moment, and each needs a commit.
         permit.replace(node.admission().enter().await.map_err(|_| ResumeError::Unavailable)?);
     }
+
     node.metrics.streams.resumed(match &fetched {
         Ok(handed) if handed.from == node.node_id => Resumed::Here,
         Ok(_) => Resumed::Elsewhere,
@@ -185,6 +188,7 @@ pub async fn resume(
         }
         fetched => fetched?,
     };
+
     let handled = handed.handled;
     debug!(%jid, member = node.links.name(handed.from), "stream resumed");
     let session = Session::resume(node, jid, handed, outbox, connection);
@@ -247,6 +251,7 @@ async fn fetch(
         }
         return handed.map_err(not_handed);
     }
+
     let token = with_age(claim.hash.into(), opened).map_err(|_| ResumeError::Unavailable)?;
     let task = TakeStream { jid: jid.clone(), owner: route.index, token, handled: claim.handled.0 };
     let bytes = match node.links.request(route.node, task, HANDOVER_TIMEOUT).await {
@@ -268,6 +273,7 @@ async fn fetch(
             return Err(UNKNOWN);
         }
     };
+
     let handed = TransferredSession::decode(&bytes).map_err(|error| {
         warn!(
             %jid, member = node.links.name(route.node), %error,
@@ -276,6 +282,7 @@ async fn fetch(
         tokio::spawn(remove_lost_route(Arc::clone(node), jid.clone(), *route));
         UNKNOWN
     })?;
+
     // Wait until look-ups in this node's route table find the session here.
     let _ = timeout(ROUTE_UPDATE_TIMEOUT, node.routes.wait_for(handed.index.log_index())).await;
     Ok(handed)

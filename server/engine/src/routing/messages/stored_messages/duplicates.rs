@@ -26,7 +26,11 @@ use crate::session::stream::acknowledgements::{AckGuard, as_first_sent};
 /// The id of a message that has an origin-id (XEP-0359). It depends only on sender and content, so the message is stored once if
 /// a client or a remote server resends it on a new stream. `xml` is the message as a standalone document.
 pub(super) fn repeatable_id(node: &NodeContext, message: &Stanza, xml: &[u8]) -> Option<StanzaId> {
-    let from = message.from().filter(|_| message.element().has_child("origin-id", ns::STANZA_ID))?;
+    if !message.element().has_child("origin-id", ns::STANZA_ID) {
+        return None;
+    }
+
+    let from = message.from()?;
     let first = if node.is_remote(from) {
         as_first_sent(message).map(|first| first.to_standalone())
     } else if is_ours(node, from) && message.to().is_none_or(|to| is_ours(node, to)) {
@@ -36,6 +40,7 @@ pub(super) fn repeatable_id(node: &NodeContext, message: &Stanza, xml: &[u8]) ->
         // A message to a remote server stays in its sender's archive if it bounces, so the user's retry would never be sent.
         return None;
     };
+
     Some(StanzaId::derived(
         node.stream_secret.get()?,
         &[b"origin-id", &hashed_form(first.as_deref().unwrap_or(xml))],
@@ -109,6 +114,7 @@ impl PreparedMessage {
             // Only the sender has stored the message, so it is no duplicate for the recipient.
             return Some(chosen);
         };
+
         let read = ReadNumbers { user: account.clone(), first: number, last: number };
         let page = match node.storage.ask(read).await {
             Ok(page) => page,
@@ -118,6 +124,7 @@ impl PreparedMessage {
                 return None;
             }
         };
+
         // Without an inbox, nothing records a delivery, and a second copy is better than none.
         let stored = page
             .messages

@@ -117,6 +117,7 @@ impl Window {
             self.first_full.get_or_insert(now);
             self.last_full = Some(now);
         }
+
         let is_calm = self.last_full.is_none_or(|full| commit.submitted >= full + CALM_TIME);
         let is_period_over = now >= *self.period_began.get_or_insert(now) + MIN_PERIOD;
         if is_period_over && (is_calm || self.size == MIN_WINDOW) {
@@ -125,11 +126,13 @@ impl Window {
             self.fastest_of_last_period = std::mem::replace(&mut self.fastest, Duration::MAX);
         }
         self.fastest = self.fastest.min(commit.duration);
+
         let is_probing = self.first_full.is_some_and(|first| now < first + PROBE_TIME);
         let was_probing = std::mem::replace(&mut self.is_probing, is_probing);
         if Some(commit.submitted) < self.resized && !was_probing {
             return;
         }
+
         self.resized = Some(now);
         if std::mem::take(&mut self.was_full) && !was_probing {
             let fastest = self.fastest.min(self.fastest_of_last_period);

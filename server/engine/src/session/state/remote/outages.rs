@@ -38,13 +38,17 @@ impl SessionState {
         let mut effects = Vec::new();
         let is_probing = self.presence.is_some() && self.invisible != Some(false);
         for (contact, subscription) in self.contacts.iter().filter(|(jid, _)| jid.domain() == domain) {
-            let shown =
-                self.announced_presence().filter(|_| subscription.is_from() && self.may_be_seen_by(contact));
-            effects.extend(shown.map(|shown| Effect::Route(shown.with_to(contact.clone()))));
+            if let Some(shown) = self.announced_presence()
+                && subscription.is_from()
+                && self.may_be_seen_by(contact)
+            {
+                effects.push(Effect::Route(shown.with_to(contact.clone())));
+            }
             if is_probing && subscription.is_to() && self.wants_to_see(contact) {
                 effects.push(Effect::Route(presence(PresenceType::Probe, &self.account, contact)));
             }
         }
+
         for RemoteRoom { occupant, join_state, .. } in self.remote.rooms.values() {
             match join_state {
                 _ if occupant.domain() != domain || !self.directed.contains(occupant) => {}

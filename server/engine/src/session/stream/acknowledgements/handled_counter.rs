@@ -168,7 +168,8 @@ impl HandledCounter {
         if epoch != self.epoch {
             return;
         }
-        (self.epoch, self.last_position) = (epoch.wrapping_add(1), 0);
+        self.epoch = epoch.wrapping_add(1);
+        self.last_position = 0;
         self.unhandled.iter_mut().for_each(|stanza| stanza.submitted = 0);
         self.handled_after_commits = self.handled;
         self.stored.void_positions();
@@ -251,7 +252,11 @@ impl HandledCounter {
 
     /// Returns the number to acknowledge without a new request, if an earlier one is not fully answered.
     pub(super) fn take_due(&mut self) -> Option<Count> {
-        let requested = self.requested.filter(|_| self.acknowledgeable() != self.acknowledged)?;
+        let requested = self.requested?;
+        if self.acknowledgeable() == self.acknowledged {
+            return None;
+        }
+
         self.acknowledged = self.acknowledgeable();
         if self.acknowledged.since(requested).is_some() {
             self.requested = None;
@@ -307,7 +312,9 @@ impl StoredCount {
     /// The record of the stream is being created, with `handled` stanzas. `is_limit`: the server acknowledges no more than is
     /// recorded.
     pub(super) fn begin_record(&mut self, handled: Count, is_limit: bool) {
-        (self.is_limit, self.awaits_record, self.stored) = (is_limit, true, handled);
+        self.is_limit = is_limit;
+        self.awaits_record = true;
+        self.stored = handled;
     }
 
     /// The store has created the record, before it commits any message that has a position.
@@ -318,7 +325,8 @@ impl StoredCount {
 
     /// The store will not have a record.
     pub(super) fn record_missing(&mut self) {
-        (self.is_limit, self.awaits_record) = (false, false);
+        self.is_limit = false;
+        self.awaits_record = false;
     }
 
     /// A message gets the next position in the commit order. `handled`: the number of stanzas that are handled once it and all

@@ -66,8 +66,9 @@ pub(super) async fn serve(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr) 
     let mut stopping = node.stopping.subscribe();
     let service = service_fn(move |request: Request<Incoming>| {
         let node = Arc::clone(&node);
-        let token = request.uri().path().strip_prefix(CHALLENGE_PATH).map(str::to_owned);
-        let token = token.filter(|_| [Method::GET, Method::HEAD].contains(request.method()));
+        let is_read = [Method::GET, Method::HEAD].contains(request.method());
+        let token =
+            if is_read { request.uri().path().strip_prefix(CHALLENGE_PATH).map(str::to_owned) } else { None };
         let redirect = redirect_to_https(&node, &request);
         async move {
             if let Some(redirect) = redirect {
@@ -76,6 +77,7 @@ pub(super) async fn serve(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr) 
             Ok::<_, !>(answer(&node, token, peer).await)
         }
     });
+
     let connection = http1::Builder::new()
         .keep_alive(false)
         .max_buf_size(MAX_HEAD)

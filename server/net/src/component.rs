@@ -72,11 +72,12 @@ async fn run(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr, listener: Lis
         }
         _ => Socket::Plain(tcp),
     };
-    let shown = node.components().external();
-    let machine = ComponentMachine::new(Arc::clone(&shown), seed, opened);
+
+    let handshake_config = node.components().external();
+    let machine = ComponentMachine::new(Arc::clone(&handshake_config), seed, opened);
     let mut opening = Opening {
         node,
-        shown,
+        handshake_config,
         machine,
         socket,
         peer,
@@ -85,18 +86,23 @@ async fn run(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr, listener: Lis
         early: VecDeque::new(),
         privileges: Privileges::default(),
     };
-    let result = opening.shake_hands().await;
-    let Opening { node, shown, machine, mut socket, buffer, handle, mut early, privileges, .. } = opening;
+
+    let result = opening.handshake().await;
+    let Opening {
+        node, handshake_config, machine, mut socket, buffer, handle, mut early, privileges, ..
+    } = opening;
     let Some(handle) = handle else {
         result?;
         timeout(CLOSE_TIMEOUT, socket.shutdown()).await??;
         linger(&mut socket).await;
         return Ok(());
     };
+
     if let Err(error) = &result {
         debug!(jid = %handle.jid, %error, "connection lost");
         handle.end(Ending::Gone(Bytes::new()));
     }
+
     let (reader, writer) = tokio::io::split(socket);
     let intake = Intake::of_component(&node);
     let reading =
@@ -107,8 +113,9 @@ async fn run(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr, listener: Lis
         reading.finish_routing().await;
         reading.handle.end(Ending::Gone(Bytes::new()));
     }
+
     let reading = actix_rt::spawn(reading.run(early));
-    let external = External::new(&node, &handle, shown, privileges, writer);
+    let external = External::new(&node, &handle, handshake_config, privileges, writer);
     host::run(node, handle, external).await;
     // The reader ends by itself: it is notified, and all its waits are limited.
     let _ = reading.await;
@@ -119,7 +126,7 @@ async fn run(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr, listener: Lis
 struct Opening {
     node: Arc<NodeContext>,
     /// The configuration with the secrets for this handshake, from the moment when the connection was accepted.
-    shown: Arc<ComponentConfig>,
+    handshake_config: Arc<ComponentConfig>,
     machine: ComponentMachine,
     socket: Socket,
     peer: IpAddr,
@@ -133,7 +140,7 @@ struct Opening {
 }
 
 impl Opening {
-    async fn shake_hands(&mut self) -> io::Result<()> {
+    async fn handshake(&mut self) -> io::Result<()> {
         let mut stopping = self.node.stopping.subscribe();
         while !self.machine.is_established() && !self.machine.is_ended() {
             let mut actions = Vec::new();
@@ -215,7 +222,7 @@ impl Opening {
 
     /// Checks that the secret is still valid, because the configuration may have changed since the connection was accepted.
     fn check_secret(&self, domain: &DomainPart) -> Result<(), StreamError> {
-        match self.node.components().changed_since(&self.shown, domain.as_str()) {
+        match self.node.components().changed_since(&self.handshake_config, domain.as_str()) {
             None => Ok(()),
             Some(Changed::Removed) => Err(StreamCondition::HostUnknown.into()),
             Some(Changed::Secret) => Err(StreamCondition::NotAuthorized.into()),
@@ -260,10 +267,12 @@ impl<R: AsyncRead + Unpin> Reading<R> {
                 _ = self.handle.asked_to_end() => break,
                 count = self.reader.read(&mut self.buffer) => count.unwrap_or(0),
             };
-            // The lease is checked after the read. If the process stood still, it does not process what has piled up.
+
+            // The lease is checked after the read, so that a process that was paused does not handle what has piled up.
             if !self.node.lease.holds() && !self.node.lease.serving().await {
                 break;
             }
+
             let mut actions = Vec::new();
             let input = match self.buffer.get(..count) {
                 None | Some([]) => ComponentInput::PeerClosed,
@@ -272,11 +281,12 @@ impl<R: AsyncRead + Unpin> Reading<R> {
             // Changed limits apply to open streams too.
             self.machine.set_limits(self.node.components().external().limits_after);
             self.machine.handle(input, self.node.now(), &mut actions);
-            let mut words = BytesMut::new();
+
+            let mut final_bytes = BytesMut::new();
             for action in actions {
                 match action {
                     ComponentAction::Element(element) => elements.push_back(element),
-                    ComponentAction::Send(bytes) => words.extend_from_slice(&bytes),
+                    ComponentAction::Send(bytes) => final_bytes.extend_from_slice(&bytes),
                     ComponentAction::StreamFailed(condition) => {
                         info!(
                             jid = %self.handle.jid,
@@ -289,13 +299,15 @@ impl<R: AsyncRead + Unpin> Reading<R> {
                     _ => {}
                 }
             }
+
             if self.machine.is_ended() {
                 self.take_all(&mut elements).await;
                 self.finish_routing().await;
-                self.handle.end(Ending::Gone(words.freeze()));
+                self.handle.end(Ending::Gone(final_bytes.freeze()));
                 break;
             }
         }
+
         linger(&mut self.reader).await;
     }
 
@@ -363,6 +375,7 @@ impl<R: AsyncRead + Unpin> Reading<R> {
                 return Err(StreamError::new(StreamCondition::UnsupportedStanzaType, text));
             }
         };
+
         self.node.metrics.component_stanza(stanza.kind(), Direction::In);
         self.handle.count_sent();
         debug!(
@@ -372,6 +385,7 @@ impl<R: AsyncRead + Unpin> Reading<R> {
             id = stanza.id(),
             jid = %self.handle.jid
         );
+
         if stanza.to().is_none() {
             let error = StanzaError::new(StanzaCondition::BadRequest, "a component's stanza needs a 'to'");
             match stanza.error(error) {
@@ -383,6 +397,7 @@ impl<R: AsyncRead + Unpin> Reading<R> {
             }
             return Ok(());
         }
+
         self.intake.submit(stanza);
         Ok(())
     }
@@ -404,7 +419,7 @@ struct External<W> {
     node: Arc<NodeContext>,
     handle: Arc<ComponentHandle>,
     /// The configuration with which the component has authenticated.
-    shown: Arc<ComponentConfig>,
+    handshake_config: Arc<ComponentConfig>,
     /// The privileges that were advertised last.
     privileges: Privileges,
     writer: W,
@@ -412,7 +427,7 @@ struct External<W> {
     written: usize,
     /// The positions in `buffer` where the unwritten stanzas end.
     ends: VecDeque<usize>,
-    stall: Duration,
+    stall_timeout: Duration,
     keepalive: Duration,
 }
 
@@ -420,20 +435,20 @@ impl<W: AsyncWrite + Send + Unpin + 'static> External<W> {
     fn new(
         node: &Arc<NodeContext>,
         handle: &Arc<ComponentHandle>,
-        shown: Arc<ComponentConfig>,
+        handshake_config: Arc<ComponentConfig>,
         privileges: Privileges,
         writer: W,
     ) -> Self {
         External {
             node: Arc::clone(node),
             handle: Arc::clone(handle),
-            shown,
+            handshake_config,
             privileges,
             writer,
             buffer: Vec::new(),
             written: 0,
             ends: VecDeque::new(),
-            stall: Duration::from_secs(node.config().limits.outbox_stall_s),
+            stall_timeout: Duration::from_secs(node.config().limits.outbox_stall_s),
             keepalive: Duration::from_secs(node.config().components.keepalive_s),
         }
     }
@@ -501,10 +516,10 @@ impl<W: AsyncWrite + Send + Sync + Unpin + 'static> Component for External<W> {
     );
 
     fn configure(&mut self, config: &Config) -> Result<(), Ending> {
-        self.stall = Duration::from_secs(config.limits.outbox_stall_s);
+        self.stall_timeout = Duration::from_secs(config.limits.outbox_stall_s);
         self.keepalive = Duration::from_secs(config.components.keepalive_s);
         self.update_privileges(config);
-        let error = match self.node.components().changed_since(&self.shown, self.handle.domain()) {
+        let error = match self.node.components().changed_since(&self.handshake_config, self.handle.domain()) {
             None => return Ok(()),
             Some(Changed::Removed) => {
                 let text = "the component is no longer configured here";
@@ -539,11 +554,12 @@ impl<W: AsyncWrite + Send + Sync + Unpin + 'static> External<W> {
                 self.buffer.extend_from_slice(&item.stanza.to_bytes());
                 self.ends.push_back(self.buffer.len());
             }
+
             while self.written < self.buffer.len() {
                 if !node.lease.holds() && !node.lease.serving().await {
                     return Err(Ending::LeaseLost);
                 }
-                self.write_some(self.stall).await.map_err(|error| self.broken(&error))?;
+                self.write_some(self.stall_timeout).await.map_err(|error| self.broken(&error))?;
                 while self.ends.pop_front_if(|end| *end <= self.written).is_some() {
                     if let Some(QueuedStanza { stanza, .. }) = items.pop_front() {
                         debug!(stop = "stream.component", direction = "out", id = stanza.id(), jid = %self.handle.jid);
@@ -551,7 +567,8 @@ impl<W: AsyncWrite + Send + Sync + Unpin + 'static> External<W> {
                     }
                 }
             }
-            let flushed = timeout(self.stall, self.writer.flush()).await.map_err(io::Error::from);
+
+            let flushed = timeout(self.stall_timeout, self.writer.flush()).await.map_err(io::Error::from);
             flushed.and_then(|result| result).map_err(|error| self.broken(&error))?;
             self.buffer.clear();
             self.written = 0;
@@ -565,8 +582,8 @@ impl<W: AsyncWrite + Send + Sync + Unpin + 'static> External<W> {
         Box::pin(async move {
             self.buffer = b" ".to_vec();
             self.written = 0;
-            self.write_some(self.stall).await.map_err(|error| self.broken(&error))?;
-            let flushed = timeout(self.stall, self.writer.flush()).await.map_err(io::Error::from);
+            self.write_some(self.stall_timeout).await.map_err(|error| self.broken(&error))?;
+            let flushed = timeout(self.stall_timeout, self.writer.flush()).await.map_err(io::Error::from);
             flushed.and_then(|result| result).map_err(|error| self.broken(&error))?;
             Ok(Effects::new())
         })
@@ -574,8 +591,8 @@ impl<W: AsyncWrite + Send + Sync + Unpin + 'static> External<W> {
 
     fn close_stream<'a>(&'a mut self, reason: &'a Ending) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let words = match reason {
-                Ending::Gone(words) => words.clone(),
+            let final_bytes = match reason {
+                Ending::Gone(final_bytes) => final_bytes.clone(),
                 Ending::Error(error) => {
                     self.node.metrics.stream_error(error.condition);
                     closing_bytes(Some(error))
@@ -585,12 +602,13 @@ impl<W: AsyncWrite + Send + Sync + Unpin + 'static> External<W> {
                     closing_bytes(Some(&cut_off()))
                 }
             };
+
             // If only a part of a stanza was written, a stream error could not be parsed. The whole stanza goes to another
             // connection.
-            let is_between = self.written == self.buffer.len() || self.written == 0;
+            let is_between_stanzas = self.written == self.buffer.len() || self.written == 0;
             let shutdown = async {
-                if is_between && !words.is_empty() {
-                    self.writer.write_all(&words).await?;
+                if is_between_stanzas && !final_bytes.is_empty() {
+                    self.writer.write_all(&final_bytes).await?;
                     self.writer.flush().await?;
                 }
                 self.writer.shutdown().await

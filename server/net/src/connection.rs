@@ -154,7 +154,7 @@ struct Connection {
     /// Set once a resource is bound.
     session: Option<Arc<SessionHandle>>,
     /// Whether the stream ended with its end tag or with an error. Otherwise it is unfinished (XEP-0198 §7).
-    in_order: bool,
+    has_ended_cleanly: bool,
     /// Elements that the client sent right after its bind.
     early: VecDeque<Element>,
     /// The size of the read that contained them.
@@ -197,7 +197,7 @@ impl Connection {
             attachment,
             destination: None,
             session: None,
-            in_order: false,
+            has_ended_cleanly: false,
             early: VecDeque::new(),
             early_bytes: 0,
             kept: Vec::new(),
@@ -212,6 +212,7 @@ impl Connection {
         let config = Arc::clone(&node.config());
         let limits = &config.limits;
         prepare(&tcp, Duration::from_secs(limits.tcp_keepalive_s))?;
+
         let time_limit = Duration::from_secs(limits.login_timeout_s);
         let mut port = Some(source.port());
         let (mut socket, tls) = match listener {
@@ -234,6 +235,7 @@ impl Connection {
                 (Socket::Tls(stream), Some(info))
             }
         };
+
         let mut peer = source.ip();
         let mut first = Vec::new();
         let mut by_address = None;
@@ -252,10 +254,13 @@ impl Connection {
                     return Ok(None);
                 };
                 let WebSocket { upgraded, .. } = websocket;
-                (socket, first, by_address) = (websocket.socket, websocket.early, upgraded.by_address);
+                socket = websocket.socket;
+                first = websocket.early;
+                by_address = upgraded.by_address;
                 if !upgraded.is_first {
                     // The client of an earlier request may have used up the time for the login.
-                    (began, opened) = (Instant::now(), node.now());
+                    began = Instant::now();
+                    opened = node.now();
                 }
                 if upgraded.client.address != peer {
                     port = None;
@@ -266,6 +271,7 @@ impl Connection {
             (_, Some(info)) => Transport::DirectTls(info),
             (_, None) => Transport::Plain,
         };
+
         Connection::open_stream(
             node,
             socket,
@@ -294,10 +300,12 @@ impl Connection {
             machine.framing(),
             node.metrics.presence_waiting(),
         ));
+
         let mut connection = Connection::new(node, machine, socket, Attachment::new(&outbox), start);
         connection.tap.note("connection opened");
         let turns = BurstThrottle::here(&connection.node.metrics.turns);
         let result = turns.each(connection.log_in(&first)).await;
+
         if let Some(destination) = connection.destination.take() {
             // Even after a failed write, so that the session processes the stanzas right behind the resumption.
             return Ok(Some(LoggedIn::Attached(destination.forward(connection))));
@@ -316,7 +324,7 @@ impl Connection {
             Some(session) => {
                 // Elements right after the bind are processed, even if the same read contained the end of the stream.
                 Box::pin(connection.pass_early(&session)).await;
-                if connection.in_order || !session.detach().await {
+                if connection.has_ended_cleanly || !session.detach().await {
                     session.end(EndReason::ClientGone).await;
                 }
                 result.map(|()| None)
@@ -374,6 +382,7 @@ impl Connection {
             self.machine.handle(Input::Bytes(first), self.node.now(), &mut actions);
             self.perform(actions.into()).await?;
         }
+
         while !self.machine.is_established() && !self.machine.is_ended() {
             let mut actions = Vec::new();
             let now = self.node.now();
@@ -399,6 +408,7 @@ impl Connection {
             }
             self.perform(actions.into()).await?;
         }
+
         if !self.early.is_empty() {
             self.early_bytes = last_read;
         }
@@ -412,6 +422,7 @@ impl Connection {
             if predates_restore(&self.node, self.began) {
                 return Err(io::Error::other("a restore has interrupted the login"));
             }
+
             let mut more = Vec::new();
             match action {
                 Action::Send(bytes) => {
@@ -426,6 +437,7 @@ impl Connection {
                 Action::StartTls => {
                     self.start_tls(&mut more).await?;
                 }
+
                 Action::FetchCredentials { user } => {
                     let (mut reply, grant) = auth::fetch_credentials(&self.node, &user).await;
                     let device_keys = auth::fetch_device_passwords(&self.node, &user, &mut reply).await;
@@ -456,7 +468,8 @@ impl Connection {
                 }
                 Action::AdmitAnonymous { user } => {
                     // The header may have named an account, which has not logged in.
-                    (self.claimant, self.token) = (LoginUser::Nobody, ConnectionToken::default());
+                    self.claimant = LoginUser::Nobody;
+                    self.token = ConnectionToken::default();
                     let verdict = anonymous::admit(&self.node, &user, self.peer).await;
                     self.machine.handle(Input::PasswordChecked(verdict), self.node.now(), &mut more);
                 }
@@ -474,6 +487,7 @@ impl Connection {
                     let token = Box::pin(self.token.issue(&self.node, &user, &agent, mechanism)).await;
                     self.machine.handle(Input::TokenIssued(token), self.node.now(), &mut more);
                 }
+
                 Action::BindInline { user, resource, features } => {
                     let connection = self.describe();
                     let bound = self
@@ -508,6 +522,7 @@ impl Connection {
                     });
                     self.machine.handle(Input::Bound(result), self.node.now(), &mut more);
                 }
+
                 Action::LoginEnded { mechanism, failure } => {
                     if failure.is_none() {
                         self.tap.set_authenticated();
@@ -531,7 +546,7 @@ impl Connection {
                     }
                 }
                 Action::StreamFailed(condition) => {
-                    self.in_order = true;
+                    self.has_ended_cleanly = true;
                     login::failed(&self.node, self.peer, condition);
                     self.record_stream_error();
                 }
@@ -546,6 +561,7 @@ impl Connection {
                     }
                     self.machine.handle(Input::Resumed(result), self.node.now(), &mut more);
                 }
+
                 Action::PreLogin(element) => {
                     let domain = self.machine.domain().cloned();
                     // Boxed, because the future is large and few connections need it.
@@ -560,10 +576,11 @@ impl Connection {
                     self.machine.handle(Input::PreLoginReply(answer), self.node.now(), &mut more);
                 }
                 Action::Element(element) => self.early.push_back(element),
-                Action::StreamClosed => self.in_order = true,
+                Action::StreamClosed => self.has_ended_cleanly = true,
                 // The caller checks the state of the machine.
                 Action::Close => {}
             }
+
             if let LoginUser::Account(user) = &self.claimant {
                 self.tap.set_claimant(user);
             }
@@ -710,6 +727,7 @@ async fn read(
         })
         .await?;
     }
+
     if !kept.is_empty() {
         if node.lease.serving().await {
             node.apply_current_limits(machine);

@@ -98,6 +98,7 @@ pub async fn accept(node: Arc<NodeContext>, listener: TcpListener, kind: Listene
                 if std::mem::take(&mut is_failing) {
                     node.incidents().resolve(Incident::Listener, kind.name());
                 }
+
                 // On a socket for both protocols, an IPv4 client has a mapped IPv6 address.
                 let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
                 let admitted = match Connection::Client.admits(&tcp) {
@@ -110,7 +111,7 @@ pub async fn accept(node: Arc<NodeContext>, listener: TcpListener, kind: Listene
                         let permit = Arc::clone(&permits).acquire_owned().await.ok();
                         hand_over(&node, (tcp, permit), peer, admitted, kind, &workers);
                     }
-                    // Closed without a stream error, which would cost as much as the limit is to save.
+                    // Closed without a stream error: sending one would cost the resources that the limit protects.
                     Err(rejection) => refusals::connection_rejected(&node, peer.ip(), rejection),
                 }
             }
@@ -167,7 +168,7 @@ fn is_banned(node: &NodeContext, peer: IpAddr, kind: Listener) -> bool {
 /// Checks a connection against the limits of its listener, and counts it.
 fn admit(node: &NodeContext, peer: IpAddr, kind: Listener) -> Result<Admitted, Rejection> {
     let config = node.config();
-    let (connections, most) = match kind {
+    let (connections, limit) = match kind {
         Listener::C2s
         | Listener::C2sTls
         | Listener::Web
@@ -178,23 +179,24 @@ fn admit(node: &NodeContext, peer: IpAddr, kind: Listener) -> Result<Admitted, R
             (&node.state::<IncomingStreams>().connections, config.federation.connections)
         }
         Listener::Component | Listener::ComponentTls => {
-            let most = config.components.connections;
-            return node.components().connections.admit(peer, most, most);
+            let limit = config.components.connections;
+            return node.components().connections.admit(peer, limit, limit);
         }
         Listener::Api | Listener::ApiTls => {
-            let most = config.api.connections;
+            let limit = config.api.connections;
             let is_proxy = kind == Listener::Api && config.web.trusts(peer);
             return node.state::<web::ApiConnections>().0.admit(
                 peer,
-                most,
-                if is_proxy { most } else { most / 2 },
+                limit,
+                if is_proxy { limit } else { limit / 2 },
             );
         }
     };
+
     match has_proxy_header(&config, peer, kind) {
-        true => connections.admit_without_address(most),
+        true => connections.admit_without_address(limit),
         false if is_banned(node, peer, kind) => Err(Rejection::Banned),
-        false => connections.admit(peer, most, most_by_address(&config, peer, kind)),
+        false => connections.admit(peer, limit, most_by_address(&config, peer, kind)),
     }
 }
 
@@ -244,20 +246,23 @@ fn hand_over(
 ) {
     let Some(worker) = workers.least_loaded() else { return };
     let by_arbiter = CountGuard::of(&worker.carried);
-    let on_its_way = CountGuard::of(&worker.on_their_way);
+    let in_transit = CountGuard::of(&worker.on_their_way);
     node.metrics.connection_opened(kind);
-    let mut carried = ConnectionGuard { node: Arc::clone(node), kind, _by_arbiter: by_arbiter, admitted };
+    let mut guard = ConnectionGuard { node: Arc::clone(node), kind, _by_arbiter: by_arbiter, admitted };
+
     let tcp = match tcp.into_std() {
         Ok(tcp) => tcp,
         Err(error) => return warn!(%error, "cannot pass a new connection to a worker thread: it is closed"),
     };
+
     let spawned = worker.arbiter.spawn(async move {
         actix_rt::spawn(async move {
-            BurstThrottle::here(&carried.node.metrics.turns).next().await;
+            BurstThrottle::here(&guard.node.metrics.turns).next().await;
             // In this order: the permit lets the accept loop continue, which then selects the arbiter with the fewest waiting
             // connections.
-            drop(on_its_way);
+            drop(in_transit);
             drop(permit);
+
             let mut tcp = match TcpStream::from_std(tcp) {
                 Ok(tcp) => tcp,
                 Err(error) => {
@@ -267,8 +272,9 @@ fn hand_over(
                     );
                 }
             };
-            let Some(peer) = carried.identify(&mut tcp, peer).await else { return };
-            let node = Arc::clone(&carried.node);
+
+            let Some(peer) = guard.identify(&mut tcp, peer).await else { return };
+            let node = Arc::clone(&guard.node);
             // Boxed, so that it uses no memory before its turn.
             match kind {
                 Listener::C2s
@@ -288,9 +294,10 @@ fn hand_over(
                     Box::pin(servers::incoming::serve(node, tcp, peer, kind)).await;
                 }
             }
-            drop(carried);
+            drop(guard);
         });
     });
+
     if !spawned {
         warn!("a worker thread has stopped: a new connection is closed");
     }

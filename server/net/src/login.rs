@@ -100,12 +100,14 @@ pub fn ended(
         last_logins::record(node, user);
         althing_engine::auth::slowdown::record_login(node, user, peer);
     }
+
     let is_token = matches!(mechanism, Some(Mechanism::Token(_)));
     let mechanism = mechanism.map(Mechanism::name);
     let jid = match who {
         LoginUser::Account(jid) => Some(jid.as_str()),
         LoginUser::Nobody | LoginUser::Unknown => None,
     };
+
     let Some(condition) = failure else { return info!(jid, %peer, mechanism, "login succeeded") };
     let reason = match (who, condition) {
         (LoginUser::Unknown, SaslCondition::NotAuthorized) => Some("no such account"),

@@ -46,6 +46,7 @@ pub(super) async fn serve(node: Arc<NodeContext>, mut tcp: TcpStream, peer: IpAd
     let Ok(waiting) = streams.waiting.admit(peer, settings.waiting, settings.waiting_per_ip) else {
         return metrics.connection(ProxyConnection::Limit);
     };
+
     let activation_timeout = Duration::from_secs(settings.activation_timeout_s);
     let negotiated = timeout(activation_timeout, negotiate(streams, &mut tcp)).await;
     let link = match negotiated.unwrap_or(Err(Failure::Timeout)) {
@@ -66,12 +67,14 @@ pub(super) async fn serve(node: Arc<NodeContext>, mut tcp: TcpStream, peer: IpAd
             return;
         }
     };
+
     drop(waiting);
     metrics.connection(ProxyConnection::Activated);
     let (mut input, output) = tcp.into_split();
-    // If the other connection has ended meanwhile, the next line notices it.
+    // If the other connection has ended meanwhile, waiting for its half fails below.
     let _ = link.own.send(Box::new(output));
     let Ok(other) = link.other.await else { return };
+
     let idle_timeout = Duration::from_secs(settings.idle_timeout_s);
     let relayed = tokio::select! {
         relayed = relay(&node, &mut input, other, &link.transfer) => relayed,
@@ -80,6 +83,7 @@ pub(super) async fn serve(node: Arc<NodeContext>, mut tcp: TcpStream, peer: IpAd
             return;
         }
     };
+
     if let Err(error) = relayed {
         debug!(%peer, %error, "connection lost");
         discard_input(&mut input).await;
@@ -142,6 +146,7 @@ async fn relay(
     let rate = Rate::per_second(rate as u64, BURST_DURATION);
     // A new transfer has no burst, so many short transfers are no faster than a long one.
     let mut bucket = Bucket::empty_until(rate, Duration::ZERO);
+
     loop {
         let count = input.read(&mut buffer).await?;
         if count == 0 {
@@ -149,6 +154,7 @@ async fn relay(
         }
         output.write_all(&buffer[..count]).await?;
         node.metrics.proxy65.relayed(count);
+
         let now = Instant::now();
         *transfer.last_activity.lock() = now;
         let delay = bucket.take(rate, count as u64, now - started);

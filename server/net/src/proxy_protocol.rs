@@ -57,6 +57,7 @@ pub(super) async fn client(
         header = timeout(header_timeout, read(tcp)) => header.unwrap_or(Err(HeaderError::Timeout)),
         _ = stopping.wait_for(|stopping| *stopping) => return None,
     };
+
     match header {
         Ok(header) => Some(header.client.unwrap_or(peer)),
         // Many health checks only connect and close.

@@ -84,7 +84,8 @@ impl Flow {
     }
 
     fn end_input(&mut self) {
-        (self.is_input_ended, self.is_closing) = (true, true);
+        self.is_input_ended = true;
+        self.is_closing = true;
     }
 
     /// Removes the waiting bytes. They are empty at the end of the input.
@@ -226,6 +227,7 @@ impl Tunnel {
                 debug!(member = self.node.links.name(self.peer.0), %error, "relayed connection lost");
             }
         };
+
         let sending = async {
             tokio::select! {
                 biased;
@@ -245,6 +247,7 @@ impl Tunnel {
             wait::until(&self.shared.changed, || self.shared.flow.lock().is_closing).await;
             sleep(CLOSE_TIMEOUT).await;
         };
+
         tokio::select! {
             _ = futures_util::future::join(sending, receiving) => {}
             () = overdue => {}

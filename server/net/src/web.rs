@@ -140,6 +140,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin + 'static>(
         let exchange = Rc::clone(&exchange);
         service_fn(move |request| Box::pin(Rc::clone(&exchange).respond(request)))
     };
+
     if is_http2 {
         let connection = http2::Builder::new(LocalExecutor)
             .max_header_list_size(MAX_HEAD.into())
@@ -160,6 +161,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin + 'static>(
             .await?;
         return Ok(None);
     }
+
     let mut connection = http1::Builder::new()
         .max_header_size(max_head.into())
         .max_buf_size(MAX_BUFFER)
@@ -172,6 +174,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin + 'static>(
             connection.poll_without_shutdown(cx)
         })
         .await;
+
     let parts = connection.into_parts();
     let mut socket = parts.io.into_inner().socket;
     match exchange.upgraded.take() {
@@ -208,6 +211,7 @@ impl Exchange {
         let mut stopping = self.node.stopping.subscribe();
         let mut finish = false;
         let mut is_finishing = false;
+
         loop {
             let deadline = self.progress.next_check(&self.node.config().limits, is_finishing);
             tokio::select! {
@@ -221,7 +225,8 @@ impl Exchange {
                     });
                 }
                 _ = stopping.wait_for(|stopping| *stopping), if !is_finishing => {
-                    (finish, is_finishing) = (true, true);
+                    finish = true;
+                    is_finishing = true;
                 }
                 () = sleep_until(deadline) => {
                     if self.progress.deadline(&self.node.config().limits, is_finishing) > Instant::now() {
@@ -230,7 +235,8 @@ impl Exchange {
                     if is_finishing || !self.progress.is_idle() {
                         return Err(io::ErrorKind::TimedOut.into());
                     }
-                    (finish, is_finishing) = (true, true);
+                    finish = true;
+                    is_finishing = true;
                 }
             }
         }
@@ -247,10 +253,12 @@ impl Exchange {
                 self.node.state::<ProxyHints>().report(ProxyMisconfiguration::NoAddress, peer);
             }
         }
+
         let is_head = request.method() == Method::HEAD;
         let site = RequestedSite::of(&self.node.config(), &request);
         let has_scripts = site.as_ref().is_some_and(|site| site.runs_scripts);
         let path = request.uri().path();
+
         let response = match path.split('/').nth(1) {
             // Cookies do not tell ports apart, so another port does not protect the console.
             Some("console") if self.accepted.is_api && has_scripts => {
@@ -290,6 +298,7 @@ impl Exchange {
                 _ => self.finish(self.answer(&request, client, is_first), client),
             },
         };
+
         let response = if is_head { without_content(response) } else { response };
         Ok(response.map(|body| TrackedBody { body, _request: open }))
     }
@@ -319,10 +328,12 @@ impl Exchange {
 
     async fn answer_portal(&self, request: Request<Incoming>, client: Client) -> Response<WebBody> {
         let config = self.node.config();
-        let is_on = config.web.chat || !config.sources.oidc.is_empty();
-        let Some(respond) = self.node.state::<PortalHandler>().0.get().filter(|_| is_on) else {
+        let is_enabled = config.web.chat || !config.sources.oidc.is_empty();
+        let handler = if is_enabled { self.node.state::<PortalHandler>().0.get() } else { None };
+        let Some(respond) = handler else {
             return self.finish(Answer::not_found(), client);
         };
+
         let _held = self.progress.hold();
         respond(Arc::clone(&self.node), client.address, Transport::attach(request, &self.accepted, client))
             .await
@@ -362,6 +373,7 @@ impl Exchange {
         if matches!(answer.kind, WebAnswer::Origin) {
             self.node.state::<ProxyHints>().report_origin(request.headers().get(ORIGIN), client.address);
         }
+
         let Accepted { peer, proxied, is_tls, .. } = self.accepted;
         let is_local = chat::is_local(&config, request, peer);
         let client = Client { secured: client.secured || is_local, ..client };
@@ -372,9 +384,11 @@ impl Exchange {
         {
             self.node.state::<ProxyHints>().report(mistake, peer);
         }
+
         if answer.response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return answer;
         }
+
         let mut by_address = None;
         if client.address != self.accepted.peer {
             match self.node.connections.admit_address(client.address, config.limits.connections_per_ip) {

@@ -171,11 +171,13 @@ pub(super) async fn exchange(
         return (WebAnswer::BoshBusy, Answer::busy());
     };
     let Some(owner) = owner_of(&sid) else { return (WebAnswer::Refused, unknown_session()) };
+
     let bosh = node.state::<Bosh>();
     let requester = Requester { node: node.node_id, id: bosh.next_id.fetch_add(1, Ordering::Relaxed) };
     let (waiter, answered) = oneshot::channel();
     bosh.waiting.lock().insert(requester.id, waiter);
     let _waiting = Waiting { node, owner, sid: &sid, requester };
+
     let is_remote = owner != node.node_id;
     let submitted = if is_new {
         session::start(node, &sid, client, (requester, head, &body[..])).map(|()| drop(body))
@@ -189,6 +191,7 @@ pub(super) async fn exchange(
     if let Err(answer) = submitted {
         bosh.complete(requester.id, answer);
     }
+
     let answer = tokio::select! {
         biased;
         answer = timeout(ANSWER_TIMEOUT, answered) => answer.ok().and_then(Result::ok).unwrap_or_else(Answer::busy),
@@ -207,20 +210,24 @@ fn new_sid(node: &NodeContext) -> Option<String> {
 }
 
 fn owner_of(sid: &str) -> Option<NodeId> {
-    let digits = sid.get(..OWNER_DIGITS).filter(|_| sid.len() == SID_DIGITS)?;
+    if sid.len() != SID_DIGITS {
+        return None;
+    }
+    let digits = sid.get(..OWNER_DIGITS)?;
     u64::from_str_radix(digits, 16).ok().map(NodeId::new)
 }
 
 /// Sends a request to the owner of its session. The error is the answer if it was not sent.
 fn forward(node: &Arc<NodeContext>, owner: NodeId, task: ForwardBoshRequest) -> Result<(), Answer> {
     if !node.lease.holds() || *node.stopping.borrow() {
-        // Another node can do it.
+        // The client can retry through another node.
         return Err(Answer::busy());
     }
     let before = node.routes.node_state(owner);
     if !matches!(before, Some(NodeState::Up(_))) {
         return Err(unknown_session());
     }
+
     let refusal = |error: LinkError| match error {
         LinkError::TooLarge(_) => {
             terminal(Condition::PolicyViolation, "the request is too large for a cluster")
@@ -228,11 +235,12 @@ fn forward(node: &Arc<NodeContext>, owner: NodeId, task: ForwardBoshRequest) -> 
         LinkError::NotMember(_) => unknown_session(),
         _ => Answer::busy(),
     };
-    let own = Arc::downgrade(node);
+
+    let weak = Arc::downgrade(node);
     let id = task.id;
     let bytes = task.body.len();
     let failed = move |error: LinkError| {
-        if let Some(node) = own.upgrade() {
+        if let Some(node) = weak.upgrade() {
             // The owner may have held the request, and crashed before it has confirmed the task.
             let answer = if node.routes.node_state(owner) == before { refusal(error) } else { owner_down() };
             node.state::<Bosh>().complete(id, answer);

@@ -53,38 +53,41 @@ pub(crate) async fn answer(
         let text = Bytes::from_static(b"web.allowed_origins does not include the origin of this page\n");
         return (WebAnswer::Origin, response(StatusCode::FORBIDDEN, "text/plain", text));
     }
+
     let plain = |status| response(status, "text/plain", Bytes::from_static(EXPLANATION.as_bytes()));
     let (kind, mut response) = if head.method == Method::POST {
         let (kind, Answer { status, body }) = post(node, client, budget, body).await;
         let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        // The client's wish for another type (XEP-0124 §7.1) does not count: as HTML, stanzas could run scripts.
+        // A content type that the client requests (XEP-0124 §7.1) is ignored: as HTML, stanzas could run scripts.
         (kind, response(status, "text/xml; charset=utf-8", body))
     } else if matches!(head.method, Method::GET | Method::HEAD | Method::OPTIONS) {
         (WebAnswer::Bosh, plain(StatusCode::OK))
     } else {
         (WebAnswer::Refused, plain(StatusCode::METHOD_NOT_ALLOWED))
     };
-    let fields = response.headers_mut();
+
+    let headers = response.headers_mut();
     if let Some(origin) = head.headers.get(header::ORIGIN) {
         // With `*`, any page could otherwise pass a reverse proxy with its visitor's cookies.
         if origin.to_str().is_ok_and(|origin| request::is_named_origin(&node.config(), origin)) {
-            fields.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
-            fields.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+            headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
         } else {
-            fields.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
         }
     }
     if head.method != Method::POST {
-        fields.insert(header::ALLOW, HeaderValue::from_static(METHODS));
+        headers.insert(header::ALLOW, HeaderValue::from_static(METHODS));
     }
     if head.method == Method::OPTIONS {
-        fields.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(METHODS));
+        headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(METHODS));
         // Fetch standard, "CORS protocol and credentials": `*` is no wildcard with credentials, and never covers `Authorization`.
         let requested = head.headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
-        fields
+        headers
             .insert(header::ACCESS_CONTROL_ALLOW_HEADERS, requested.unwrap_or(HeaderValue::from_static("*")));
-        fields.insert(header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("7200"));
+        headers.insert(header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("7200"));
     }
+
     (kind, response)
 }
 

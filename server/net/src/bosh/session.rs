@@ -37,6 +37,7 @@ pub(super) fn start(
         refusals::connection_rejected(node, client.address, rejection);
         Answer::busy()
     })?;
+
     let clock = Clock(Instant::now());
     let inactivity = Duration::from_secs(config.web.bosh_inactivity_s);
     let session = Session::new(sid, inactivity, request, node.stream_config().limits_before, clock.now())?;
@@ -44,6 +45,7 @@ pub(super) fn start(
     let (sender, mut events) = mpsc::channel(MAX_EVENTS);
     node.state::<Bosh>().add_session(sid, sender, client.secured);
     node.metrics.bosh_sessions().changed(0, 1);
+
     let node = Arc::clone(node);
     let sid = sid.to_owned();
     actix_rt::spawn(async move {
@@ -80,6 +82,7 @@ async fn serve_requests(
             state.wake_stream();
             (answers, state.session.take_refusal(), state.session.deadline(), state.session.is_over(now))
         };
+
         for (requester, answer) in answers {
             dispatch::reply(node, requester, answer);
         }
@@ -93,8 +96,9 @@ async fn serve_requests(
         if is_over {
             return;
         }
+
         tokio::select! {
-            // Requests come before the time, because the process may have stood still.
+            // Requests take priority over the timer, because the process may have been paused.
             biased;
             event = events.recv() => {
                 let Some(event) = event else { return };

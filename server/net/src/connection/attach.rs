@@ -62,6 +62,7 @@ impl Connection {
         let stream = self.machine.continuation()?;
         let Claimed { jid, route, claim } =
             resume::locate(node, user, claim, &self.outbox, connection).await?;
+
         let request = AttachRequest { claim, connection, stream };
         let opened = self.outbox.opened();
         let (destination, handled) = if route.node == node.node_id {
@@ -97,6 +98,7 @@ impl Connection {
             node.metrics.streams.resumed(Resumed::Elsewhere);
             (Destination::Remote(tunnel), Count(handled))
         };
+
         debug!(%jid, member = node.links.name(route.node), "stream resumed");
         Some((destination, Resumption { jid, handled }))
     }

@@ -26,10 +26,13 @@ impl EarlyResponses {
     pub(super) fn examine(&mut self, element: &mut Element) {
         self.has_urgent_stanza |= element.name() == "message" || element.has_child("ping", ns::PING);
         self.has_ack_request |= element.is("r", ns::STREAM_MANAGEMENT);
-        let is_response = match element.attr("type").filter(|_| element.is("iq", ns::CLIENT)) {
+
+        let iq_type = if element.is("iq", ns::CLIENT) { element.attr("type") } else { None };
+        let is_response = match iq_type {
             Some("get") => return,
             kind => matches!(kind, Some("result" | "error")),
         };
+
         let Some(Ok(to)) = element.attr("to").map(Jid::new) else { return };
         if !is_response {
             self.blocked.insert(to.to_bare());

@@ -74,7 +74,7 @@ pub(super) struct Established {
     rate: Arc<AccountRate>,
     /// Bytes that were read, and are not counted in `rate` yet.
     uncharged_bytes: usize,
-    in_order: bool,
+    has_ended_cleanly: bool,
     kept: Vec<u8>,
     _by_address: Option<ByAddress>,
 }
@@ -92,7 +92,7 @@ impl Established {
             attachment,
             early,
             early_bytes,
-            in_order,
+            has_ended_cleanly,
             kept,
             by_address,
             ..
@@ -123,7 +123,7 @@ impl Established {
             next_backlog_check: None,
             rate,
             uncharged_bytes: early_bytes,
-            in_order,
+            has_ended_cleanly,
             kept,
             _by_address: by_address,
         })
@@ -135,11 +135,11 @@ impl Established {
             let Some(actions) = self.next_actions().await else { break };
             let mut closing_bytes = self.perform(actions);
             if self.machine.is_ended() {
-                if !self.in_order {
+                if !self.has_ended_cleanly {
                     self.outbox.note_disconnect(Reason::ConnectionLost);
                 }
                 self.pass_elements().await;
-                if self.in_order || !self.outbox.is_managed() {
+                if self.has_ended_cleanly || !self.outbox.is_managed() {
                     self.outbox.close(closing_bytes.freeze());
                 } else {
                     self.outbox.detach(closing_bytes.freeze());
@@ -164,6 +164,7 @@ impl Established {
             if self.node.lease.holds() {
                 elements.retain(|element| !self.outbox.take_acknowledgement(element));
             }
+
             let node = Arc::clone(&self.node);
             let mut search = None;
             let mut bytes = std::mem::take(&mut self.uncharged_bytes);
@@ -176,6 +177,7 @@ impl Established {
                 {
                     return false;
                 }
+
                 if has_only_bytes {
                     return true;
                 }
@@ -206,6 +208,7 @@ impl Established {
                 Progress::Ended => return false,
                 Progress::Waiting(retry, held) => (retry, held),
             };
+
             let search = search.get_or_insert_with(|| {
                 let mut search = Search::default();
                 for element in held.elements.iter_mut().chain(later.iter_mut()) {
@@ -219,6 +222,7 @@ impl Established {
                 }
             }
             search.examined = self.read_ahead.len();
+
             // XEP-0198 §4: the response is not withheld. Clients use `<r/>` to check their connection.
             if search.responses.take_ack_request()
                 && self.outbox.is_managed()
@@ -232,6 +236,7 @@ impl Established {
             {
                 return false;
             }
+
             held.pacing = match self.wait_for_credit(retry).await {
                 Pacing::On if search.responses.has_urgent_stanza() => Pacing::Urgent,
                 pacing => pacing,
@@ -250,6 +255,7 @@ impl Established {
             ended_backlogs::settle(&node, &session.jid, session.pressure(), work.elements);
             return Progress::Ended;
         }
+
         loop {
             let (future, mut rest) = tokio::select! {
                 biased;
@@ -259,11 +265,13 @@ impl Established {
                 },
                 never = self.read_acknowledgements() => match never {},
             };
+
             if !self.outbox.is_managed() {
                 held_senders::begin_backlog(&node, &session.jid, session.pressure());
             }
             let waiting = rest.elements.iter_mut().chain(later.iter_mut());
             keepalives::respond(&node, &session.jid, &self.outbox, waiting);
+
             let effects = Box::pin(self.outlast_failover(future)).await;
             self.next_backlog_check = Some(Instant::now() + BACKLOG_CHECK_INTERVAL);
             let Some(rest) = continue_with(&node, &session, effects, rest).await else {
@@ -285,6 +293,7 @@ impl Established {
             keepalives::respond(&self.node, &self.session.jid, &self.outbox, arrived);
             examined = self.read_ahead.len();
             self.silence.note_activity();
+
             let has_space = self.uncharged_bytes < MAX_READ_AHEAD_BYTES;
             if !has_space {
                 self.waive_acknowledgements();
@@ -293,11 +302,12 @@ impl Established {
             if has_left && !self.outbox.is_managed() {
                 self.session.pressure().set_abandoned();
             }
+
             let may_read = has_space && !has_left;
             tokio::select! {
                 biased;
                 effects = &mut future => return effects,
-                is_open = self.read_on(), if may_read => is_connected = is_open,
+                is_open = self.read_more(), if may_read => is_connected = is_open,
                 () = sleep(PAUSE_CHECK_INTERVAL), if !has_space => {}
             }
         }
@@ -319,7 +329,7 @@ impl Established {
         if self.uncharged_bytes < MAX_READ_AHEAD_BYTES {
             tokio::select! {
                             biased;
-                            is_connected = self.read_on() => if !is_connected {
+                            is_connected = self.read_more() => if !is_connected {
             self.outbox.note_disconnect(Reason::ConnectionLost);
                                 self.outbox.hang_up();
                             },
@@ -364,7 +374,7 @@ impl Established {
     async fn read_acknowledgements(&mut self) -> ! {
         while self.uncharged_bytes < MAX_READ_AHEAD_BYTES && !self.machine.is_ended() {
             self.outbox.stalled().await;
-            if !self.read_on().await {
+            if !self.read_more().await {
                 break;
             }
         }
@@ -381,7 +391,7 @@ impl Established {
 
     /// Reads once while the session waits. Processes acknowledgements and WebSocket pings, and keeps the rest. Returns `false` if
     /// the connection is closed. Cancel safe.
-    async fn read_on(&mut self) -> bool {
+    async fn read_more(&mut self) -> bool {
         let Established { node, machine, reader, outbox, kept, read_ahead, .. } = self;
         let known = read_ahead.len();
         let Ok(count @ 1..) = read(node, reader, machine, kept, read_ahead).await else { return false };
@@ -407,12 +417,14 @@ impl Established {
         if !self.read_ahead.is_empty() {
             return Some(std::mem::take(&mut self.read_ahead));
         }
+
         self.end_backlog();
         let Established { node, session, machine, reader, outbox, silence, kept, uncharged_bytes, .. } = self;
         let mut actions = Vec::new();
         let drained = outbox.drained_bytes();
+
         tokio::select! {
-            // Received data is checked before the silence, because the process may have stood still.
+            // Received data is checked before the idle timer, because the process may have been paused.
             biased;
             () = outbox.ended() => return None,
             read = read(node, reader, machine, kept, &mut actions) => {
@@ -449,11 +461,11 @@ impl Established {
                     self.elements.push_back(element);
                 }
                 Action::StreamFailed(condition) => {
-                    self.in_order = true;
+                    self.has_ended_cleanly = true;
                     login::failed(&self.node, self.peer, condition);
                     refusals::stream_failed(&self.node, self.peer, &self.machine, &self.session.jid);
                 }
-                Action::StreamClosed => self.in_order = true,
+                Action::StreamClosed => self.has_ended_cleanly = true,
                 Action::Send(more) => bytes.extend_from_slice(&more),
                 // The machine returns no other actions after the bind.
                 _ => {}
@@ -485,14 +497,16 @@ impl Established {
     async fn finish(&mut self) {
         // After the end of the stream, a failed write is no loss.
         let reason = self.outbox.take_disconnect_reason();
-        if let (Some(reason), false) = (reason, self.in_order) {
+        if !self.has_ended_cleanly
+            && let Some(reason) = reason
+        {
             Device { jid: &self.session.jid, address: Some(self.peer) }.record(&self.node, reason, None);
         }
 
         self.end_backlog();
         // All clients may lose their connections at the same moment.
         BurstThrottle::here(&self.node.metrics.turns).next().await;
-        if self.in_order || !self.session.detach().await {
+        if self.has_ended_cleanly || !self.session.detach().await {
             self.session.end(EndReason::ClientGone).await;
         }
         // The writer ends by itself: all its waits are limited.

@@ -77,13 +77,15 @@ pub async fn serve(node: Arc<NodeContext>, tcp: TcpStream, peer: SocketAddr, lis
     if let Err(error) = connection.run(listener == Listener::ServerTls).await {
         debug!(%peer, %error, "connection lost");
     }
+
     let Connection { node, intake, socket, registration, losses, .. } = connection;
     drop(socket);
     // A peer that has given up waiting for acknowledgements resends the held stanzas, which would then arrive twice.
     if failover::is_active(&node) && intake.received().begin().abandon_stream() {
         return;
     }
-    // The stream stays in the list, so that the next one of the peer waits for these stanzas.
+
+    // The stream stays registered, so that the peer's next stream waits for these stanzas.
     let mut stopping = node.stopping.subscribe();
     tokio::select! {
         () = intake.received().all_handled() => {}
@@ -199,7 +201,7 @@ struct Connection {
     registration: Registration,
     verifications: FuturesUnordered<LocalBoxFuture<'static, Verification>>,
     /// The name under which the bytes are counted: the address of the peer, and then its first domain.
-    payer: String,
+    rate_limit_key: String,
     /// The socket is not read before this time.
     paused_until: Option<Instant>,
     /// The end of the time for the authentication, or for the peer's end tag.
@@ -218,6 +220,7 @@ impl Connection {
         prepare(&tcp, Duration::from_secs(config.limits.tcp_keepalive_s))?;
         let seed = node.random::<32>().ok_or_else(|| io::Error::other("no randomness"))?;
         let intake = Intake::of_server(&node);
+
         Ok(Connection {
             facts: Facts {
                 node: Arc::clone(&node),
@@ -231,7 +234,7 @@ impl Connection {
             registration: Registration::new(&node, intake.received()),
             intake,
             verifications: FuturesUnordered::new(),
-            payer: peer.ip().to_string(),
+            rate_limit_key: peer.ip().to_string(),
             paused_until: None,
             // Dialback needs a second connection, which has the same time.
             deadline: Some(Instant::now() + 2 * Duration::from_secs(config.federation.connect_timeout_s)),
@@ -249,9 +252,11 @@ impl Connection {
         let mut lost = Box::pin(node.lease.lost());
         let mut is_stopping = false;
         let mut bytes = Vec::new();
+
         if is_direct_tls {
             self.perform(vec![IncomingAction::StartTls(None)]).await?;
         }
+
         while !self.machine.is_ended() {
             let may_read = self.paused_until.is_none() && self.intake.has_capacity();
             let idle_at =
@@ -265,7 +270,8 @@ impl Connection {
                     Some(IncomingInput::Fail(StreamError::new(StreamCondition::InternalServerError, text)))
                 }
                 _ = stopping.wait_for(|stopping| *stopping), if !is_stopping => {
-                    (is_stopping, self.deadline) = (true, Some(Instant::now() + CLOSE_TIMEOUT));
+                    is_stopping = true;
+                    self.deadline = Some(Instant::now() + CLOSE_TIMEOUT);
                     self.paused_until = None;
                     Some(IncomingInput::Shutdown)
                 }
@@ -277,7 +283,8 @@ impl Connection {
                     }
                 }),
                 () = sleep_until(idle_at), if may_read && self.deadline.is_none() => {
-                    (is_stopping, self.deadline) = (true, Some(Instant::now() + CLOSE_TIMEOUT));
+                    is_stopping = true;
+                    self.deadline = Some(Instant::now() + CLOSE_TIMEOUT);
                     Some(IncomingInput::Shutdown)
                 }
                 Ok(()) = reloads.changed() => Some(IncomingInput::Reconfigured),
@@ -295,12 +302,14 @@ impl Connection {
                     (count.unwrap_or(0) == 0).then_some(IncomingInput::PeerClosed)
                 }
             };
+
             self.registration.set_reading(false);
             match input {
                 Some(input) => self.handle(input).await?,
                 None => self.take(&bytes).await?,
             }
         }
+
         self.close().await
     }
 
@@ -311,7 +320,7 @@ impl Connection {
         if (!lease.holds() && !lease.serving().await) || lease.losses() != self.losses {
             return self.handle(IncomingInput::Fail(cut_off())).await;
         }
-        self.paused_until = pace(&self.node, &self.payer, bytes.len());
+        self.paused_until = pace(&self.node, &self.rate_limit_key, bytes.len());
         if self.paused_until.is_some() {
             self.node.metrics.incoming.count(IncomingEvent::Paused);
         }
@@ -386,6 +395,7 @@ impl Connection {
                 IncomingAction::Close => {}
             }
         }
+
         self.write(&output).await
     }
 
@@ -433,7 +443,7 @@ impl Connection {
         let to = pair.local().as_str();
         info!(%peer, from, to, mechanism = ?authentication, "remote server authenticated");
         if !*node.stopping.borrow() && self.deadline.take().is_some() {
-            from.clone_into(&mut self.payer);
+            from.clone_into(&mut self.rate_limit_key);
             self.active_at = Instant::now();
         }
         sending::report_incoming(node, &pair);
@@ -463,6 +473,7 @@ impl Connection {
                 node.metrics.dropped(Dropped::Malformed);
             }
         }
+
         node.metrics.incoming.count(IncomingEvent::Malformed);
         drop(self.intake.received().begin());
     }

@@ -260,6 +260,7 @@ impl<'a> Opening<'a> {
         };
         self.note("DNS", Ok(format!("{} has targets", self.pair.remote())));
         *self.awaited.lock() = "a TCP connection".to_owned();
+
         // As a stream, a connection in progress survives the other branch of the `select!`.
         let mut connections = pin!(unfold(targets, |mut targets| async move {
             let next = targets.connect_next().await?;
@@ -267,6 +268,7 @@ impl<'a> Opening<'a> {
         }));
         let mut attempts = FuturesUnordered::new();
         let mut next_at = Some(Instant::now());
+
         loop {
             let next = async {
                 sleep_until(next_at?).await;
@@ -440,6 +442,7 @@ impl<'a> Attempt<'a> {
                     OutgoingAction::Acknowledged(_) | OutgoingAction::Discarded => {}
                 }
             }
+
             self.note_awaited();
             match socket.read(&mut buffer).await {
                 Ok(0) => self.handle(OutgoingInput::PeerClosed),
@@ -466,6 +469,7 @@ impl<'a> Attempt<'a> {
         let is_dialback_refused = matches!(ending, Ending::DialbackRefused(_));
         self.has_ended_after_sasl = self.sasl_refusal.is_some()
             && matches!(ending, Ending::Closed | Ending::Lost | Ending::PeerError(_));
+
         let mut text = format!("{}: {ending}", self.address);
         if let Some(reason) = &self.sasl_refusal {
             text += &format!(
@@ -477,6 +481,7 @@ impl<'a> Attempt<'a> {
             text +=
                 &format!(". Dialback needs DNS records for {local} that point to an open federation port");
         }
+
         let (name, kind) = match ending {
             Ending::NoTls => ("TLS", FailureKind::Tls),
             _ if is_dialback_refused || self.sasl_refusal.is_some() => {

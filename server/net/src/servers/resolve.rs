@@ -170,13 +170,14 @@ impl Patience {
     /// Returns the answers that arrive in time, in the order of the questions. `is_usable` gets the index of a question and its answer.
     async fn gather<T>(
         &self,
-        questions: impl IntoIterator<Item = impl Future<Output = T>>,
+        queries: impl IntoIterator<Item = impl Future<Output = T>>,
         is_usable: impl Fn(usize, &T) -> bool,
     ) -> Vec<T> {
         let mut pending = FuturesUnordered::new();
-        for (index, question) in questions.into_iter().enumerate() {
-            pending.push(async move { (index, question.await) });
+        for (index, query) in queries.into_iter().enumerate() {
+            pending.push(async move { (index, query.await) });
         }
+
         let mut answers = Vec::new();
         let mut deadline = None;
         loop {
@@ -190,6 +191,7 @@ impl Patience {
             }
             answers.push((index, answer));
         }
+
         self.has_given_up.fetch_or(!pending.is_empty(), Ordering::Relaxed);
         answers.sort_by_key(|(index, _)| *index);
         answers.into_iter().map(|(_, answer)| answer).collect()
@@ -252,6 +254,7 @@ async fn find_within(
     let found = |source, hosts| {
         Ok(Hosts { source, hosts, is_complete: !patience.has_given_up.load(Ordering::Relaxed) })
     };
+
     let configured = node.config().federation.hosts_of(domain.as_str());
     if !configured.is_empty() {
         let hosts = configured.into_iter().map(|entry| Host {
@@ -262,6 +265,7 @@ async fn find_within(
         });
         return found(Source::Configuration, hosts.collect());
     }
+
     let dns = node.state::<Dns>();
     let name = a_label(domain.as_str());
     // Without records for STARTTLS, the domain itself can be tried. The reverse does not hold: few domains have those for direct TLS.
@@ -274,8 +278,9 @@ async fn find_within(
     };
     let records: Vec<Service> = answers.iter().flatten().flatten().cloned().collect();
     let failed = answers.into_iter().find_map(Result::err).map(|error| dns_failure(&name, &error));
+
     if records.is_empty() {
-        // RFC 6120 §3.2.1, step 9: also if the question for the records got no answer.
+        // RFC 6120 §3.2.1, step 9: the fallback also applies if the SRV query got no response.
         let host = name.into_owned();
         let service = Service { priority: 0, weight: 0, host, port: DEFAULT_PORT, is_direct_tls: false };
         let mut host = resolve(node, &service, patience).await;
@@ -284,14 +289,15 @@ async fn find_within(
         }
         return found(Source::Fallback, vec![host]);
     }
+
     let services = order(records, || node.random().map_or(0, u64::from_le_bytes));
     if services.is_empty() {
         // RFC 6120 §3.2.1, step 3, and XEP-0368 §3: no fallback after the target ".".
         let text = format!("{name} announces in DNS that it has no XMPP service");
         return Err(failed.unwrap_or(ConnectFailure { kind: FailureKind::NoService, text }));
     }
-    let questions: Vec<_> = services.iter().map(|service| resolve(node, service, patience)).collect();
-    found(Source::Srv, patience.gather(questions, |_, host: &Host| !host.addresses.is_empty()).await)
+    let queries: Vec<_> = services.iter().map(|service| resolve(node, service, patience)).collect();
+    found(Source::Srv, patience.gather(queries, |_, host: &Host| !host.addresses.is_empty()).await)
 }
 
 /// Looks up the addresses of a host, and applies `federation.private_targets`.

@@ -58,8 +58,11 @@ pub fn order(mut records: Vec<Service>, mut random: impl FnMut() -> u64) -> Vec<
     let share = |record: &Service| (u64::from(record.weight) * 100).max(1);
     records.retain(Service::is_offered);
     records.sort_by_key(|record| record.priority);
+
     let mut ordered = Vec::new();
-    while let Some(first) = records.first().filter(|_| ordered.len() < MAX_RECORDS) {
+    while ordered.len() < MAX_RECORDS
+        && let Some(first) = records.first()
+    {
         let shares = records.iter().take_while(|record| record.priority == first.priority).map(share);
         let lot = random() % shares.clone().sum::<u64>();
         let mut sum = 0;

@@ -54,8 +54,11 @@ impl Authorities {
                 public.extend(rustls_native_certs::load_certs_from_paths(None, system).certs);
             }
         }
+
         let mut trusted = x509::Authorities::new(public);
-        if let Some(path) = federation.ca.as_ref().filter(|_| federation.enabled) {
+        if federation.enabled
+            && let Some(path) = &federation.ca
+        {
             for certificate in read_trusted(path).context("federation.ca")? {
                 trusted.add(certificate).context("federation.ca")?;
             }
@@ -123,6 +126,7 @@ fn verify_public(
         Err(PathError::NoChain(error)) => return Err(explain(&error)),
         Err(PathError::Limit(flaw)) => return Err(x509::explain_refusal(&flaw)),
     };
+
     if server_name(domain).is_ok_and(|name| leaf.verify_is_valid_for_subject_name(&name).is_ok()) {
         return Ok(());
     }
@@ -130,6 +134,7 @@ fn verify_public(
     if !path.has_name_constraints && parse(der).is_ok_and(|parsed| has_xmpp_server_name(&parsed, domain)) {
         return Ok(());
     }
+
     match parse(der).is_ok_and(|parsed| matches!(parsed.subject_alternative_name(), Ok(None))) {
         true => Err(x509::NO_ALTERNATIVE_NAME.to_owned()),
         false => Err(format!("the certificate is not for {domain}")),

@@ -79,6 +79,7 @@ pub(super) fn start(
         is_overdue: false,
         ending: None,
     };
+
     writer.perform(actions.into());
     tokio::spawn(async move {
         let streams = writer.node.metrics.servers.streams.with_label_values(&["out"]);
@@ -87,6 +88,7 @@ pub(super) fn start(
         writer.run(socket, receiver).await;
         streams.dec();
     });
+
     OutgoingStream {
         stanzas,
         confirmed,
@@ -164,6 +166,7 @@ impl Writer {
             Ok(reason) => info!(%from, %to, %reason, "stream to server failed"),
             Err(reason) => info!(%from, %to, %reason, "stream to server failed"),
         }
+
         if result.is_ok() && self.has_lease().await {
             let close = async {
                 writing.write_all(&self.output).await?;
@@ -172,7 +175,8 @@ impl Writer {
             // The other server may be gone already.
             let _ = timeout(CLOSE_TIMEOUT, close).await;
         }
-        // Answers to pings take another connection, and can still arrive. Each of them saves a repetition.
+
+        // Ping responses use another connection, and can still arrive. Each one avoids resending stanzas.
         let deadline = Instant::now() + CLOSE_TIMEOUT;
         while result.is_ok()
             && self.confirmations.is_waiting()
@@ -181,6 +185,7 @@ impl Writer {
             self.confirmations.confirm(count);
             self.report_progress();
         }
+
         drop((self, stanzas));
         if result.is_ok() {
             linger(&mut reading).await;
@@ -204,6 +209,7 @@ impl Writer {
         let mut lease_lost = std::pin::pin!(node.lease.lost());
         let mut timer = std::pin::pin!(sleep_until(self.deadline()));
         let mut buffer = vec![0; READ_BYTES];
+
         loop {
             if let Some(ending) = self.ending.take() {
                 return Ok(ending);
@@ -215,6 +221,7 @@ impl Writer {
             if !self.has_lease().await {
                 return Err(Abort::LeaseLost);
             }
+
             // A timer that is too early costs one more turn. Moving it for each stanza would cost more.
             if timer.is_elapsed() || self.deadline() < timer.deadline() {
                 timer.as_mut().reset(self.deadline());
@@ -335,6 +342,7 @@ impl Writer {
                 | OutgoingAction::Verified(_) => {}
             }
         }
+
         self.report_progress();
         if let Some(too_high) = too_high {
             self.handle(OutgoingInput::End(Some(too_high.into())));
@@ -365,6 +373,7 @@ impl Writer {
     fn handle_timer(&mut self) -> Result<(), Abort> {
         let now = Instant::now();
         let request_timeout = self.request_timeout();
+
         match self.phase {
             _ if now < self.deadline() => {}
             Phase::Closing(_) if self.is_overdue => return Err(Abort::Unconfirmed),

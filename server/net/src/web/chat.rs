@@ -90,18 +90,23 @@ impl ChatFiles {
         modes: &Modes,
         request: &Request<B>,
     ) -> Option<Response<Bytes>> {
-        let provided = self.texts.get().filter(|_| config.web.chat)?;
+        if !config.web.chat {
+            return None;
+        }
+        let provided = self.texts.get()?;
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return Some(empty(StatusCode::METHOD_NOT_ALLOWED, header::ALLOW, "GET, HEAD"));
         }
+
         let Some(path) = request.uri().path().strip_prefix("/chat/") else {
             // A page on another host of the server, such as the upload service's, could not log in.
             let host = requested_host(request);
-            let home = parent_domain(config, host).filter(|_| !may_log_in_from(config, host));
+            let home = if may_log_in_from(config, host) { None } else { parent_domain(config, host) };
             return Some(redirect(
                 &home.and_then(|domain| public_origin(config, domain)).unwrap_or_default(),
             ));
         };
+
         let settings = Settings::new(config, domain_of(config, request)?);
         let mut response = match path {
             "" => provided.page("page/index.html", &settings)?,
@@ -113,6 +118,7 @@ impl ChatFiles {
             ICON_PATH => content("image/png", Bytes::from_static(self.icon.get().copied()?)),
             _ => provided.asset(path, request.headers())?,
         };
+
         add(&mut response, header::X_CONTENT_TYPE_OPTIONS, "nosniff");
         add(&mut response, header::CACHE_CONTROL, "no-cache");
         Some(response)
@@ -149,6 +155,7 @@ impl Provided {
             "svg" => "image/svg+xml",
             _ => return None,
         };
+
         let mut response = content(media_type, self.find(path)?);
         let mut etag = format!("\"{}\"", self.version);
         if accepts_gzip(headers)
@@ -159,12 +166,14 @@ impl Provided {
             // RFC 9110 §8.8.3.3: each content coding has its own strong tag.
             etag = format!("\"{}-gz\"", self.version);
         }
+
         // A compressing proxy prefixes the tag with `W/`.
         let cached = headers.get(header::IF_NONE_MATCH).and_then(|tags| tags.to_str().ok());
         if cached.is_some_and(|tags| tags.contains(&etag)) {
             response = Response::default();
             *response.status_mut() = StatusCode::NOT_MODIFIED;
         }
+
         add(&mut response, header::ETAG, &etag);
         add(&mut response, header::VARY, "Accept-Encoding");
         // Applications on other origins import the library.

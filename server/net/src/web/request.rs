@@ -191,8 +191,10 @@ fn websocket<'a, B>(config: &Config, request: &'a Request<B>) -> Result<&'a str,
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return refuse(StatusCode::METHOD_NOT_ALLOWED, &[(header::ALLOW, "GET, HEAD")]);
     }
+
     // RFC 9110 §7.8: `Connection` names the field.
-    let (upgrade, connection) = ((header::UPGRADE, "websocket"), (header::CONNECTION, "upgrade"));
+    let upgrade = (header::UPGRADE, "websocket");
+    let connection = (header::CONNECTION, "upgrade");
     // HTTP/2 has no upgrades (RFC 9113 §8.6), and only `GET` opens a WebSocket (RFC 6455 §4.2.1).
     if request.version() != Version::HTTP_11
         || request.method() != Method::GET
@@ -208,6 +210,7 @@ fn websocket<'a, B>(config: &Config, request: &'a Request<B>) -> Result<&'a str,
             &[upgrade, connection, (header::SEC_WEBSOCKET_VERSION, "13")],
         );
     }
+
     let key = fields.one(&header::SEC_WEBSOCKET_KEY);
     // RFC 6455 §4.2.1 requires 16 bytes in base64, but some clients send other keys, and the answer only needs the text.
     let Some(key) = key.filter(|key| !key.is_empty()) else {
@@ -217,6 +220,7 @@ fn websocket<'a, B>(config: &Config, request: &'a Request<B>) -> Result<&'a str,
     if !fields.lists(&header::SEC_WEBSOCKET_PROTOCOL, "xmpp") {
         return refuse(StatusCode::BAD_REQUEST, &[(header::SEC_WEBSOCKET_PROTOCOL, "xmpp")]);
     }
+
     if !has_allowed_origin(config, request.headers()) {
         return Err(refusal(WebAnswer::Origin, StatusCode::FORBIDDEN, &[]));
     }
@@ -256,7 +260,7 @@ pub(crate) fn is_named_origin(config: &Config, origin: &str) -> bool {
     }
 
     // An invitation continues in the web chat on its own host.
-    let invitations = config.invitations.url.iter().filter(|_| web.chat);
+    let invitations = if web.chat { config.invitations.url.as_ref() } else { None };
     let urls = web.websocket_url.iter().chain(&web.bosh_url).chain(invitations);
     urls.filter_map(|url| url_host(url)).any(|own| own == host)
 }

@@ -20,9 +20,8 @@ use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
 use althing_proto::stanza::Kind;
 
-use super::context::NodeContext;
-use super::effect::effects_after_close;
-use super::pipeline::{Effects, Packet};
+use super::effect::{Effect, effects_after_close};
+use super::pipeline::packet::Packet;
 use crate::session::stream::acknowledgements::AckGuard;
 
 /// The bounds of a module's queue.
@@ -76,7 +75,7 @@ impl Queue {
 pub struct Job {
     pub(crate) queue: Arc<Queue>,
     pub(crate) packet: Packet,
-    pub(crate) future: BoxFuture<'static, Effects>,
+    pub(crate) future: BoxFuture<'static, Vec<Effect>>,
     /// One of the permits that limit the background jobs of a client, or those for the requests of a component or another server.
     pub(crate) permit: Option<OwnedSemaphorePermit>,
 }
@@ -89,7 +88,7 @@ impl fmt::Debug for Job {
 
 impl Job {
     /// A job for `queue`, the queue of the module that starts it.
-    pub fn new(queue: Arc<Queue>, packet: Packet, future: BoxFuture<'static, Effects>) -> Self {
+    pub fn new(queue: Arc<Queue>, packet: Packet, future: BoxFuture<'static, Vec<Effect>>) -> Self {
         Job { queue, packet, future, permit: None }
     }
 
@@ -114,7 +113,7 @@ impl Job {
 
     /// Runs the job at once, without a queue.
     #[cfg(any(test, feature = "testing"))]
-    pub async fn wait(self) -> Effects {
+    pub async fn wait(self) -> Vec<Effect> {
         self.future.await
     }
 
@@ -141,7 +140,6 @@ pub struct JobOwner {
 
 /// A job in its queue.
 pub(crate) struct Started {
-    pub(crate) node: Arc<NodeContext>,
     pub(crate) job: Job,
     pub(crate) home: Option<JobOwner>,
     pub(crate) runtime: Handle,

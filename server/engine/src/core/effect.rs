@@ -22,7 +22,7 @@ use althing_proto::stream::error::StreamError;
 
 use super::background::Job;
 use super::message_entry;
-use super::pipeline::Packet;
+use super::pipeline::packet::Packet;
 use crate::session::state::LoadedPrivacy;
 
 /// A requested action. The effects of one packet are performed in order.

@@ -14,7 +14,6 @@ use althing_proto::xml::namespaces::{bare_element, namespace_of};
 use althing_proto::xml::{Element, name};
 
 use super::effect::Effect;
-use super::pipeline::Effects;
 
 /// A message, as the sessions of one account are notified of it.
 #[derive(Debug, Clone)]
@@ -168,7 +167,7 @@ pub fn copies(
     way: CopyDirection,
     account: &BareJid,
     gets_it: impl Fn(&FullJid, BindIndex) -> bool,
-) -> Effects {
+) -> Vec<Effect> {
     let mut others = Vec::new();
     routes.visit_account(account, &mut |jid, route| {
         let sender = stanza.from().is_some_and(|from| from.as_str() == jid.as_str());
@@ -177,7 +176,7 @@ pub fn copies(
         }
     });
     if others.is_empty() {
-        return Effects::new();
+        return Vec::new();
     }
     let copy = copy(stanza, way, account);
     others.into_iter().map(|jid| Effect::Route(copy.with_to(jid))).collect()

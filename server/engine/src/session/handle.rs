@@ -40,7 +40,6 @@ use super::stream::acknowledgements::AckGuard;
 use super::transfer::handover::{Claim, TransferError, TransferredSession};
 use crate::core::effect::{Effect, UserEvent};
 use crate::core::message_entry::Entry;
-use crate::core::pipeline::Effects;
 use crate::core::rights::Rights;
 use crate::core::screening::Screening;
 use deferred_losses::DeferringMailbox;
@@ -414,16 +413,16 @@ impl SessionHandle {
     /// for the client. Returns the effects if the session has ended.
     pub async fn return_effects(
         &self,
-        effects: Effects,
+        effects: Vec<Effect>,
         (sender, ack_guard): (Option<u64>, Option<AckGuard>),
         order_guard: impl Send,
-    ) -> Effects {
+    ) -> Vec<Effect> {
         let effects = Arc::new(Mutex::new(effects));
         let mut order_guard = Some(order_guard);
         loop {
             let back = JobEffects { effects: Arc::clone(&effects), sender, ack_guard: ack_guard.clone() };
             match self.ask(|reply| Input::JobEffects(back, reply)).await {
-                Some(true) => return Effects::new(),
+                Some(true) => return Vec::new(),
                 Some(false) => {
                     drop(order_guard.take());
                     self.pressure.relieved().await;
@@ -651,7 +650,7 @@ pub enum Progress {
     /// Everything is processed.
     Done,
     /// The future returns the effects to perform next. Then the remaining work continues.
-    Waiting(BoxFuture<'static, Effects>, Work),
+    Waiting(BoxFuture<'static, Vec<Effect>>, Work),
     /// The session has ended and discards the rest.
     Ended,
 }
@@ -660,7 +659,7 @@ pub enum Progress {
 /// answers `false` and takes nothing if they are for a client that first has to read other data.
 pub struct JobEffects {
     /// The effects, until the session takes them.
-    pub effects: Arc<Mutex<Effects>>,
+    pub effects: Arc<Mutex<Vec<Effect>>>,
     /// In the receiver's pass: the hash of the stanza's sender, whose later stanzas wait for these effects.
     pub sender: Option<u64>,
     /// In the sender's pass: the guard that delays the acknowledgement of the stanza until the effects are performed.

@@ -47,14 +47,8 @@ fn submit_within(
     let queue = Arc::clone(&job.queue);
     let key = key(node, &job.packet);
     let urgency = job.urgency();
-    let started = Started {
-        node: Arc::clone(node),
-        job,
-        home,
-        runtime: Handle::current(),
-        since: Instant::now(),
-        losses: node.lease.losses(),
-    };
+    let started =
+        Started { job, home, runtime: Handle::current(), since: Instant::now(), losses: node.lease.losses() };
 
     let offered = {
         let mut schedule = queue.schedule.lock();
@@ -67,7 +61,7 @@ fn submit_within(
     match offered {
         Ok(next) => {
             queue.counts.queued(1);
-            start(&queue, next);
+            start(node, &queue, next);
             Ok(())
         }
         Err(refused) => {
@@ -113,16 +107,16 @@ fn answer(stanza: &Stanza, error: StanzaError) -> Effects {
     answer.map(crate::core::effect::Effect::Route).into_iter().collect()
 }
 
-fn start(queue: &Arc<Queue>, next: Next<Started>) {
+fn start(node: &Arc<NodeContext>, queue: &Arc<Queue>, next: Next<Started>) {
     if let Some((key, started)) = next {
         let runtime = started.runtime.clone();
-        runtime.spawn(run(Arc::clone(queue), key, started));
+        runtime.spawn(run(Arc::clone(node), Arc::clone(queue), key, started));
     }
 }
 
-async fn run(queue: Arc<Queue>, key: u64, started: Started) {
-    let Started { node, job, home, since, losses, .. } = started;
-    let mut order_guard = OrderGuard { queue, key, is_running: true };
+async fn run(node: Arc<NodeContext>, queue: Arc<Queue>, key: u64, started: Started) {
+    let Started { job, home, since, losses, .. } = started;
+    let mut order_guard = OrderGuard { node: Arc::clone(&node), queue, key, is_running: true };
     let Job { packet, future, permit, .. } = job;
 
     // The future is not used after a panic, so this is unwind safe.
@@ -170,6 +164,7 @@ async fn hand_over(
 
 /// Keeps jobs with the same key in order: the next one can run when this guard is dropped, for whatever reason.
 struct OrderGuard {
+    node: Arc<NodeContext>,
     queue: Arc<Queue>,
     key: u64,
     is_running: bool,
@@ -179,7 +174,7 @@ impl OrderGuard {
     fn finish_running(&mut self) {
         if std::mem::take(&mut self.is_running) {
             let next = self.queue.schedule.lock().ran();
-            start(&self.queue, next);
+            start(&self.node, &self.queue, next);
         }
     }
 }
@@ -189,7 +184,7 @@ impl Drop for OrderGuard {
         self.finish_running();
         self.queue.counts.queued(-1);
         let next = self.queue.schedule.lock().effects_returned(self.key);
-        start(&self.queue, next);
+        start(&self.node, &self.queue, next);
     }
 }
 

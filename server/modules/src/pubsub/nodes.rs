@@ -9,8 +9,8 @@ use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 use althing_storage::{AddedNodeOptions, PubsubNode};
 
+use super::options::changed_options;
 use super::order::Order;
-use super::request::changed_options;
 use super::{Answer, Refused, Request, avatars, name_of, notify};
 
 /// The answer with one element for the node.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use althing_proto::form::{FORM_TYPE, Field, Form, FormError, FormKind};
 use althing_proto::pubsub::NodeConfig;
+use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_storage::AddedNodeOptions;
 
 const NOTIFICATION_TYPE: &str = "pubsub#notification_type";
@@ -192,6 +193,20 @@ pub(super) fn with(before: &AddedNodeOptions, submission: &Form) -> Result<Added
         added.contacts = answers.all(CONTACT).to_vec();
     }
     Ok(added)
+}
+
+/// The added options with the submitted changes. `None` if they stay as `before`.
+pub(super) fn changed_options(
+    before: &AddedNodeOptions,
+    form: Option<&Form>,
+) -> Result<Option<AddedNodeOptions>, StanzaError> {
+    let after = form.map(|form| with(before, form)).transpose().map_err(not_acceptable)?;
+    Ok(after.filter(|after| after != before))
+}
+
+/// The error for a submitted configuration that is not valid.
+pub(super) fn not_acceptable(error: FormError) -> StanzaError {
+    StanzaError::new(StanzaCondition::NotAcceptable, error.to_string())
 }
 
 #[cfg(test)]

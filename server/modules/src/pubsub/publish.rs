@@ -13,8 +13,7 @@ use althing_storage::{AddedNodeOptions, PublishItem, PubsubChange, PubsubItem, P
 
 use super::access::{Requester, error};
 use super::items::{check_not_inherited, event_of, stored_items};
-use super::options::unmet_precondition;
-use super::request::changed_options;
+use super::options::{changed_options, unmet_precondition};
 use super::{
     ATTEMPTS, Answer, Refused, Request, bookmarks, changes_too_often, name_of, profile_privacy, store,
 };

@@ -8,7 +8,7 @@ use althing_base::config::Creators;
 use althing_base::rules::delivery_rules::is_of_account;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::pipeline::{Effects, Packet, Pass, View};
-use althing_proto::form::{Form, FormError, FormKind};
+use althing_proto::form::{Form, FormKind};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::pubsub::{Affiliation, Event, MAX_ITEMS, NodeConfig, SubscriptionState};
@@ -21,6 +21,7 @@ use althing_storage::{
 
 use super::access::{Requester, error};
 use super::notify::Audience;
+use super::options::{changed_options, not_acceptable};
 use super::order::Order;
 use super::peers::{peer, peer_check, peer_with};
 use super::store::{self, StoredNode};
@@ -356,22 +357,9 @@ impl Request {
     }
 }
 
-/// The added options with the submitted changes. `None` if they stay as `before`.
-pub(super) fn changed_options(
-    before: &AddedNodeOptions,
-    form: Option<&Form>,
-) -> Result<Option<AddedNodeOptions>, Refused> {
-    let after = form.map(|form| options::with(before, form)).transpose().map_err(not_acceptable)?;
-    Ok(after.filter(|after| after != before))
-}
-
 /// Whether the user's domain offers anonymous logins (XEP-0175). The restrictions apply to its registered users too.
 pub(super) fn is_in_guest_domain(node: &NodeContext, user: &Jid) -> bool {
     node.config().auth.anonymous_hosts.iter().any(|host| host == user.domain().as_str())
-}
-
-fn not_acceptable(error: FormError) -> StanzaError {
-    StanzaError::new(StanzaCondition::NotAcceptable, error.to_string())
 }
 
 /// The error for a feature of XEP-0060 §10 that the service or the node lacks.

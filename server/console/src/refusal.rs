@@ -5,8 +5,8 @@ use hyper::Response;
 use serde::{Deserialize, Serialize};
 
 use althing_admin::operations::{Error, ErrorKind};
-use althing_engine::auth::password_forms::{self, shortened};
 use althing_engine::core::context::NodeContext;
+use althing_modules::invitations::password_forms::{self, shortened};
 
 use crate::router::redirect;
 

@@ -13,8 +13,8 @@ use tracing::{Instrument as _, info_span};
 
 use althing_admin::api::read_body;
 use althing_admin::operations::{Error, ErrorKind};
-use althing_engine::auth::password_forms::is_navigation;
 use althing_engine::core::context::NodeContext;
+use althing_modules::invitations::password_forms::is_navigation;
 
 use crate::pages::SECTIONS;
 use crate::refusal::Refusal;

@@ -11,7 +11,7 @@ pub use privacy::rules::item as write_privacy_rule;
 pub use privacy::rules::list as read_privacy_list;
 pub use register::account_limit::{AccountLimitError, AccountPermit, permit_account};
 pub use register::reserved;
-pub use register::{anonymous, before_login, new_address, remove_account};
+pub use register::{anonymous, before_login, mode, new_address, remove_account};
 pub use roster::groups;
 pub use search::people;
 pub use search::service as search_service;

@@ -40,7 +40,7 @@ use althing_base::runtime::connections::{ByAddress, Connections};
 use althing_base::runtime::web_body;
 use althing_base::runtime::web_body::{CONNECTION_SEND_BYTES, SMALL_PIECE_BYTES, SendBudget, WebBody};
 use althing_engine::core::context::NodeContext;
-use althing_engine::core::mode::Modes;
+use althing_modules::mode::Modes;
 use althing_modules::{invitations, upload};
 
 use super::bosh;

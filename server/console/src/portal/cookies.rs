@@ -12,8 +12,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use althing_admin::operations::Error;
-use althing_engine::auth::sealed;
 use althing_engine::core::context::NodeContext;
+use althing_modules::invitations::sealed;
 
 use super::unavailable;
 use crate::syntax::{Fields, cookies};

@@ -25,9 +25,9 @@ use althing_admin::operations::{Error, ErrorKind};
 use althing_base::runtime::rate_limit::{Limiter, Rate, network};
 use althing_base::runtime::shares::Shares;
 use althing_base::runtime::web_body::{WebBody, whole};
-use althing_engine::auth::password_forms::is_navigation;
 use althing_engine::core::context::NodeContext;
 use althing_modules::invitations::language::Language;
+use althing_modules::invitations::password_forms::is_navigation;
 use althing_net::web::portal::{PortalHandler, Transport, domain_of};
 use althing_services::deployment::console_origin;
 

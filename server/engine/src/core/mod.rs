@@ -15,7 +15,6 @@ pub mod faults;
 pub mod housekeeping;
 pub mod jobs;
 pub mod message_entry;
-pub mod mode;
 pub mod module;
 pub(crate) mod node_load;
 pub mod offer;

@@ -17,7 +17,6 @@ use tokio::time::timeout;
 
 use althing_base::metrics::Registration;
 use althing_base::rules::passwords;
-use althing_engine::auth::password_forms::shortened;
 use althing_engine::auth::slowdown::Attempt;
 use althing_engine::auth::{check_password, signing_key};
 use althing_engine::core::context::NodeContext;
@@ -28,6 +27,7 @@ use althing_proto::stream::PasswordVerdict;
 use althing_storage::{GetAccount, InvitationRefusal};
 
 use super::page::{Entered, MAX_NAME_CHARS, Notice};
+use super::password_forms::shortened;
 use super::registration::{Permit, Preauth, counted_as, find_permit, register};
 use super::texts::Text;
 use super::{InvitationError, Token, chat_login, reset};

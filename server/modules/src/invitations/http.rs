@@ -1,6 +1,6 @@
 //! Answers requests for `/invite/TOKEN`. `GET` and `HEAD` change nothing, so the link preview of a chat app does not use the
 //! invitation. `POST` creates the account or resets its password, for clients without XEP-0445. A browser is then
-//! [redirected](althing_engine::auth::password_forms) to the result.
+//! [redirected](super::password_forms) to the result.
 
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
@@ -14,9 +14,7 @@ use maud::Html;
 use ring::digest;
 use serde::{Deserialize, Serialize};
 
-use althing_engine::auth::password_forms::{is_navigation, read_result, result_url};
 use althing_engine::core::context::NodeContext;
-use althing_engine::core::mode::{Mode, Modes};
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_storage::InvitationRefusal;
@@ -26,9 +24,11 @@ use super::form::{self, Form, Outcome};
 use super::language::Language;
 use super::offer::Offer;
 use super::page::{self, Entered, Frame, LandingPage, Notice, Platform, ResetPage};
+use super::password_forms::{is_navigation, read_result, result_url};
 use super::registration::{Permit, find_permit};
 use super::texts::Text;
 use super::{InvitationError, Links, Token, is_enabled_on, team};
+use crate::mode::{Mode, Modes};
 
 /// The name under which a [`Redirected`] is sealed.
 const FORM_NAME: &str = "invitation form";

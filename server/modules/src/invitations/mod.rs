@@ -1,21 +1,23 @@
 //! XEP-0401: Ad-hoc Account Invitation Generation. A link lets its holder create an account or become a contact.
 //!
-//! | file              | content                                                          |
-//! |-------------------|------------------------------------------------------------------|
-//! | `mod.rs`          | creates, finds and deletes invitations                           |
-//! | `link.rs`         | tokens, and the links that contain them                          |
-//! | `registration.rs` | creates the account of an invitee (XEP-0445)                     |
-//! | `subscription.rs` | approves the subscription request of an invitee (XEP-0379)       |
-//! | `team.rs`         | links that serve several people, or add them to rooms            |
-//! | `offer.rs`        | the contact, groups and rooms that an invitation still offers    |
-//! | `standing.rs`     | voids them after a removal, or the revocation of an API key      |
-//! | `accept.rs`       | gives these to a user who already has an account                 |
-//! | `reset.rs`        | links that reset the password of an existing account             |
-//! | `http.rs`         | answers requests for the page of an invitation                   |
-//! | `form.rs`         | processes the form of this page                                  |
-//! | `chat_login.rs`   | logs the browser in to the web chat after the form               |
-//! | `page.rs`         | the HTML of this page; `page.css` is its style                   |
-//! | `language.rs`     | chooses the language of the page; `texts.rs` has its texts       |
+//! | file                | content                                                          |
+//! |---------------------|------------------------------------------------------------------|
+//! | `mod.rs`            | creates, finds and deletes invitations                           |
+//! | `link.rs`           | tokens, and the links that contain them                          |
+//! | `registration.rs`   | creates the account of an invitee (XEP-0445)                     |
+//! | `subscription.rs`   | approves the subscription request of an invitee (XEP-0379)       |
+//! | `team.rs`           | links that serve several people, or add them to rooms            |
+//! | `offer.rs`          | the contact, groups and rooms that an invitation still offers    |
+//! | `standing.rs`       | voids them after a removal, or the revocation of an API key      |
+//! | `accept.rs`         | gives these to a user who already has an account                 |
+//! | `reset.rs`          | links that reset the password of an existing account             |
+//! | `http.rs`           | answers requests for the page of an invitation                   |
+//! | `form.rs`           | processes the form of this page                                  |
+//! | `password_forms.rs` | answers it, and the console's password forms, with a redirect    |
+//! | `sealed.rs`         | encrypts the values that a browser keeps for the server          |
+//! | `chat_login.rs`     | logs the browser in to the web chat after the form               |
+//! | `page.rs`           | the HTML of this page; `page.css` is its style                   |
+//! | `language.rs`       | chooses the language of the page; `texts.rs` has its texts       |
 
 pub mod accept;
 mod chat_login;
@@ -25,8 +27,10 @@ pub mod language;
 mod link;
 mod offer;
 mod page;
+pub mod password_forms;
 pub(super) mod registration;
 mod reset;
+pub mod sealed;
 pub mod standing;
 pub(super) mod subscription;
 pub mod team;

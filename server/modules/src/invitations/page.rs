@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
 use althing_base::rules::passwords::MIN_PASSWORD_CHARS;
-use althing_engine::core::mode::Mode;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{Invitation, InvitationPurpose, ResetLink};
@@ -16,6 +15,7 @@ use super::language::Language;
 use super::offer::Offer;
 use super::texts::Text;
 use super::{Links, Token};
+use crate::mode::Mode;
 
 /// The style of all pages.
 pub(super) const STYLE: &str = include_str!("page.css");

@@ -4,12 +4,14 @@
 //! |--------------------|------------------------------------------------------------------|
 //! | `mod.rs`           | creates accounts, before login (§3.1)                            |
 //! | `account_limit.rs` | limits the number of accounts of a domain                        |
+//! | `mode.rs`          | whether the accounts of a domain may encrypt with OMEMO          |
 //! | `owner.rs`         | shows or removes the user's own account, or changes its password |
 //! | `removal.rs`       | removes an account, for its owner or an operator                 |
 //! | `reserved.rs`      | the addresses that users cannot take, because settings name them |
 
 pub(super) mod account_limit;
 pub mod anonymous;
+pub mod mode;
 mod owner;
 mod removal;
 pub mod reserved;
@@ -64,7 +66,7 @@ impl Module for Register {
         state.add(Limiters::default());
         state.add(CreationLocks::default());
         state.add(PluginAddresses::default());
-        state.add(althing_engine::core::mode::Modes::default());
+        state.add(mode::Modes::default());
         Ok(())
     }
 

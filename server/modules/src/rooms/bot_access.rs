@@ -8,7 +8,6 @@ use std::time::Duration;
 use althing_base::rules::{alerts, own_xml};
 use althing_engine::auth::policy::{Ability, allows};
 use althing_engine::core::context::NodeContext;
-use althing_engine::core::mode::{Mode, Modes};
 use althing_proto::jid::BareJid;
 use althing_proto::muc::Affiliation;
 use althing_proto::time::Timestamp;
@@ -18,6 +17,7 @@ use super::erasure::is_occupant;
 use super::operator::RoomError;
 use super::room::{Membership, Settings};
 use super::stored;
+use crate::mode::{Mode, Modes};
 
 /// The namespace of `<indirect/>`, which marks a bot's copy of a message that contains its name without addressing it.
 pub const BOT_COPY: &str = "urn:althing:bot:0";

@@ -19,7 +19,7 @@ use url::Url;
 
 use althing_base::config::{Config, is_loopback_host, url_host};
 use althing_base::tls::a_label;
-use althing_engine::core::mode::{Mode, Modes};
+use althing_modules::mode::{Mode, Modes};
 
 use super::accept_encoding::accepts_gzip;
 use super::portal::{domain_of, has_host, public_origins};

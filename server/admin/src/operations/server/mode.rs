@@ -1,6 +1,6 @@
 //! The modes of the domains, and the OMEMO keys that a switch to team mode removes.
 
-use althing_engine::core::mode::{Mode, Modes};
+use althing_modules::mode::{Mode, Modes};
 use althing_modules::pubsub::omemo_keys::OmemoKeys;
 
 use crate::operations::prelude::*;

@@ -5,7 +5,7 @@
 
 use arc_swap::ArcSwap;
 
-use crate::core::context::NodeContext;
+use althing_engine::core::context::NodeContext;
 
 /// The operator's choice between end-to-end encryption and a history that all clients can read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,8 +10,8 @@ use ring::hmac;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::signing_key;
-use crate::core::context::NodeContext;
+use althing_engine::auth::signing_key;
+use althing_engine::core::context::NodeContext;
 
 /// Encrypts a value for the purpose `name`. `None` until the node has read the shared secret.
 pub fn seal(node: &NodeContext, name: &str, value: &impl Serialize, lifetime: Duration) -> Option<String> {

@@ -10,8 +10,9 @@ use hyper::header::ACCEPT;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use althing_engine::core::context::NodeContext;
+
 use super::sealed;
-use crate::core::context::NodeContext;
 
 const PARAMETER: &str = "result";
 

@@ -43,17 +43,14 @@ use crate::routing::filters::plugins::ActiveHooks;
 use crate::routing::filters::{ActiveRules, Rules};
 use crate::routing::new_accounts::NewAccounts;
 use crate::routing::servers::incoming::IncomingStreams;
-use crate::routing::servers::refused_certificates::RefusedCertificates;
 use crate::routing::servers::senders::Senders;
 use crate::routing::servers::sending::PairQueues;
 use crate::routing::servers::strangers::Strangers;
 use crate::session::account_rates::AccountRates;
 use crate::session::admission::Admission;
-use crate::session::bans::Bans;
 use crate::session::bursts::{BurstGrowth, BurstScarcity};
 use crate::session::handle::SessionRegistry;
 use crate::session::inbox_checks::InboxChecks;
-use crate::session::last_logins::LastLogins;
 use crate::session::logouts::Logouts;
 use crate::session::member_lists::MemberLists;
 use crate::session::node_loss::NodeLossWatch;
@@ -141,11 +138,9 @@ fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     let limits = &config.limits;
     state.add(Admission::new(limits.binds_at_once, limits.binds_waiting, metrics.turns.binds_waiting()));
     state.add(AccountRates::default());
-    state.add(Bans::default());
     state.add(crate::core::cached_tables::TableStates::default());
     state.add(BlockLists::default());
     state.add(crate::routing::bots::Bots::default());
-    state.add(LastLogins::default());
     state.add(MemberLists::default());
     state.add(AnonymousLogins::default());
     state.add(AccountSources::load(config)?);
@@ -162,7 +157,6 @@ fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     state.add(PairQueues::default());
     state.add(Senders::default());
     state.add(IncomingStreams::default());
-    state.add(RefusedCertificates::default());
     state.add(Strangers::default());
 
     for module in *modules {

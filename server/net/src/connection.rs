@@ -35,7 +35,6 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::core::rights::Rights;
 use althing_engine::core::why::Reason;
 use althing_engine::session::account_rates::AccountRates;
-use althing_engine::session::bans;
 use althing_engine::session::bind::bind;
 use althing_engine::session::disconnects::Device;
 use althing_engine::session::handle::{ClientConnection, EndReason, SessionHandle};
@@ -62,7 +61,7 @@ use super::socket::{Socket, close, prepare, read_with, skip_whitespace};
 use super::watch::tap::Tap;
 use super::web::request::Client;
 use super::web::{Accepted, WebSocket};
-use super::{login, refusals, tls, web};
+use super::{bans, login, refusals, tls, web};
 use attach::Destination;
 use established::{Established, advance};
 use portions::Portion;
@@ -316,7 +315,7 @@ impl Connection {
                     pipe.set_bound();
                 }
                 // The ban may have begun during the login.
-                if connection.node.is_banned(connection.peer) {
+                if bans::is_banned(&connection.node, connection.peer) {
                     Box::pin(session.end(bans::end_reason())).await;
                 }
                 Ok(Some(LoggedIn::Started(Established::new(connection, session))))

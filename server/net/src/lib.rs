@@ -1,9 +1,11 @@
 //! The sockets for clients, components, browsers and other servers.
 
 pub mod acme;
+pub mod bans;
 pub mod bosh;
 pub mod component;
 pub mod connection;
+pub mod last_logins;
 pub mod listener;
 pub mod login;
 mod proxy65;
@@ -30,6 +32,9 @@ pub fn add_state(context: &mut NodeContext) -> anyhow::Result<()> {
     let authorities = servers::trust::Authorities::load(&context.config().federation)?;
     context.add_state(authorities);
     context.add_state(acme::ChallengeReader::default());
+    context.add_state(bans::Bans::default());
+    context.add_state(last_logins::LastLogins::default());
+    context.add_state(servers::refused_certificates::RefusedCertificates::default());
     context.add_state(servers::resolve::Dns::default());
     context.add_state(servers::traffic::Traffic::default());
     context.add_state(web::proxy_hints::ProxyHints::default());

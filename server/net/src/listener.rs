@@ -20,7 +20,7 @@ use althing_cluster::incidents::Incident;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::incoming::IncomingStreams;
 
-use super::{acme, component, connection, proxy_protocol, proxy65, refusals, servers, web};
+use super::{acme, bans, component, connection, proxy_protocol, proxy65, refusals, servers, web};
 
 /// Delay after a failed accept. If the file descriptors have run out, retrying at once does not help.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -161,7 +161,7 @@ fn most_by_address(config: &Config, peer: IpAddr, kind: Listener) -> usize {
 /// Whether a ban refuses a connection from `peer`. Behind a trusted HTTP proxy, each request is checked instead.
 fn is_banned(node: &NodeContext, peer: IpAddr, kind: Listener) -> bool {
     matches!(kind, Listener::C2s | Listener::C2sTls | Listener::Web | Listener::WebTls | Listener::Proxy65)
-        && node.is_banned(peer)
+        && bans::is_banned(node, peer)
         && !(kind == Listener::Web && node.config().web.trusts(peer))
 }
 

@@ -11,12 +11,11 @@ use tracing::{debug, info};
 use althing_base::metrics::{Handshake, Listener};
 use althing_base::tls::{Service, channel_bindings};
 use althing_engine::core::context::NodeContext;
-use althing_engine::session::last_logins;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::{Mechanism, SaslCondition, TlsInfo};
 use althing_proto::stream::error::StreamCondition;
 
-use crate::tls;
+use crate::{last_logins, tls};
 
 /// Performs the TLS handshake as the server. `time_limit` is the rest of `limits.login_timeout_s`.
 ///

@@ -43,9 +43,8 @@ use althing_engine::core::context::NodeContext;
 use althing_modules::mode::Modes;
 use althing_modules::{invitations, upload};
 
-use super::bosh;
-use super::refusals;
 use super::socket::close;
+use super::{bans, bosh, refusals};
 use chat::ChatFiles;
 use portal::{PortalHandler, Transport};
 use progress::{Progress, Tracked, TrackedBody};
@@ -270,7 +269,7 @@ impl Exchange {
                 let request = Transport::attach(request, &self.accepted, client);
                 answer(Arc::clone(&self.node), client.address, request).await.map(web_body::whole)
             }
-            _ if self.node.is_banned(client.address) => {
+            _ if bans::is_banned(&self.node, client.address) => {
                 refusals::connection_rejected(&self.node, client.address, Rejection::Banned);
                 self.finish(Answer::forbidden(), client)
             }

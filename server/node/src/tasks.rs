@@ -443,7 +443,7 @@ impl NodeExecutor {
                 Reply::EndKeySessions(ended.map_err(|error| error.to_string()))
             }
             ClusterTask::ReloadBans(_) => {
-                let ended = Box::pin(althing_engine::session::bans::reload(node)).await;
+                let ended = Box::pin(althing_net::bans::reload(node)).await;
                 Reply::ReloadBans(ended.map_err(|error| error.to_string()))
             }
             ClusterTask::ReloadDomains(_) => {

@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 
 use althing_base::config::Federation;
 use althing_engine::core::context::NodeContext;
-use althing_engine::routing::servers::refused_certificates::{
-    Occasion, RefusedCertificate, RefusedCertificates,
-};
+use althing_net::servers::refused_certificates::{Occasion, RefusedCertificate, RefusedCertificates};
 use althing_services::conditions::{Condition, Severity, Topic};
 
 /// Maximum number of refused servers that a node reports. `althing servers` lists more.

@@ -16,7 +16,6 @@ use althing_cluster::link::LinkError;
 use althing_cluster::task::AttachStream;
 use althing_cluster::wire::{self, WireError};
 use althing_engine::core::context::NodeContext;
-use althing_engine::session::bans;
 use althing_engine::session::handle::{AttachRequest, EndReason, Serve, SessionHandle};
 use althing_engine::session::outbox::Attachment;
 use althing_engine::session::transfer::resume::{self, Claimed};
@@ -26,6 +25,7 @@ use althing_proto::stream::{Resumption, StreamMachine};
 
 use super::established::Established;
 use super::{Connection, Start};
+use crate::bans;
 use crate::relay::{Role, Tunnel};
 use crate::socket::{ByteStream, Movable, Socket};
 
@@ -184,7 +184,7 @@ fn establish(
     unread: Vec<u8>,
 ) -> Box<Established> {
     // The ban may have begun during the login.
-    if node.is_banned(client.address) {
+    if bans::is_banned(&node, client.address) {
         let session = Arc::clone(&session);
         actix_rt::spawn(async move { session.end(bans::end_reason()).await });
     }

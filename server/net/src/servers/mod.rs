@@ -3,6 +3,7 @@
 pub mod dial;
 pub mod incoming;
 pub mod outgoing;
+pub mod refused_certificates;
 pub mod resolve;
 pub mod targets;
 pub mod traffic;

@@ -20,7 +20,6 @@ use tokio_rustls::client::TlsStream;
 
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::link::{ConnectFailure, Connecting, FailureKind};
-use althing_engine::routing::servers::refused_certificates::{Occasion, RefusedCertificates};
 use althing_proto::stream::server::confirmations::Method;
 use althing_proto::stream::server::outgoing::{
     Agreement, Ending, OutgoingAction, OutgoingInput, OutgoingMachine, Purpose,
@@ -28,6 +27,7 @@ use althing_proto::stream::server::outgoing::{
 use althing_proto::stream::server::{Authentication, Pair};
 
 use super::dial::{Dialed, Targets};
+use super::refused_certificates::{Occasion, RefusedCertificates};
 use super::trust::{self, PeerChain};
 use super::writer;
 use crate::socket;

@@ -7,9 +7,9 @@ use althing_cluster::task::ListServerLinks;
 use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::incoming;
-use althing_engine::routing::servers::refused_certificates::RefusedCertificates;
 use althing_engine::routing::servers::senders;
 use althing_engine::routing::servers::senders::{SenderStatus, Senders};
+use althing_net::servers::refused_certificates::RefusedCertificates;
 use althing_proto::stream::server::{Authentication, Pair};
 
 use crate::operations::prelude::*;

@@ -9,7 +9,6 @@
 //! | `checks.rs` | pings the servers and rooms on which sessions depend |
 //! | `incoming.rs`, `intake.rs` | the streams from other servers, and the order of their stanzas |
 //! | `refusals.rs` | stores the errors with which a server refuses messages, on both sides |
-//! | `refused_certificates.rs` | the servers whose certificates were refused, for operators |
 //! | `room_pace.rs` | lets the stanzas of remote servers and components wait for a session that is behind |
 //! | `strangers.rs` | limits for senders that are not contacts |
 
@@ -20,7 +19,6 @@ pub mod intake;
 pub mod link;
 pub mod reachability;
 pub mod refusals;
-pub mod refused_certificates;
 pub mod room_pace;
 mod send_queue;
 mod sender;

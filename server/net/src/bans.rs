@@ -9,12 +9,11 @@ use tracing::warn;
 
 use althing_base::config::Network;
 use althing_cluster::boxed;
+use althing_engine::core::cached_tables::CachedTable;
+use althing_engine::core::context::NodeContext;
+use althing_engine::session::handle::EndReason;
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_storage::{Ban, ListBans, StorageError};
-
-use crate::core::cached_tables::CachedTable;
-use crate::core::context::NodeContext;
-use crate::session::handle::EndReason;
 
 /// The stored bans.
 pub static TABLE: CachedTable = CachedTable::new("bans", Duration::from_secs(30), |node| {
@@ -23,21 +22,19 @@ pub static TABLE: CachedTable = CachedTable::new("bans", Duration::from_secs(30)
 
 /// The bans of this node.
 #[derive(Default)]
-pub struct Bans {
+pub(crate) struct Bans {
     current: ArcSwap<Vec<(Network, Ban)>>,
 }
 
-impl NodeContext {
-    /// Whether clients with this address are refused.
-    pub fn is_banned(&self, address: IpAddr) -> bool {
-        let bans = self.state::<Bans>().current.load();
-        let address = address.to_canonical();
-        bans.iter().any(|(network, ban)| network.has(address) && ban.is_active(self.now()))
-    }
+/// Whether clients with this address are refused.
+pub(crate) fn is_banned(node: &NodeContext, address: IpAddr) -> bool {
+    let bans = node.state::<Bans>().current.load();
+    let address = address.to_canonical();
+    bans.iter().any(|(network, ban)| network.has(address) && ban.is_active(node.now()))
 }
 
 /// The end of a session whose address is banned. The reason for the ban is for operators only.
-pub fn end_reason() -> EndReason {
+pub(crate) fn end_reason() -> EndReason {
     EndReason::Error(StreamError::new(StreamCondition::PolicyViolation, "your address is banned"))
 }
 
@@ -65,15 +62,10 @@ async fn load(node: &NodeContext) -> Result<u64, StorageError> {
     // A session that is registered after this checks its address itself.
     let mut ended = 0;
     for session in node.sessions.all() {
-        if session.client().is_some_and(|client| node.is_banned(client.address)) {
+        if session.client().is_some_and(|client| is_banned(node, client.address)) {
             ended += 1;
             boxed::spawn(async move { session.end(end_reason()).await });
         }
     }
     Ok(ended)
-}
-
-/// Reads the bans at intervals, until the task is dropped.
-pub async fn follow(node: Arc<NodeContext>) {
-    TABLE.follow(node).await;
 }

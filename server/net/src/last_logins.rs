@@ -9,25 +9,24 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use tracing::warn;
 
+use althing_engine::core::activity::Busy;
+use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{MAX_ACCOUNTS_AT_ONCE, NoteLogins};
-
-use crate::core::activity::Busy;
-use crate::core::context::NodeContext;
 
 /// How long logins are collected after a write.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The logins of this node that are not stored yet: at most one for each account.
 #[derive(Default)]
-pub struct LastLogins {
+pub(crate) struct LastLogins {
     pending: Mutex<HashMap<BareJid, (Timestamp, Busy)>>,
     has_pending: Notify,
 }
 
 /// Records that `user` has logged in now.
-pub fn record(node: &NodeContext, user: &BareJid) {
+pub(crate) fn record(node: &NodeContext, user: &BareJid) {
     let logins = node.state::<LastLogins>();
     logins.pending.lock().insert(user.clone(), (node.now(), node.begin_write()));
     logins.has_pending.notify_one();

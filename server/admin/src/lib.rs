@@ -6,11 +6,13 @@ pub mod cached_tables;
 pub mod control;
 pub mod drain;
 pub mod health;
+pub mod key_sessions;
 pub mod operations;
 mod plugins;
 mod privileges;
 pub mod reload;
 pub mod telemetry;
+pub mod usage;
 
 use althing_engine::core::context::NodeContext;
 

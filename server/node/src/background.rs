@@ -7,7 +7,7 @@ use futures_util::future::LocalBoxFuture;
 use tokio::task::JoinHandle;
 
 use althing_admin::admins::warn_missing_admins;
-use althing_engine::auth::key_sessions;
+use althing_admin::key_sessions;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::{checks, senders};
 use althing_engine::session::recheck;

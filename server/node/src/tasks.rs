@@ -18,6 +18,7 @@ use tracing::debug;
 
 use althing_admin::cached_tables::TABLES;
 use althing_admin::operations::server::check_sign_on;
+use althing_admin::{key_sessions, usage};
 use althing_base::rules::copies::OtherReceivers;
 use althing_base::rules::known_presences::Lost;
 use althing_base::rules::own_xml;
@@ -37,7 +38,7 @@ use althing_engine::core::message_entry::{CopyDirection, Entry};
 use althing_engine::routing::components::balance::lane_named;
 use althing_engine::routing::components::to_component;
 use althing_engine::routing::messages::{inbox, notifications, stored_messages};
-use althing_engine::routing::nodes::{account_events, transit, usage};
+use althing_engine::routing::nodes::{account_events, transit};
 use althing_engine::routing::presence::{broadcast, probes};
 use althing_engine::routing::rooms::listeners;
 use althing_engine::routing::rooms::requests::ATTEMPT_TIMEOUT;
@@ -439,7 +440,7 @@ impl NodeExecutor {
                 Reply::DescribePresences(overview::presences_here(node, &task.sessions))
             }
             ClusterTask::EndKeySessions(_) => {
-                let ended = Box::pin(althing_engine::auth::key_sessions::end_here(node)).await;
+                let ended = Box::pin(key_sessions::end_here(node)).await;
                 Reply::EndKeySessions(ended.map_err(|error| error.to_string()))
             }
             ClusterTask::ReloadBans(_) => {

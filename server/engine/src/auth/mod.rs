@@ -4,7 +4,6 @@ pub mod anonymous;
 pub mod deleted_names;
 pub mod devices;
 pub mod holds;
-pub mod key_sessions;
 pub mod life_cycle;
 pub mod login_tokens;
 pub mod policy;

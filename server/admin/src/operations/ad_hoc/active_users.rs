@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 
 use althing_engine::core::command::{NextStep, NoteKind, SimpleCommand};
-use althing_engine::routing::nodes::usage::usage;
 use althing_proto::form::{Answers, Field, Form};
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 
 use super::{Call, Step, form, listed, max_items, result};
+use crate::usage::usage;
 
 pub(super) const ACTIVE_NUM: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#get-active-users-num",

@@ -1,9 +1,9 @@
 //! Revokes a key.
 
-use althing_engine::auth::key_sessions;
 use althing_plugins::api::KEY_PREFIX;
 use althing_storage::{RemoveApiKey, RetireApiKey};
 
+use crate::key_sessions;
 use crate::operations::prelude::*;
 
 /// Revoke a key

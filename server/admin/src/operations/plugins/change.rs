@@ -1,10 +1,10 @@
 //! Disables, enables, rolls back and removes a plug-in.
 
-use althing_engine::auth::key_sessions;
 use althing_plugins::{BotChange, reload_everywhere};
 use althing_storage::PluginHead;
 
 use super::{Content, PluginStatus, commit, find, subscribe};
+use crate::key_sessions;
 use crate::operations::prelude::*;
 
 /// Disable a plug-in

@@ -6,7 +6,6 @@ mod logs;
 mod put;
 mod skip;
 
-use althing_engine::auth::key_sessions;
 use althing_plugins::api::{KEY_PREFIX, unknown};
 use althing_plugins::{BotChange, BotError, Description, move_cursor, read_cursor, reload_everywhere};
 use althing_proto::jid::BareJid;
@@ -18,6 +17,7 @@ use althing_storage::{
 
 use super::scopes::plugin_entries;
 use super::{Call, Entry, Error, ErrorKind};
+use crate::key_sessions;
 
 pub use change::{DisablePlugin, EnablePlugin, RemovePlugin, RollBackPlugin};
 pub use list::{GetPluginSource, ListPlugins, PluginNode, PluginSource, PluginStatus};

@@ -11,8 +11,7 @@ use tracing::warn;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::BindIndex;
 use althing_cluster::task::FindUsed;
-
-use crate::core::context::NodeContext;
+use althing_engine::core::context::NodeContext;
 
 /// The maximum number of sessions in one question to a node. It then has at most 90 KB.
 const MAX_SESSIONS_PER_REQUEST: usize = 10_000;
@@ -22,11 +21,11 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The users of a domain who have sessions.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub(crate) struct Usage {
     /// Their bare JIDs, each with `true` if one of the user's clients is active.
-    pub users: BTreeMap<String, bool>,
+    pub(crate) users: BTreeMap<String, bool>,
     /// The number of nodes that have not answered. Their sessions count as idle.
-    pub silent: usize,
+    pub(crate) silent: usize,
 }
 
 /// Finds the users of `domain` with sessions on any node. A separate thread searches a copy of the route table, so that binds and
@@ -34,7 +33,7 @@ pub struct Usage {
 ///
 /// # Errors
 /// The thread was cancelled because the server is about to end.
-pub async fn usage(node: &NodeContext, domain: &str) -> Result<Usage, tokio::task::JoinError> {
+pub(crate) async fn usage(node: &NodeContext, domain: &str) -> Result<Usage, tokio::task::JoinError> {
     let table = node.routes.table();
     let domain = domain.to_owned();
     let walk = move || {

@@ -13,12 +13,11 @@ use tracing::{info, warn};
 
 use althing_cluster::boxed;
 use althing_cluster::task::EndKeySessions;
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::jobs::{Job, Next, Scope};
+use althing_engine::session::handle::{EndReason, SessionHandle};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_storage::{GetApiKey, StorageError};
-
-use crate::core::context::NodeContext;
-use crate::core::jobs::{Job, Next, Scope};
-use crate::session::handle::{EndReason, SessionHandle};
 
 /// The interval of the periodic check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -31,7 +30,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// The error of the store.
-pub async fn is_revoked(node: &NodeContext, key: Option<u64>) -> Result<bool, StorageError> {
+async fn is_revoked(node: &NodeContext, key: Option<u64>) -> Result<bool, StorageError> {
     match key {
         Some(id) => Ok(node.storage.ask(GetApiKey { id }).await?.is_none()),
         None => Ok(false),
@@ -39,7 +38,7 @@ pub async fn is_revoked(node: &NodeContext, key: Option<u64>) -> Result<bool, St
 }
 
 /// Asks all nodes to end the sessions of revoked keys, and waits for them.
-pub async fn end_everywhere(node: &NodeContext) {
+pub(crate) async fn end_everywhere(node: &NodeContext) {
     let task = EndKeySessions {};
     for (member, reply) in node.links.request_each(node.nodes_up(), &task, RESPONSE_TIMEOUT).await {
         let error = match reply {

@@ -131,7 +131,6 @@ fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     state.add(Logouts::default());
     state.add(NodeLossWatch::default());
     state.add(Sleepers::default());
-    state.add(crate::core::node_load::LatestLoad::default());
     state.add(InboxChecks::default());
     state.add(BurstGrowth::default());
     state.add(BurstScarcity::default());

@@ -68,6 +68,12 @@ use probes::ProbeServer;
 /// How long the start of a node waits for the secret of message ids. A node whose cluster has no majority starts all the same.
 const MAX_SECRET_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
 
+/// Adds the runtime state of this crate and those below it to a node.
+fn add_state(context: &mut NodeContext) -> anyhow::Result<()> {
+    context.add_state(cluster::balance::latest_load::LatestLoad::default());
+    althing_admin::add_state(context)
+}
+
 /// One running node.
 pub struct Node {
     context: Arc<NodeContext>,
@@ -158,7 +164,7 @@ impl Node {
             tls,
             modules,
         })?;
-        althing_admin::add_state(&mut context)?;
+        add_state(&mut context)?;
         time.install(&mut context);
         let context = Arc::new(context);
         context.offer(Clone::clone(&*context.stream_config()));

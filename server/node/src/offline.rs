@@ -56,7 +56,7 @@ impl OfflineAdmin {
             modules: REGISTRY,
         })?;
 
-        althing_admin::add_state(&mut context)?;
+        crate::add_state(&mut context)?;
         althing_plugins::add_offline_state(&mut context);
         // No room is started: each one reads its rows when the server runs it.
         context.add_state(LocalRooms(|_, batch| Box::pin(std::future::ready(Some(refuse_changes(&batch))))));

@@ -61,6 +61,8 @@ use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_services::backup::making::CurrentBackup;
 use althing_services::retention;
 
+use crate::cluster::balance::latest_load;
+
 /// How long a task waits if this node is suspended. This is longer than `close_ms` minus `suspend_ms`, so by then the node has its
 /// lease again or has lost it. Presence is not sent again: it must either reach the sessions or find them ended. Together with
 /// [`ROUTE_TABLE_TIMEOUT`], it is shorter than the timeout of the links for a task.
@@ -381,7 +383,7 @@ impl NodeExecutor {
                 Reply::EndRelay(())
             }
             ClusterTask::ReadClock(_) => Reply::ReadClock(althing_services::clock::reading(node)),
-            ClusterTask::ReportLoad(_) => Reply::ReportLoad(node.latest_load()),
+            ClusterTask::ReportLoad(_) => Reply::ReportLoad(latest_load::read(node)),
             ClusterTask::CanTakeSleepers(_) => Reply::CanTakeSleepers(handoff::can_take_sleepers(node).await),
             ClusterTask::GiveStream(task) => Reply::GiveStream(handoff::take(node, task).await),
             ClusterTask::DescribeSession(task) => Reply::DescribeSession(describe(node, &task).await),

@@ -9,6 +9,6 @@ use crate::tasks::NodeExecutor;
 /// Creates a node with storage in memory, the domain `localhost` and no sockets. Tests can replace its fields before they share it.
 pub fn context() -> NodeContext {
     let mut context = althing_engine::testing::context_with(REGISTRY, NodeExecutor::new(None));
-    althing_admin::add_state(&mut context).unwrap();
+    crate::add_state(&mut context).unwrap();
     context
 }

@@ -16,7 +16,6 @@ pub mod housekeeping;
 pub mod jobs;
 pub mod message_entry;
 pub mod module;
-pub(crate) mod node_load;
 pub mod offer;
 pub mod own_requests;
 pub mod pipeline;

@@ -164,7 +164,8 @@ pub(crate) fn balance_metrics(node: &Arc<NodeContext>) -> anyhow::Result<Balance
     let node = Arc::downgrade(node);
     let read = move || {
         let Some(node) = node.upgrade() else { return BalanceReading::default() };
-        BalanceReading { load: node.latest_load(), work_target: node.placement().work_share(node.node_id) }
+        let load = balance::latest_load::read(&node);
+        BalanceReading { load, work_target: node.placement().work_share(node.node_id) }
     };
     Ok(BalanceCollector::new(Box::new(read))?)
 }

@@ -8,9 +8,11 @@
 //! |---|---|
 //! | `decision` | PURE: how many sessions leave in each round, and when to back off |
 //! | `survey` | counts this node's sessions, and collects the counts of the others |
+//! | `latest_load` | the last report, for other nodes and the metrics |
 //! | `mover` | moves sessions, closes connections, and follows their clients |
 
 mod decision;
+pub(crate) mod latest_load;
 mod mover;
 mod survey;
 
@@ -113,9 +115,9 @@ pub(crate) async fn run(node: Arc<NodeContext>, metrics: ClusterMetrics) {
     let mut log = StateLog { logged: Balancing::Resting, last_active: Instant::now() };
 
     let balancing = if is_enabled { Balancing::Resting } else { Balancing::Off };
-    node.publish_load(NodeLoad { balancing, ..NodeLoad::default() });
+    latest_load::publish(&node, NodeLoad { balancing, ..NodeLoad::default() });
     loop {
-        let is_running = node.latest_load().balancing == Balancing::Running;
+        let is_running = latest_load::read(&node).balancing == Balancing::Running;
         tick::wait(if is_running { ROUND_INTERVAL } else { RESTING_INTERVAL }).await;
 
         for (class, outcome) in balancer.mover.take_outcomes().await {
@@ -131,7 +133,7 @@ pub(crate) async fn run(node: Arc<NodeContext>, metrics: ClusterMetrics) {
             balancing: if is_enabled { balancer.run_round(counts).await } else { Balancing::Off },
         };
 
-        node.publish_load(load);
+        latest_load::publish(&node, load);
         log.update(&load, Instant::now());
     }
 }

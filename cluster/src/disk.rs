@@ -108,7 +108,7 @@ const RESTART_GRACE: Duration = Duration::from_secs(30);
 
 /// The nodes with low disk space and the nodes that are down, as the leader of `routes` has reported them.
 #[derive(Debug, Default)]
-pub struct LowNodes(Mutex<Known>);
+pub(crate) struct LowNodes(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
@@ -131,7 +131,7 @@ impl LowNodes {
     }
 
     /// Whether this node has low disk space.
-    pub fn has(&self, node: NodeId) -> bool {
+    pub(crate) fn has(&self, node: NodeId) -> bool {
         self.0.lock().low.contains(&node)
     }
 
@@ -141,7 +141,7 @@ impl LowNodes {
     }
 
     /// Whether no node has low disk space.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.lock().low.is_empty()
     }
 }

@@ -119,7 +119,7 @@ impl Info {
     /// Whether `verification` is the verification string of this information, and of no other that asks for other notifications.
     /// Two different lists can have the same string (XEP-0115 §7.1): if a text contains a `<`, or if a feature is moved into an
     /// identity or a form.
-    pub fn is_proven_by(&self, verification: &str) -> bool {
+    pub(crate) fn is_proven_by(&self, verification: &str) -> bool {
         let text = self.verified_text();
         let fields = self.forms.iter().flat_map(|form| fields(form).filter(|(var, _)| *var != FORM_TYPE));
         // Each text ends with a `<`, and those of features are not the only ones that can look like features.

@@ -17,7 +17,7 @@ pub const FRAMING: &str = "urn:ietf:params:xml:ns:xmpp-framing";
 /// XEP-0124 §6: the `<body/>` of a request or an answer.
 pub const BOSH: &str = "http://jabber.org/protocol/httpbind";
 /// XEP-0206 §3: the attributes of `<body/>` for XMPP.
-pub const XMPP_OVER_BOSH: &str = "urn:xmpp:xbosh";
+pub(crate) const XMPP_OVER_BOSH: &str = "urn:xmpp:xbosh";
 /// RFC 6120 §8.3.2: conditions of stanza errors.
 pub const STANZA_ERRORS: &str = "urn:ietf:params:xml:ns:xmpp-stanzas";
 /// RFC 6120 §5: STARTTLS negotiation.
@@ -173,6 +173,6 @@ pub const PUBSUB_ERRORS: &str = "http://jabber.org/protocol/pubsub#errors";
 /// XEP-0059: result set management.
 pub const RSM: &str = "http://jabber.org/protocol/rsm";
 /// XEP-0122: data forms validation.
-pub const FORM_VALIDATION: &str = "http://jabber.org/protocol/xdata-validate";
+pub(crate) const FORM_VALIDATION: &str = "http://jabber.org/protocol/xdata-validate";
 /// XEP-0424: message retraction.
 pub const RETRACTION: &str = "urn:xmpp:message-retract:1";

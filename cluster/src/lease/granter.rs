@@ -50,7 +50,7 @@ impl Granter {
     }
 
     /// Records that no earlier leader was confirmed for this time before the term began. So their leases end that much sooner.
-    pub fn after_silence(self, silence: Duration) -> Self {
+    pub(crate) fn after_silence(self, silence: Duration) -> Self {
         Granter { predecessor_until: self.became_leader_at.saturating_sub(silence), ..self }
     }
 
@@ -80,7 +80,7 @@ impl Granter {
     /// grant of any leader has expired: a firewall may refuse connections too, and must not end a lease.
     ///
     /// The returned incarnations get no lease from this leader any more. A later incarnation of the node does.
-    pub fn down_candidates(
+    pub(crate) fn down_candidates(
         &mut self,
         now: Duration,
         up: impl IntoIterator<Item = (NodeId, Incarnation)>,

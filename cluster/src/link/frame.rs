@@ -13,7 +13,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 pub const HEADER: usize = 16;
 
 /// The version in a frame that is sent before the two sides have agreed on one.
-pub const VERSION_OF_HELLO: u16 = 0;
+pub(crate) const VERSION_OF_HELLO: u16 = 0;
 
 /// The purpose of a connection. Each lane to a peer has its own connection, so that a large frame on one lane does
 /// not delay another lane.
@@ -177,7 +177,7 @@ impl Header {
 }
 
 /// The number of frames that [`Frame::write`] has appended to `bytes`.
-pub fn count_frames(mut bytes: &[u8]) -> u64 {
+pub(crate) fn count_frames(mut bytes: &[u8]) -> u64 {
     let mut count = 0;
     while let Some(length) = bytes.first_chunk::<4>() {
         bytes = bytes.get(HEADER + u32::from_be_bytes(*length) as usize..).unwrap_or_default();
@@ -188,30 +188,30 @@ pub fn count_frames(mut bytes: &[u8]) -> u64 {
 
 /// Splits received data into frames.
 #[derive(Debug)]
-pub struct FrameReader {
+pub(crate) struct FrameReader {
     buffer: BytesMut,
     limit: usize,
 }
 
 impl FrameReader {
     /// A reader that refuses bodies above `limit` bytes.
-    pub fn new(limit: usize) -> Self {
+    pub(crate) fn new(limit: usize) -> Self {
         FrameReader { buffer: BytesMut::new(), limit }
     }
 
     /// Changes the limit for frames that have not been returned yet.
-    pub fn set_limit(&mut self, limit: usize) {
+    pub(crate) fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
     }
 
     /// The buffer for received data. Call [`FrameReader::next_frame`] until it returns `None` before adding more:
     /// then the buffer holds at most one frame and one read.
-    pub fn buffer(&mut self) -> &mut BytesMut {
+    pub(crate) fn buffer(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
 
     /// Whether all received data has been returned as frames.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.buffer.is_empty()
     }
 
@@ -219,7 +219,7 @@ impl FrameReader {
     ///
     /// # Errors
     /// [`FrameError`] as soon as a header is invalid. The reader cannot be used after that.
-    pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
+    pub(crate) fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         let Some(header) = self.buffer.first_chunk::<HEADER>() else { return Ok(None) };
         let mut header = &header[..];
         let length = usize::try_from(header.get_u32()).unwrap_or(usize::MAX);

@@ -113,7 +113,7 @@ impl Hello {
     ///
     /// # Errors
     /// [`Refusal::Version`], with the versions of this node.
-    pub fn agree_on_version(&self, theirs: &Hello) -> Result<u16, Refusal> {
+    pub(crate) fn agree_on_version(&self, theirs: &Hello) -> Result<u16, Refusal> {
         let newest = self.max.min(theirs.max);
         if newest < self.min.max(theirs.min) {
             return Err(Refusal::Version { min: self.min, max: self.max });

@@ -241,7 +241,7 @@ impl Links {
     }
 
     /// Sets the protocol version that all members know.
-    pub fn set_agreed(&self, version: u16) {
+    pub(crate) fn set_agreed(&self, version: u16) {
         self.agreed.fetch_max(version.min(VERSION_MAX), Ordering::SeqCst);
     }
 
@@ -360,7 +360,7 @@ impl Links {
     }
 
     /// The protocol version that a peer knows; the oldest if that is unknown.
-    pub fn spoken_by(&self, node: NodeId) -> u16 {
+    pub(crate) fn spoken_by(&self, node: NodeId) -> u16 {
         let peers = self.peers.read();
         peers.get(&node).map_or(VERSION_MIN, |lines| self.version_of(node, lines))
     }
@@ -371,7 +371,7 @@ impl Links {
     }
 
     /// Whether a peer is known to support a feature.
-    pub fn peer_supports(&self, node: NodeId, feature: Feature) -> bool {
+    pub(crate) fn peer_supports(&self, node: NodeId, feature: Feature) -> bool {
         feature.is_in(self.spoken_by(node))
     }
 

@@ -8,14 +8,14 @@ use crate::node_id::NodeId;
 
 /// Since when each member has been absent, as this leader has seen it.
 #[derive(Debug, Default)]
-pub struct Absences(BTreeMap<NodeId, Duration>);
+pub(crate) struct Absences(BTreeMap<NodeId, Duration>);
 
 impl Absences {
     /// Records who is absent at `now`, and returns a member that has been so for `limit`. A member that is down but `answers` is
     /// starting or drained, and not absent.
     ///
     /// Members are removed one at a time, the highest name first, and never below the number of replicas.
-    pub fn overdue(
+    pub(crate) fn overdue(
         &mut self,
         state: &ClusterState,
         answers: impl Fn(NodeId) -> bool,

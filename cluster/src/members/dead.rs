@@ -18,7 +18,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// and the other side has closed, reset or refused each of them: when the last connection ended, and at the latest
 /// attempt. A connection that fell silent proves nothing, even if its address refuses connections later, because that
 /// may be another machine.
-pub fn looks_dead(lanes: &[LaneStatus]) -> bool {
+pub(crate) fn looks_dead(lanes: &[LaneStatus]) -> bool {
     let ended = |lane: &LaneStatus| {
         lane.version.is_none()
             && lane.error.as_ref().is_some_and(by_the_other_side)

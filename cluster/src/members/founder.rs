@@ -97,7 +97,7 @@ impl Init {
 }
 
 /// The steps before [`Bootstrap::run`] for a node that was a single server.
-pub struct Founder {
+pub(crate) struct Founder {
     has_rows: bool,
     store: Arc<dyn FounderStore>,
     requests: mpsc::Receiver<Reply>,
@@ -105,7 +105,7 @@ pub struct Founder {
 
 impl Founder {
     /// `has_rows` says whether the node has started with the rows of a single server.
-    pub fn new(
+    pub(crate) fn new(
         has_rows: bool,
         store: Arc<dyn FounderStore>,
         identity: Arc<dyn ClusterIdentity>,
@@ -118,7 +118,7 @@ impl Founder {
     ///
     /// # Errors
     /// [`BootstrapError`]: an operator has to act.
-    pub async fn bootstrap(mut self, bootstrap: &Bootstrap) -> Result<Bootstrapped, BootstrapError> {
+    pub(crate) async fn bootstrap(mut self, bootstrap: &Bootstrap) -> Result<Bootstrapped, BootstrapError> {
         if self.has_rows {
             let reply = self.wait_for_command(bootstrap).await?;
             bootstrap.status.send_replace("`althing cluster init` to finish".to_owned());

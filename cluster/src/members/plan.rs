@@ -189,7 +189,7 @@ pub fn decide(
 ///
 /// # Errors
 /// [`PlanError::RowsBesideCluster`] and [`PlanError::SameId`].
-pub fn init_obstacles(
+pub(crate) fn init_obstacles(
     own: &NodeAddress,
     initial: &[String],
     heard: &BTreeMap<String, SeedAnswer>,

@@ -34,7 +34,7 @@ impl Quorum {
     }
 
     /// Whether a majority of `voters` is fit.
-    pub fn carries(&self, voters: &BTreeSet<NodeId>) -> bool {
+    pub(crate) fn carries(&self, voters: &BTreeSet<NodeId>) -> bool {
         voters.intersection(&self.fit).count() > voters.len() / 2
     }
 }
@@ -51,7 +51,7 @@ pub fn all_leave(state: &ClusterState) -> bool {
 }
 
 /// As [`all_leave`], if `node` wants to stop.
-pub fn others_leave(state: &ClusterState, node: NodeId) -> bool {
+pub(crate) fn others_leave(state: &ClusterState, node: NodeId) -> bool {
     state.members.keys().all(|other| *other == node || !state.is_up(*other) || state.leave(*other).is_some())
 }
 
@@ -59,7 +59,7 @@ pub fn others_leave(state: &ClusterState, node: NodeId) -> bool {
 ///
 /// # Errors
 /// The reason for waiting, for an operator.
-pub fn can_spare(state: &ClusterState, node: NodeId, groups: &[Quorum]) -> Result<(), String> {
+pub(crate) fn can_spare(state: &ClusterState, node: NodeId, groups: &[Quorum]) -> Result<(), String> {
     let seated = &state.metadata.seats;
     let wanted = seats::wanted(state, seated);
     if seated.contains(&node) && !wanted.contains(&node) {

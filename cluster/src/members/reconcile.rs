@@ -25,7 +25,7 @@ pub enum Step {
 
 /// A group on its leader.
 #[derive(Debug, Clone, Copy)]
-pub struct LeaderView<'a> {
+pub(crate) struct LeaderView<'a> {
     /// The group.
     pub view: &'a GroupView,
     /// Its voters and the members that are fit.
@@ -36,7 +36,7 @@ pub struct LeaderView<'a> {
 
 impl LeaderView<'_> {
     /// The next step of `store`. A former voter stays a learner until `is_quiet`, so that its last reads are answered.
-    pub fn store_step(self, wanted: &BTreeSet<NodeId>, is_quiet: bool) -> Step {
+    pub(crate) fn store_step(self, wanted: &BTreeSet<NodeId>, is_quiet: bool) -> Step {
         let LeaderView { view, state, .. } = self;
         if !state.metadata.has_begun() {
             return self.toward(&view.voters);
@@ -56,7 +56,7 @@ impl LeaderView<'_> {
     }
 
     /// The next step of `routes`.
-    pub fn routes_step(self) -> Step {
+    pub(crate) fn routes_step(self) -> Step {
         let LeaderView { view, state, .. } = self;
         let seats = &state.metadata.seats;
         if seats.is_empty() || seats.iter().any(|node| !view.members.contains_key(node)) {

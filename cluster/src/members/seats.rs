@@ -11,12 +11,12 @@ use crate::node_id::NodeId;
 pub const REPLICAS: [u8; 2] = [3, 5];
 
 /// The number of voters with which this number of nodes begins a cluster: 1 for 1 or 2, 3 for 3 or 4, and 5 for more.
-pub fn at_founding(nodes: usize) -> usize {
+pub(crate) fn at_founding(nodes: usize) -> usize {
     count(5, nodes)
 }
 
 /// The number of replicas of a cluster that has this number of voters when its metadata begins.
-pub const fn first_replicas(voters: usize) -> u8 {
+pub(crate) const fn first_replicas(voters: usize) -> u8 {
     if voters > 3 { 5 } else { 3 }
 }
 

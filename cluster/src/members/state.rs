@@ -58,7 +58,7 @@ impl ClusterState {
     }
 
     /// Whether a majority can count on the node: it is up and has no permission to stop.
-    pub fn is_reliable(&self, node: NodeId) -> bool {
+    pub(crate) fn is_reliable(&self, node: NodeId) -> bool {
         self.is_up(node) && !self.leave(node).is_some_and(|leave| leave.permitted)
     }
 

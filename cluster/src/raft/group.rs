@@ -139,7 +139,7 @@ impl<C: Group, M: RaftStateMachine<C>> Clone for GroupHandle<C, M> {
 
 /// The state of a group whose leader is this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Leadership {
+pub(crate) struct Leadership {
     /// The term.
     pub term: u64,
     /// The time since a majority last confirmed the leader; `None` before the first time.
@@ -362,13 +362,13 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
 
     /// Transfers leadership to another voter, if this node is the leader and there is one. Returns when another node
     /// leads.
-    pub async fn transfer_leadership(&self) {
+    pub(crate) async fn transfer_leadership(&self) {
         self.transfer_leadership_to(|_, _, _| true).await;
     }
 
     /// As [`GroupHandle::transfer_leadership`], to a voter that `may_lead` accepts. The arguments are its ID, the time since it
     /// was last heard, and the number of entries that it lacks.
-    pub async fn transfer_leadership_to(&self, may_lead: impl Fn(NodeId, Duration, u64) -> bool) {
+    pub(crate) async fn transfer_leadership_to(&self, may_lead: impl Fn(NodeId, Duration, u64) -> bool) {
         let metrics = self.metrics();
         if metrics.current_leader != Some(metrics.id) {
             return;
@@ -409,7 +409,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
     }
 
     /// The term, and the time since the last confirmation by a majority, if this node is the leader.
-    pub fn leadership(&self) -> Option<Leadership> {
+    pub(crate) fn leadership(&self) -> Option<Leadership> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         if !metrics.state.is_leader() || metrics.current_leader != Some(metrics.id) {
@@ -431,7 +431,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
     ///
     /// # Errors
     /// The reason, if the index is not known.
-    pub async fn read_index(&self) -> Result<u64, String> {
+    pub(crate) async fn read_index(&self) -> Result<u64, String> {
         own_read_index(&self.raft).await.map_err(|error| error.to_string())
     }
 
@@ -439,12 +439,12 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
     ///
     /// # Errors
     /// The reason why the entry may not have been written.
-    pub async fn write_once(&self, batch: C::D) -> Result<(), String> {
+    pub(crate) async fn write_once(&self, batch: C::D) -> Result<(), String> {
         self.raft.client_write(batch).await.map(|_| ()).map_err(|error| error.to_string())
     }
 
     /// The sets of voters that each need a majority: two during a joint change, and the earlier ones until a change is committed.
-    pub fn majorities(&self) -> Vec<BTreeSet<NodeId>> {
+    pub(crate) fn majorities(&self) -> Vec<BTreeSet<NodeId>> {
         let metrics = self.metrics();
         let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
         memberships.into_iter().flat_map(|stored| stored.membership().get_joint_config().clone()).collect()

@@ -67,7 +67,7 @@ pub enum ProposeError {
 }
 
 /// Called after each batch that has a reply, with the number of commands and the duration.
-pub type OnBatch = Box<dyn Fn(usize, Duration) + Send + Sync>;
+pub(crate) type OnBatch = Box<dyn Fn(usize, Duration) + Send + Sync>;
 
 /// Whether a command is part of a batch or was given up. The first of the two decides.
 #[derive(Debug, Clone, Default)]
@@ -146,7 +146,7 @@ impl<C: Group> Proposer<C> {
     ///
     /// # Errors
     /// [`ProposeError`].
-    pub async fn propose(
+    pub(crate) async fn propose(
         &self,
         urgency: Urgency,
         command: C::Command,

@@ -522,7 +522,7 @@ impl Snapshots {
 
 /// Writes tables to files and reads them.
 #[derive(Debug, Clone, Copy)]
-pub struct RouteSpool;
+pub(crate) struct RouteSpool;
 
 #[async_trait]
 impl Spool<RouteGroup> for RouteSpool {

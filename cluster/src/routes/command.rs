@@ -15,7 +15,7 @@ use crate::node_id::{Incarnation, NodeId};
 use crate::origin::Origin;
 
 /// Maximum number of commands in a batch. [`BindIndex`] has as many positions per log entry.
-pub const MAX_BATCH: usize = 4_096;
+pub(crate) const MAX_BATCH: usize = 4_096;
 
 /// A point in time by the clock of the proposing node, in milliseconds since the Unix epoch. The table only compares
 /// these values with each other.
@@ -205,7 +205,7 @@ commands! {
 
 impl RouteCommand {
     /// The node whose state the command changes, if any.
-    pub const fn changed_node(&self) -> Option<NodeId> {
+    pub(crate) const fn changed_node(&self) -> Option<NodeId> {
         match self {
             RouteCommand::NodeUp(NodeUp { node, .. })
             | RouteCommand::NodeDown(NodeDown { node, .. })

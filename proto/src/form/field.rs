@@ -36,7 +36,7 @@ named_enum! {
 
 impl FieldKind {
     /// Whether a field of this type can have several values.
-    pub const fn is_multi(self) -> bool {
+    pub(crate) const fn is_multi(self) -> bool {
         matches!(self, FieldKind::JidMulti | FieldKind::ListMulti | FieldKind::TextMulti | FieldKind::Fixed)
     }
 }

@@ -184,7 +184,7 @@ impl Jid {
     ///
     /// # Errors
     /// The bare address, if there is no resource.
-    pub fn try_into_full(self) -> Result<FullJid, BareJid> {
+    pub(crate) fn try_into_full(self) -> Result<FullJid, BareJid> {
         if self.is_full() { Ok(FullJid(self)) } else { Err(BareJid(self)) }
     }
 

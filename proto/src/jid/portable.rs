@@ -9,7 +9,7 @@ use super::{ResourcePart, ResourceRef};
 impl ResourceRef {
     /// Whether resourceprep accepts the resource. It refuses characters newer than Unicode 3.2, such as most emoji, and text from
     /// right to left that is mixed with other text.
-    pub fn is_portable(&self) -> bool {
+    pub(crate) fn is_portable(&self) -> bool {
         stringprep::resourceprep(self.as_str()).is_ok()
     }
 

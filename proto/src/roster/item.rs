@@ -122,7 +122,7 @@ impl RosterItem {
     }
 
     /// Whether both items look the same in roster results and pushes. Pending requests of the contact are never shown.
-    pub fn looks_like(&self, other: &RosterItem) -> bool {
+    pub(crate) fn looks_like(&self, other: &RosterItem) -> bool {
         self.listed == other.listed
             && (!self.listed
                 || (self.jid == other.jid

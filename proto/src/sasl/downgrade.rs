@@ -5,7 +5,7 @@ use super::binding::ChannelBinding;
 use super::mechanism::{Hash, Mechanism};
 
 /// The hash of the offered mechanisms and types of channel binding (§6.1).
-pub fn offer_hash(hash: Hash, mechanisms: &[Mechanism], bindings: &[ChannelBinding]) -> Vec<u8> {
+pub(crate) fn offer_hash(hash: Hash, mechanisms: &[Mechanism], bindings: &[ChannelBinding]) -> Vec<u8> {
     let mut text = sorted(mechanisms.iter().map(|mechanism| mechanism.name()).collect());
     if !bindings.is_empty() {
         text.push('\x1f');

@@ -12,11 +12,11 @@ use super::mechanism::Hash;
 use crate::jid::prepare::opaque;
 
 /// Minimum number of PBKDF2 iterations, as RFC 5802 §5.1 and RFC 7677 §4 require.
-pub const MIN_ITERATIONS: u32 = 4_096;
+pub(crate) const MIN_ITERATIONS: u32 = 4_096;
 /// Maximum number of PBKDF2 iterations. Without it, the configuration or a foreign server could block a CPU core for long.
 pub const MAX_ITERATIONS: u32 = 1_000_000;
 /// Maximum length of a password in octets. It does not slow PBKDF2 down, but SASLprep.
-pub const MAX_PASSWORD_BYTES: usize = 1_024;
+pub(crate) const MAX_PASSWORD_BYTES: usize = 1_024;
 
 /// A password that is to be checked. `Debug` does not show it.
 #[derive(Clone, PartialEq, Eq)]

@@ -61,7 +61,7 @@ pub fn parse(message: &[u8]) -> Result<BearerMessage, SaslFailure> {
 }
 
 /// The challenge that reports a refused token (RFC 7628 §3.2.2). `discovery` is the URL of the issuer's OpenID configuration.
-pub fn error_challenge(discovery: Option<&str>) -> Vec<u8> {
+pub(crate) fn error_challenge(discovery: Option<&str>) -> Vec<u8> {
     let mut error = Map::new();
     error.insert("status".to_owned(), "invalid_token".into());
     error.extend(discovery.map(|url| ("openid-configuration".to_owned(), url.into())));

@@ -90,7 +90,7 @@ impl ScramStart {
     }
 
     /// Adds the hash of the stream's offer to the challenge (XEP-0474).
-    pub fn protect_offer(&mut self, mechanisms: &[Mechanism], bindings: &[ChannelBinding]) {
+    pub(crate) fn protect_offer(&mut self, mechanisms: &[Mechanism], bindings: &[ChannelBinding]) {
         self.extensions = format!(",h={}", scram::encode(&offer_hash(self.hash, mechanisms, bindings)));
     }
 
@@ -100,7 +100,7 @@ impl ScramStart {
     }
 
     /// The identity that the client wants to act as, if the message contains one.
-    pub fn authzid(&self) -> Option<&str> {
+    pub(crate) fn authzid(&self) -> Option<&str> {
         self.authzid.as_deref()
     }
 

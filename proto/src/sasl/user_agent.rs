@@ -20,7 +20,7 @@ pub struct DeviceId(pub [u8; 8]);
 
 impl DeviceId {
     /// The device whose user agent has this id.
-    pub fn of_user_agent(id: &str) -> Self {
+    pub(crate) fn of_user_agent(id: &str) -> Self {
         let hash = Hash::Sha256.digest(&[b"device\0", id.as_bytes()].concat());
         DeviceId(hash.first_chunk().copied().unwrap_or_default())
     }

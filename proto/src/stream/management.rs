@@ -13,7 +13,7 @@ use crate::xml::name;
 use crate::xml::writer::{write_attribute, write_element};
 
 /// Maximum length of an SM-ID. §5 does not allow longer ones.
-pub const MAX_PREVID: usize = 4_000;
+pub(crate) const MAX_PREVID: usize = 4_000;
 
 /// A number of stanzas. After 2^32-1 it continues with zero (§4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash, Serialize, Deserialize)]

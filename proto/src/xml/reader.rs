@@ -237,7 +237,7 @@ impl StreamReader {
     }
 
     /// The limit that the element which was just returned has exceeded, if it is incomplete for this reason.
-    pub fn take_exceeded(&mut self) -> Option<LimitExceeded> {
+    pub(crate) fn take_exceeded(&mut self) -> Option<LimitExceeded> {
         self.exceeded.take()
     }
 

@@ -55,7 +55,7 @@ pub fn write_attr_value(value: &str, out: &mut Vec<u8>) {
 
 /// Writes text. A reader gets the same characters. `>` is escaped only after `]]` (XML 1.0 §2.4). CR becomes a character reference,
 /// because readers normalise line ends (XML 1.0 §2.11). Characters that XML 1.0 does not allow become U+FFFD.
-pub fn write_text(text: &str, out: &mut Vec<u8>) {
+pub(crate) fn write_text(text: &str, out: &mut Vec<u8>) {
     escape(text, false, out);
 }
 

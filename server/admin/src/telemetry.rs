@@ -216,7 +216,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
 ];
 
 /// The stops of a stanza on its way through the server, in order: name, what happens there.
-pub const STOPS: &[(&str, &str)] = &[
+pub(crate) const STOPS: &[(&str, &str)] = &[
     ("stream.connection", "The stanza was read from the client's socket, or is about to be written to it."),
     ("stream.component", "The stanza was read from a component's socket, or was written to it."),
     (

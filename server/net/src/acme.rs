@@ -38,7 +38,7 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Reads the open challenge from the store, with one read at a time however many requests arrive.
 #[derive(Default)]
-pub struct ChallengeReader(Mutex<Option<LastRead>>);
+pub(crate) struct ChallengeReader(Mutex<Option<LastRead>>);
 
 struct LastRead {
     began: Instant,

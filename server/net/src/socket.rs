@@ -129,7 +129,7 @@ pub fn prepare(tcp: &TcpStream, keepalive: Duration) -> io::Result<()> {
 
 /// Discards whitespace that some clients send after `<starttls/>`. No TLS record begins with whitespace. The handshake refuses
 /// any other plaintext.
-pub async fn skip_whitespace(tcp: &mut TcpStream) -> io::Result<()> {
+pub(crate) async fn skip_whitespace(tcp: &mut TcpStream) -> io::Result<()> {
     let mut first = [0];
     while tcp.peek(&mut first).await? == 1 && first[0].is_ascii_whitespace() {
         tcp.read_exact(&mut first).await?;
@@ -138,7 +138,7 @@ pub async fn skip_whitespace(tcp: &mut TcpStream) -> io::Result<()> {
 }
 
 /// Reads once and passes the bytes to `consume`, unless the stream has ended. Returns the number of bytes.
-pub async fn read_with(
+pub(crate) async fn read_with(
     socket: &mut (impl AsyncRead + Unpin),
     mut consume: impl FnMut(&[u8]),
 ) -> io::Result<usize> {

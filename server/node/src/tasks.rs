@@ -101,19 +101,19 @@ pub trait StoreServer: Send + Sync {
 }
 
 /// Executes tasks for one node. It is created before the node, because the links need it and the node needs the links.
-pub struct NodeExecutor {
+pub(crate) struct NodeExecutor {
     node: OnceLock<Weak<NodeContext>>,
     store: Option<Arc<dyn StoreServer>>,
 }
 
 impl NodeExecutor {
     /// Creates an executor without a node. It refuses all tasks until [`set_node`](Self::set_node) is called.
-    pub fn new(store: Option<Arc<dyn StoreServer>>) -> Arc<Self> {
+    pub(crate) fn new(store: Option<Arc<dyn StoreServer>>) -> Arc<Self> {
         Arc::new(NodeExecutor { node: OnceLock::new(), store })
     }
 
     /// Sets the node for which tasks are executed.
-    pub fn set_node(&self, node: &Arc<NodeContext>) {
+    pub(crate) fn set_node(&self, node: &Arc<NodeContext>) {
         // The executor belongs to one node, so a second call changes nothing.
         let _ = self.node.set(Arc::downgrade(node));
     }

@@ -45,7 +45,7 @@ pub fn lock(node: &NodeContext) -> MutexGuard<'_, Vec<StoredDomain>> {
 }
 
 /// Whether the configuration has the added domains. Before, the node would take their rooms and users for those of other servers.
-pub fn are_known(node: &NodeContext) -> bool {
+pub(crate) fn are_known(node: &NodeContext) -> bool {
     TABLE.is_known(node)
 }
 

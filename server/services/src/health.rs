@@ -94,12 +94,12 @@ impl Health {
     }
 
     /// Reports a failure that only a restart can repair. Only the first reason is kept.
-    pub fn set_fatal(&self, why: String) {
+    pub(crate) fn set_fatal(&self, why: String) {
         let _ = self.fatal.set(why);
     }
 
     /// Sets when the served certificate expires.
-    pub fn set_certificate_expiry(&self, until: Timestamp) {
+    pub(crate) fn set_certificate_expiry(&self, until: Timestamp) {
         self.certificate_until.store(until.as_millis(), Ordering::Release);
     }
 

@@ -16,7 +16,7 @@ use althing_storage::{ListAccounts, StorageError};
 pub const PREFIX: &str = "before-rollback-";
 
 /// How long such a folder is kept.
-pub const LIFETIME_DAYS: u64 = 14;
+pub(crate) const LIFETIME_DAYS: u64 = 14;
 
 /// The file in the folder that has its expiry time. Without it the folder stays, as those of earlier releases do.
 const EXPIRY_FILE: &str = "expires";

@@ -44,7 +44,7 @@ impl Step {
     }
 
     /// Whether a cluster with this protocol version has reached the step.
-    pub const fn is_reached_at(self, version: u16) -> bool {
+    pub(crate) const fn is_reached_at(self, version: u16) -> bool {
         version >= self.since
     }
 }

@@ -15,7 +15,7 @@ use super::StorageError;
 
 /// The disk of one store.
 #[derive(Debug)]
-pub struct DiskSpace {
+pub(crate) struct DiskSpace {
     path: PathBuf,
     /// Bytes that should stay free.
     reserve: u64,
@@ -40,7 +40,7 @@ pub struct FreeSpace {
 impl DiskSpace {
     /// The disk that contains `path`. `reserve` bytes of it should stay free; 0: all may be used. Until the first
     /// check, there is enough space.
-    pub fn new(path: &Path, reserve: u64) -> Self {
+    pub(crate) fn new(path: &Path, reserve: u64) -> Self {
         let free = AtomicU64::new(u64::MAX);
         let level = watch::Sender::new(SpaceLevel::Enough);
         DiskSpace {
@@ -81,7 +81,7 @@ impl DiskSpace {
     ///
     /// # Errors
     /// [`StorageError::Io`] if the system does not answer.
-    pub fn check(&self) -> Result<FreeSpace, StorageError> {
+    pub(crate) fn check(&self) -> Result<FreeSpace, StorageError> {
         let stat = rustix::fs::statvfs(&self.path).map_err(|error| StorageError::Io {
             path: self.path.clone(),
             what: "ask for the free space of",

@@ -119,7 +119,7 @@ impl ImportSettings {
     }
 
     /// Adds a domain to these settings only, for a dry run.
-    pub fn add_host(&mut self, domain: &str, host: HostSettings) {
+    pub(crate) fn add_host(&mut self, domain: &str, host: HostSettings) {
         let days = host.retention_days.unwrap_or(self.retention_days);
         let addresses = host.rooms.iter().cloned().chain([domain.to_owned()]);
         self.retention_by_domain.extend(addresses.map(|address| (address, days)));
@@ -129,13 +129,13 @@ impl ImportSettings {
     }
 
     /// Whether `address` is `domain` itself, or its room or pubsub service.
-    pub fn is_part_of(&self, address: &str, domain: &str) -> bool {
+    pub(crate) fn is_part_of(&self, address: &str, domain: &str) -> bool {
         let has = |host: &HostSettings| host.rooms.iter().chain(&host.pubsub).any(|own| own == address);
         address == domain || self.hosts.get(domain).is_some_and(has)
     }
 
     /// Days after which the archived messages of one of `domains` or `room_domains` are deleted. 0: never.
-    pub fn retention_of(&self, domain: &str) -> u32 {
+    pub(crate) fn retention_of(&self, domain: &str) -> u32 {
         self.retention_by_domain.get(domain).copied().unwrap_or(self.retention_days)
     }
 }

@@ -107,7 +107,7 @@ impl Authorities {
     }
 
     /// Those that can issue certificates at `now`. rustls takes each root for an authority that never expires.
-    pub fn issuers(&self, now: UnixTime) -> Cow<'_, RootCertStore> {
+    pub(crate) fn issuers(&self, now: UnixTime) -> Cow<'_, RootCertStore> {
         let mut issuers = Cow::Borrowed(&self.roots);
         let first = self.roots.len() - self.named.len();
         for (index, _) in self.named.iter().enumerate().rev().filter(|(_, der)| !chain::can_issue(der, now)) {

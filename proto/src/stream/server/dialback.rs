@@ -8,9 +8,9 @@ use subtle::ConstantTimeEq;
 use super::Pair;
 
 /// The namespace of dialback elements (XEP-0220 §2.1).
-pub const NS_DIALBACK: &str = "jabber:server:dialback";
+pub(crate) const NS_DIALBACK: &str = "jabber:server:dialback";
 /// The namespace of the stream feature (XEP-0220 §2.4).
-pub const NS_DIALBACK_FEATURE: &str = "urn:xmpp:features:dialback";
+pub(crate) const NS_DIALBACK_FEATURE: &str = "urn:xmpp:features:dialback";
 
 /// The key with which `pair.local()` proves itself to `pair.remote()` on the stream `stream_id` (XEP-0185 §2).
 pub fn key(secret: &[u8], pair: &Pair, stream_id: &str) -> String {
@@ -22,7 +22,7 @@ pub fn key(secret: &[u8], pair: &Pair, stream_id: &str) -> String {
 }
 
 /// Whether this server has made `claimed` for that stream. The comparison takes constant time.
-pub fn is_own_key(secret: &[u8], pair: &Pair, stream_id: &str, claimed: &str) -> bool {
+pub(crate) fn is_own_key(secret: &[u8], pair: &Pair, stream_id: &str, claimed: &str) -> bool {
     key(secret, pair, stream_id).as_bytes().ct_eq(claimed.trim().as_bytes()).into()
 }
 

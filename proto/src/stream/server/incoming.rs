@@ -23,10 +23,10 @@ use crate::xml::reader::{StreamHeader, StreamReader, XmlEvent};
 use crate::xml::writer::{write_attribute, write_element};
 
 /// Maximum number of dialback keys of one stream that are being verified. Each verification opens a connection.
-pub const MAX_PENDING_VERIFICATIONS: usize = 4;
+pub(crate) const MAX_PENDING_VERIFICATIONS: usize = 4;
 
 /// Maximum number of pairs of domains on one stream.
-pub const MAX_PAIRS: usize = 256;
+pub(crate) const MAX_PAIRS: usize = 256;
 
 /// Maximum number of failed attempts to authenticate on one stream.
 const MAX_FAILURES: usize = 16;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::jid::{BareJid, DomainPart, DomainRef, Jid};
 
 /// The namespace of stanzas between servers (RFC 6120 §4.8.2).
-pub const NS_SERVER: &str = "jabber:server";
+pub(crate) const NS_SERVER: &str = "jabber:server";
 
 /// A domain of this server and a domain of another one. Each pair is authenticated by itself.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]

@@ -23,7 +23,7 @@ use crate::xml::reader::{StreamHeader, StreamReader, XmlEvent};
 use crate::xml::writer::{write_attribute, write_text};
 
 /// The size of the largest stanza for a server that announces no limit. It is the default of the common servers.
-pub const DEFAULT_MAX_STANZA_BYTES: usize = 512 * 1024;
+pub(crate) const DEFAULT_MAX_STANZA_BYTES: usize = 512 * 1024;
 
 /// Each server must accept stanzas of this size (RFC 6120 §13.12).
 const MIN_STANZA_BYTES: usize = 10_000;

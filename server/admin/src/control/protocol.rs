@@ -30,7 +30,7 @@ pub const REQUEST_BYTES: usize = 3 * 1024 * 1024;
 /// Maximum length of an answer in bytes, including the line break. [`USERS`] and [`SESSIONS`] limit long lists.
 pub const ANSWER_BYTES: usize = 4 * 1024 * 1024;
 /// The same for [`Answer::Room`], which has all affiliations and occupants of a room, and for the list of remote servers.
-pub const ROOM_ANSWER_BYTES: usize = 1 << 30;
+pub(crate) const ROOM_ANSWER_BYTES: usize = 1 << 30;
 /// Maximum number of accounts in one [`Request::UserDetails`].
 pub const USERS: usize = 200;
 /// Maximum number of sessions in one answer.

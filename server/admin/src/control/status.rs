@@ -56,7 +56,7 @@ impl ClusterStatus {
     }
 
     /// The name of the member with this id.
-    pub fn name_of(&self, id: &str) -> Option<&str> {
+    pub(crate) fn name_of(&self, id: &str) -> Option<&str> {
         self.members.iter().find(|member| member.id == id).map(|member| member.name.as_str())
     }
 }

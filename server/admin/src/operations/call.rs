@@ -28,7 +28,7 @@ pub struct Call<'a> {
 impl Call<'_> {
     /// Names something that the operation changes, for the audit log. It must be neither a secret nor a user's text, even if
     /// the call fails. The accounts, rooms and domains that the other methods check are named already.
-    pub fn name_target(&self, target: impl Display) {
+    pub(crate) fn name_target(&self, target: impl Display) {
         self.audit.name_target(&target);
     }
 
@@ -98,7 +98,7 @@ impl Call<'_> {
     ///
     /// # Errors
     /// It may not.
-    pub fn need_account(&self, user: &BareJid) -> Result<(), Error> {
+    pub(crate) fn need_account(&self, user: &BareJid) -> Result<(), Error> {
         self.caller.need_domain(user.domain().as_str())?;
         self.name_target(user);
         if self.is_harmless() {
@@ -125,7 +125,7 @@ impl Call<'_> {
     ///
     /// # Errors
     /// Also if the account receives abuse reports of a domain that the caller may not act on.
-    pub fn archive_owner(&self, text: &str) -> Result<BareJid, Error> {
+    pub(crate) fn archive_owner(&self, text: &str) -> Result<BareJid, Error> {
         let user = self.account(text)?;
         let has_all_domains = self.node.config().xmpp.domains.iter().all(|it| self.caller.has_domain(it));
         // Administrators have received the reports from before `contact.abuse` was set.
@@ -155,7 +155,7 @@ impl Call<'_> {
     ///
     /// # Errors
     /// It does not, or the store has failed.
-    pub async fn need_existing(&self, user: &BareJid) -> Result<(), Error> {
+    pub(crate) async fn need_existing(&self, user: &BareJid) -> Result<(), Error> {
         self.provide(user).await?;
         match self.node.storage.ask(GetAccount { user: user.clone() }).await? {
             Some(_) => Ok(()),

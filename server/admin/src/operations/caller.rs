@@ -129,7 +129,7 @@ impl Caller {
     }
 
     /// Whether the caller may act on `domain`, one of `xmpp.domains`.
-    pub fn has_domain(&self, domain: &str) -> bool {
+    pub(crate) fn has_domain(&self, domain: &str) -> bool {
         self.domains.is_empty() || self.domains.iter().any(|own| own == domain)
     }
 
@@ -137,7 +137,7 @@ impl Caller {
     ///
     /// # Errors
     /// It may not.
-    pub fn need_domain(&self, domain: &str) -> Result<(), Error> {
+    pub(crate) fn need_domain(&self, domain: &str) -> Result<(), Error> {
         if self.has_domain(domain) {
             return Ok(());
         }

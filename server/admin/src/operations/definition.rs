@@ -111,7 +111,7 @@ impl Spec {
     }
 
     /// Declares that [`Operation::is_pending`] can be true.
-    pub const fn long_running(self) -> Self {
+    pub(crate) const fn long_running(self) -> Self {
         Spec { is_long: true, ..self }
     }
 

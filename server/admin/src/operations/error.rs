@@ -55,7 +55,7 @@ kinds! {
 
 impl ErrorKind {
     /// The errors that each operation can have.
-    pub const COMMON: &[ErrorKind] = &[
+    pub(crate) const COMMON: &[ErrorKind] = &[
         ErrorKind::Malformed,
         ErrorKind::Unauthorized,
         ErrorKind::Forbidden,

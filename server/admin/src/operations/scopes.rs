@@ -76,7 +76,7 @@ impl Scope {
     }
 
     /// Whether operations with this scope concern all domains.
-    pub fn is_for_whole_server(self) -> bool {
+    pub(crate) fn is_for_whole_server(self) -> bool {
         matches!(self, Scope::All | Scope::ServerRead | Scope::ServerWrite)
     }
 }

@@ -161,7 +161,7 @@ impl LineQueue {
     }
 
     /// Whether a flush has timed out, and the destination has not caught up since. Another short wait would be useless.
-    pub fn is_lagging(&self) -> bool {
+    pub(crate) fn is_lagging(&self) -> bool {
         self.0.state.lock().is_lagging
     }
 

@@ -80,7 +80,7 @@ impl Messages {
     }
 
     /// The same for all accounts of a domain.
-    pub fn durability_of(&self, domain: &str) -> Durability {
+    pub(crate) fn durability_of(&self, domain: &str) -> Durability {
         let host = self.hosts.iter().find(|host| host.domain == domain);
         host.map_or(self.durability, |host| host.durability)
     }

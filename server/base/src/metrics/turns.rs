@@ -26,7 +26,7 @@ impl ThrottleMetrics {
     }
 
     /// Counts a task that does not wait any more.
-    pub fn waits_no_more(&self) {
+    pub(crate) fn waits_no_more(&self) {
         self.waiting.dec();
     }
 

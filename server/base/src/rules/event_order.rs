@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 /// How many notifications a session remembers. Those that overtake each other are a few milliseconds apart.
-pub const MAX_REMEMBERED_EVENTS: usize = 128;
+pub(crate) const MAX_REMEMBERED_EVENTS: usize = 128;
 
 /// A change that a notification reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -58,7 +58,7 @@ type IdentityHash = BuildHasherDefault<IdentityHasher>;
 
 /// A hasher for keys that are already hashes.
 #[derive(Debug, Clone, Default)]
-pub struct IdentityHasher(u64);
+pub(crate) struct IdentityHasher(u64);
 
 impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {

@@ -21,7 +21,7 @@ use super::event_order::EventOrder;
 use super::privacy_rules::{Decision, Rules};
 
 /// A client counts as idle when this time has passed since its last message or presence.
-pub const IDLE_AFTER: Duration = Duration::from_mins(10);
+pub(crate) const IDLE_AFTER: Duration = Duration::from_mins(10);
 
 /// A client that is in use is disconnected for balance at most once in this time.
 const REBALANCE_INTERVAL: Duration = Duration::from_hours(1);

@@ -94,12 +94,12 @@ pub fn item_in(event: &Element) -> Option<&Element> {
 }
 
 /// The message in an event.
-pub fn message_in(event: &Element) -> Option<&Element> {
+pub(crate) fn message_in(event: &Element) -> Option<&Element> {
     item_in(event)?.get_child("message", ns::CLIENT)
 }
 
 /// As [`message_in`], unless the event is [silent](NodeEvent::is_silent).
-pub fn alerting_message_in(event: &Element) -> Option<&Element> {
+pub(crate) fn alerting_message_in(event: &Element) -> Option<&Element> {
     let message = message_in(event)?;
     if event.has_child("silent", PUSH_HINTS) { None } else { Some(message) }
 }

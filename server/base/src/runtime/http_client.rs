@@ -329,7 +329,7 @@ impl HttpClient {
     ///
     /// # Errors
     /// As [`new`](Self::new).
-    pub fn with_http2(authority: Option<&Path>) -> io::Result<Self> {
+    pub(crate) fn with_http2(authority: Option<&Path>) -> io::Result<Self> {
         Self::build(authority, true)
     }
 

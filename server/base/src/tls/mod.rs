@@ -23,7 +23,7 @@ use crate::tls::certificate::{FilesHash, TlsError};
 use crate::tls::sni::{Certificates, Files, IssuedCertificates, Source};
 
 /// XEP-0368 §5: the application protocol of direct TLS.
-pub const ALPN_CLIENT: &[u8] = b"xmpp-client";
+pub(crate) const ALPN_CLIENT: &[u8] = b"xmpp-client";
 
 /// RFC 9113 §3.1: the application protocol of the HTTPS port for HTTP/2.
 pub const ALPN_HTTP2: &[u8] = b"h2";

@@ -148,7 +148,7 @@ impl Certificates {
 
     /// The certificates of a node with ACME. Those from the authority go before files, unless they have expired. The default is
     /// the one for the first of `domains`, which are A-labels, or else `tls.certificate`, or else a self-signed one.
-    pub fn with_acme(
+    pub(crate) fn with_acme(
         files: &Files,
         issued: &IssuedCertificates,
         domains: &[String],

@@ -18,7 +18,7 @@ use crate::core::context::NodeContext;
 
 /// Limits how often an address can log in without an account.
 #[derive(Debug, Default)]
-pub struct AnonymousLogins(Limiter);
+pub(crate) struct AnonymousLogins(Limiter);
 
 impl AnonymousLogins {
     fn admit(&self, node: &NodeContext, peer: IpAddr) -> bool {

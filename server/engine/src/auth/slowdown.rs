@@ -44,7 +44,7 @@ const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 /// The wrong passwords that a node has seen.
 #[derive(Default)]
-pub struct Slowdown {
+pub(crate) struct Slowdown {
     clock: Stopwatch,
     counts: Mutex<Counts>,
 }

@@ -94,7 +94,7 @@ impl Job {
 
     /// The job holds the permit until the session has received its effects.
     #[must_use]
-    pub fn with_permit(mut self, permit: OwnedSemaphorePermit) -> Self {
+    pub(crate) fn with_permit(mut self, permit: OwnedSemaphorePermit) -> Self {
         self.permit = Some(permit);
         self
     }
@@ -201,7 +201,7 @@ impl<J> Schedule<J> {
     }
 
     /// Whether half of the jobs that fit are there.
-    pub fn is_half_full(&self) -> bool {
+    pub(crate) fn is_half_full(&self) -> bool {
         self.held * 2 >= self.bound
     }
 
@@ -231,7 +231,7 @@ impl<J> Schedule<J> {
     }
 
     /// The effects of a job have been returned. The next job with the same key may run.
-    pub fn effects_returned(&mut self, key: u64) -> Next<J> {
+    pub(crate) fn effects_returned(&mut self, key: u64) -> Next<J> {
         self.held = self.held.saturating_sub(1);
         match self.keys.get_mut(&key).and_then(VecDeque::pop_front) {
             Some((urgency, job)) => self.make_ready(key, urgency, job),

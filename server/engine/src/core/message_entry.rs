@@ -41,7 +41,7 @@ impl Entry {
     }
 
     /// The message with the `<stanza-id/>` of the account, if it is stored there.
-    pub fn with_stanza_id(&self) -> Option<Stanza> {
+    pub(crate) fn with_stanza_id(&self) -> Option<Stanza> {
         let message = self.message.as_ref()?;
         Some(match self.number {
             Some(_) => with_id(message, &self.account, self.id),
@@ -59,7 +59,7 @@ impl Entry {
     }
 
     /// The carbon copy (XEP-0280) for another session of the account, if the message is one to be copied.
-    pub fn carbon_for(&self, session: &FullJid) -> Option<Stanza> {
+    pub(crate) fn carbon_for(&self, session: &FullJid) -> Option<Stanza> {
         let message = self.message.as_ref()?;
         let is_sender = message.from().is_some_and(|from| from.as_str() == session.as_str());
         if is_sender || !is_eligible(message, self.way) {
@@ -103,7 +103,7 @@ pub fn stanza_id(account: &BareJid, id: StanzaId) -> Element {
 }
 
 /// Whether `child` is the `<stanza-id/>` of `account`.
-pub fn is_id_of(child: &Element, account: &BareJid) -> bool {
+pub(crate) fn is_id_of(child: &Element, account: &BareJid) -> bool {
     child.is("stanza-id", ns::STANZA_ID) && child.attr("by") == Some(account.as_str())
 }
 
@@ -217,7 +217,7 @@ pub fn copied(stanza: &Stanza) -> Option<(CopyDirection, &Element)> {
 }
 
 /// If a stanza is the copy of a stored message that `account` has received, returns the id of this message.
-pub fn id_of_copied(stanza: &Stanza, account: &BareJid) -> Option<StanzaId> {
+pub(crate) fn id_of_copied(stanza: &Stanza, account: &BareJid) -> Option<StanzaId> {
     let (_, original) = copied(stanza).filter(|(way, _)| *way == CopyDirection::Received)?;
     id_in(original, account)
 }

@@ -16,7 +16,7 @@ use crate::core::context::NodeContext;
 use crate::core::pipeline::{At, View};
 
 /// The current offer of a node.
-pub struct Offered {
+pub(crate) struct Offered {
     offer: ArcSwap<Offer>,
 }
 
@@ -27,7 +27,7 @@ struct Offer {
 
 impl Offered {
     /// Creates an offer without the information of the modules. [`NodeContext::offer`] adds it.
-    pub fn before_modules(stream: StreamConfig) -> Self {
+    pub(crate) fn before_modules(stream: StreamConfig) -> Self {
         Offered {
             offer: ArcSwap::from_pointee(Offer { stream: Arc::new(stream), capabilities: Arc::default() }),
         }

@@ -66,7 +66,7 @@ pub struct Rights {
 
 impl Rights {
     /// The rights after `login` has resumed the session. The session adopts the login's key, so that it survives a key rotation.
-    pub fn resumed_by(self, login: Rights) -> Rights {
+    pub(crate) fn resumed_by(self, login: Rights) -> Rights {
         Rights { access: self.access.min(login.access), key: login.key.or(self.key) }
     }
 
@@ -81,7 +81,7 @@ impl Rights {
     }
 
     /// Whether `stanza` is a PEP notification that the session may not read. A subscription of the bare JID reaches all sessions.
-    pub fn hides(self, stanza: &Stanza) -> bool {
+    pub(crate) fn hides(self, stanza: &Stanza) -> bool {
         // A room wraps its messages for subscribers (MucSub) in notifications, but they are chat.
         let is_of_room = |name: &str| name.starts_with("urn:xmpp:mucsub:nodes:");
         self.access == Access::Chat

@@ -38,7 +38,7 @@ impl Drop for AbortOnDrop {
 
 impl Screening {
     /// No filter applies.
-    pub const PASS: Screening = Screening::Done(FilterVerdict::Pass);
+    pub(crate) const PASS: Screening = Screening::Done(FilterVerdict::Pass);
 
     /// Runs `verdict` until it has to wait, and the rest in a task. So the stanzas of a sender are screened side by side.
     /// `turn` is dropped when the stanza is the next one, which is when its verdict is first [asked for](Self::pending).

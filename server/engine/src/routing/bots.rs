@@ -84,7 +84,7 @@ pub fn all(node: &NodeContext) -> Arc<BotSet> {
 }
 
 /// Whether `jid` is the address of a bot or of its session.
-pub fn is_bot(node: &NodeContext, jid: &Jid) -> bool {
+pub(crate) fn is_bot(node: &NodeContext, jid: &Jid) -> bool {
     node.state::<Bots>().current.load().contains(jid)
 }
 

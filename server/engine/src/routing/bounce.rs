@@ -57,13 +57,13 @@ pub fn too_large(node: &NodeContext, stanza: &Stanza, most: usize) -> Effects {
 }
 
 /// The message cannot be stored now, so it is not delivered either.
-pub fn storage_full(node: &NodeContext, stanza: &Stanza) -> Effects {
+pub(crate) fn storage_full(node: &NodeContext, stanza: &Stanza) -> Effects {
     let text = "the server cannot store more messages: its disks are nearly full";
     answer(node, stanza, Reason::StorageFull, StanzaError::new(StanzaCondition::ResourceConstraint, text))
 }
 
 /// The message could not be stored.
-pub fn not_stored(node: &NodeContext, stanza: &Stanza, error: &StorageError) -> Effects {
+pub(crate) fn not_stored(node: &NodeContext, stanza: &Stanza, error: &StorageError) -> Effects {
     let error = match error {
         // XEP-0160 §2 step 3 proposes `service-unavailable`, but a sender could not tell this from a permanent error.
         StorageError::Full { .. } => {
@@ -146,7 +146,7 @@ pub(super) fn answer(node: &NodeContext, stanza: &Stanza, reason: Reason, error:
 
 /// Counts and records an error stanza of this server that is about to be routed. `client` is the session that has caused it. An
 /// error that has the address of this session comes from its client and is not counted.
-pub fn count_error(node: &NodeContext, stanza: &Stanza, client: Option<&FullJid>) {
+pub(crate) fn count_error(node: &NodeContext, stanza: &Stanza, client: Option<&FullJid>) {
     let clients_own = client.is_some_and(|client| {
         let from = stanza.from();
         from.is_some_and(|from| from.as_str() == client.as_str())

@@ -118,7 +118,7 @@ pub enum Next {
 
 impl Next {
     /// No effects follow.
-    pub const NOTHING: Next = Next::Effects(Vec::new());
+    pub(crate) const NOTHING: Next = Next::Effects(Vec::new());
 
     /// Waits for the effects.
     async fn resolve(self) -> Effects {

@@ -228,7 +228,7 @@ const SESSION_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The session of this node with the address `to` and the bind index `owner`. The route table contains a session shortly before
 /// it starts, so this function waits for the start. `None` if the session does not start in time, or no longer owns the address.
-pub async fn wait_for_session(
+pub(crate) async fn wait_for_session(
     node: &NodeContext,
     to: &FullJid,
     owner: BindIndex,
@@ -275,7 +275,7 @@ pub fn notify(node: &Arc<NodeContext>, index: BindIndex, event: &UserEvent) -> b
 }
 
 /// Closes the stream of a session whose mailbox is full. Can be called from any runtime.
-pub fn close_congested(session: &Arc<SessionHandle>) {
+pub(crate) fn close_congested(session: &Arc<SessionHandle>) {
     if !session.pressure().begin_closing() {
         return;
     }

@@ -68,7 +68,7 @@ fn admit_and_route(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>) 
 }
 
 /// Routes a stanza again, because its receiver has ended. The session `excluded` counts as absent.
-pub fn reroute(node: &Arc<NodeContext>, stanza: Stanza, excluded: Option<BindIndex>) -> Next {
+pub(crate) fn reroute(node: &Arc<NodeContext>, stanza: Stanza, excluded: Option<BindIndex>) -> Next {
     let attempt =
         RoutingAttempt { node, origin: Origin::Elsewhere, is_first: false, excluded, sent_messages: None };
     attempt.route(Admitted { stanza, permit: None, ack_guard: None })

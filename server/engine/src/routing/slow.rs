@@ -120,7 +120,12 @@ impl SlowReceivers {
     }
 
     /// Records how much is pending for a slow receiver. `quota` is the limit for an absent account.
-    pub fn set_waiting(&self, receiver: &Jid, (waiting, quota): (InboxSummary, InboxQuota), now: Instant) {
+    pub(crate) fn set_waiting(
+        &self,
+        receiver: &Jid,
+        (waiting, quota): (InboxSummary, InboxQuota),
+        now: Instant,
+    ) {
         if let Some(slow) = self.receivers.lock().get_mut(receiver) {
             slow.last_count = Some(now);
             slow.is_full = waiting.is_beyond(extended_quota(quota));

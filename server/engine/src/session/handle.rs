@@ -231,7 +231,7 @@ pub struct SessionHandle {
 
 /// The facts about a session that are known when it begins. [`SessionHandle`] explains them.
 #[derive(Debug)]
-pub struct SessionStart {
+pub(crate) struct SessionStart {
     /// The full JID.
     pub jid: FullJid,
     /// The bind that started the session.
@@ -341,7 +341,7 @@ impl SessionHandle {
     ///
     /// # Errors
     /// [`Refused`].
-    pub fn deliver_occupant(&self, presence: Stanza) -> Result<(), Refused> {
+    pub(crate) fn deliver_occupant(&self, presence: Stanza) -> Result<(), Refused> {
         let _open = self.gate.read();
         if self.pressure.is_ending() {
             return Err(Refused::Ending);
@@ -398,7 +398,7 @@ impl SessionHandle {
     ///
     /// # Errors
     /// [`Refused`].
-    pub fn notify_room_events(&self, publication: &Arc<Publication>) -> Result<(), Refused> {
+    pub(crate) fn notify_room_events(&self, publication: &Arc<Publication>) -> Result<(), Refused> {
         self.mailbox.post(Input::RoomEvents(Arc::clone(publication)))
     }
 
@@ -433,7 +433,7 @@ impl SessionHandle {
     }
 
     /// Lets the session check whether receipts are overdue. Returns `false` if no further checks are necessary.
-    pub async fn check_receipts(&self) -> bool {
+    pub(crate) async fn check_receipts(&self) -> bool {
         self.ask(Input::CheckReceipts).await.unwrap_or(false)
     }
 
@@ -461,7 +461,7 @@ impl SessionHandle {
     ///
     /// # Errors
     /// [`Refused`].
-    pub fn notify_server_event(&self, event: ServerEvent) -> Result<(), Refused> {
+    pub(crate) fn notify_server_event(&self, event: ServerEvent) -> Result<(), Refused> {
         self.mailbox.post(Input::Server(event))
     }
 
@@ -657,7 +657,7 @@ pub enum Progress {
 
 /// The effects of a background job. If the session has ended, the sender of this message takes the effects back. The session
 /// answers `false` and takes nothing if they are for a client that first has to read other data.
-pub struct JobEffects {
+pub(crate) struct JobEffects {
     /// The effects, until the session takes them.
     pub effects: Arc<Mutex<Vec<Effect>>>,
     /// In the receiver's pass: the hash of the stanza's sender, whose later stanzas wait for these effects.
@@ -668,7 +668,7 @@ pub struct JobEffects {
 
 /// An event that concerns other servers.
 #[derive(Debug, Clone)]
-pub enum ServerEvent {
+pub(crate) enum ServerEvent {
     /// The other server of the pair is lost.
     Lost(Arc<Pair>),
     /// It has returned.
@@ -689,7 +689,7 @@ pub enum ServerEvent {
 
 /// The stream will continue on another connection. The session answers when all received stanzas are handled. Then [`HandOver`]
 /// follows.
-pub enum Prepare {
+pub(crate) enum Prepare {
     /// A client resumes the stream. The old connection is closed.
     Resumed(Claim),
     /// The node stops. The connection stays open for a moment. The session waits until this time at most for the store.
@@ -697,7 +697,7 @@ pub enum Prepare {
 }
 
 /// Transfer the session to this start of a node. The mailbox accepts no stanzas after this message.
-pub struct HandOver {
+pub(crate) struct HandOver {
     /// The node and its incarnation.
     pub to: (NodeId, Incarnation),
     /// Receives the session. The answer of the message itself would be lost, because the actor ends at the same time.

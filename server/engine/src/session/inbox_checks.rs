@@ -26,7 +26,7 @@ type Waiters = Vec<oneshot::Sender<Mailbox>>;
 
 /// The checks of this node's sessions that wait for the next query. A session has one check at a time.
 #[derive(Debug, Default)]
-pub struct InboxChecks(Mutex<State>);
+pub(crate) struct InboxChecks(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {

@@ -155,7 +155,7 @@ async fn write(node: Arc<NodeContext>) {
 
 /// Stores the logout of a client before its contacts are notified, because they may ask for its time. Waits for `RECORD_TIMEOUT` at
 /// most.
-pub async fn note_first(node: &Arc<NodeContext>, logout: Logout) {
+pub(crate) async fn note_first(node: &Arc<NodeContext>, logout: Logout) {
     let _ = timeout(scaled(RECORD_TIMEOUT), Logouts::note(node, logout)).await;
 }
 
@@ -184,7 +184,7 @@ pub async fn unbind(node: &Arc<NodeContext>, jid: &FullJid, index: BindIndex, lo
 }
 
 /// Stores the logouts of sessions that were lost with their node. The first node that is up does this for all.
-pub fn note_lost(node: &Arc<NodeContext>, lost: Vec<FullJid>) {
+pub(crate) fn note_lost(node: &Arc<NodeContext>, lost: Vec<FullJid>) {
     if node.routes.first_up() != Some(node.node_id) {
         return;
     }

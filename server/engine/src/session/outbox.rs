@@ -193,7 +193,7 @@ impl Outbox {
     ///
     /// # Errors
     /// As [`push`](Self::push).
-    pub fn push_stanza(
+    pub(crate) fn push_stanza(
         &self,
         entry: Entry<'_>,
         bytes: Bytes,
@@ -209,7 +209,7 @@ impl Outbox {
     ///
     /// # Errors
     /// As [`push`](Self::push).
-    pub fn push_element(&self, element: Bytes) -> Result<(), Full> {
+    pub(crate) fn push_element(&self, element: Bytes) -> Result<(), Full> {
         let length = self.framing.length(&element);
         self.append(Entry::Stanza(None), Piece::Element(element), length).map(|_| ())
     }
@@ -360,17 +360,17 @@ impl Outbox {
     }
 
     /// The bytes of the backlog.
-    pub fn backlog_bytes(&self) -> usize {
+    pub(crate) fn backlog_bytes(&self) -> usize {
         self.backlog.get()
     }
 
     /// Sets whether the backlog takes only departures, events, and stanzas that replace others.
-    pub fn freeze_backlog(&self, is_frozen: bool) {
+    pub(crate) fn freeze_backlog(&self, is_frozen: bool) {
         self.is_backlog_frozen.set(is_frozen);
     }
 
     /// Accepts `bytes` more than the limit until most of the queue is written.
-    pub fn allow_burst(&self, bytes: usize) {
+    pub(crate) fn allow_burst(&self, bytes: usize) {
         let raised = (self.allowance.get() + bytes).min(self.limit.get().saturating_mul(BURST_FACTOR));
         self.allowance.set(raised.max(self.allowance.get()));
     }
@@ -430,13 +430,13 @@ impl Outbox {
     }
 
     /// Whether the client is inactive (XEP-0352).
-    pub fn is_inactive(&self) -> bool {
+    pub(crate) fn is_inactive(&self) -> bool {
         self.queue.borrow().is_inactive()
     }
 
     /// Makes the client inactive: up to `most` bytes of presence and chat states are deferred until something more important is
     /// sent. With `None` the client is active again, and everything deferred is sent first (XEP-0352).
-    pub fn set_inactive(&self, most: Option<usize>) {
+    pub(crate) fn set_inactive(&self, most: Option<usize>) {
         let most = most.map(|most| most.min(self.limit.get() / 4));
         self.change(|queue| queue.set_inactive(most));
         self.filled.notify_one();

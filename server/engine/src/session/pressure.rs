@@ -168,47 +168,47 @@ impl Pressure {
 
     /// As [`Pressure::enter`], for presence that the session has asked for. It has a separate limit, which is [`PRESENCE_LIMIT_FACTOR`] times
     /// higher.
-    pub fn enter_presence(&self, bytes: usize) -> bool {
+    pub(crate) fn enter_presence(&self, bytes: usize) -> bool {
         enter(&self.shown_bytes, bytes, self.mailbox_limit.get().saturating_mul(PRESENCE_LIMIT_FACTOR))
     }
 
     /// Removes what [`Pressure::enter_presence`] has added.
-    pub fn leave_presence(&self, bytes: usize) {
+    pub(crate) fn leave_presence(&self, bytes: usize) {
         self.shown_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// As [`Pressure::enter`], for the presence of an occupant, which has a separate limit too.
-    pub fn enter_occupant(&self, bytes: usize) -> bool {
+    pub(crate) fn enter_occupant(&self, bytes: usize) -> bool {
         enter(&self.occupant_bytes, bytes, self.mailbox_limit.get().saturating_mul(OCCUPANT_LIMIT_FACTOR))
     }
 
     /// Removes what [`Pressure::enter_occupant`] has added.
-    pub fn leave_occupant(&self, bytes: usize) {
+    pub(crate) fn leave_occupant(&self, bytes: usize) {
         self.occupant_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// Records the number of a stored message that does not fit into the mailbox.
-    pub fn add_unread_number(&self, number: u64) {
+    pub(crate) fn add_unread_number(&self, number: u64) {
         self.unread_number.fetch_max(number, Ordering::AcqRel);
     }
 
     /// The highest number of a message that did not fit into the mailbox.
-    pub fn unread_number(&self) -> u64 {
+    pub(crate) fn unread_number(&self) -> u64 {
         self.unread_number.load(Ordering::Acquire)
     }
 
     /// Records that a message for the session arrived while it was ending. Other sessions are notified when it has ended.
-    pub fn set_missed_message(&self) {
+    pub(crate) fn set_missed_message(&self) {
         self.missed_message.store(true, Ordering::Release);
     }
 
     /// Whether such a message arrived.
-    pub fn has_missed_message(&self) -> bool {
+    pub(crate) fn has_missed_message(&self) -> bool {
         self.missed_message.load(Ordering::Acquire)
     }
 
     /// Sets what a session without a connection holds for its client: the bytes of presence, and those of all other stanzas.
-    pub fn set_held(&self, bytes: usize, presence_bytes: usize) {
+    pub(crate) fn set_held(&self, bytes: usize, presence_bytes: usize) {
         self.held_bytes.store(bytes, Ordering::Relaxed);
         self.held_presence_bytes.store(presence_bytes, Ordering::Relaxed);
     }
@@ -219,7 +219,7 @@ impl Pressure {
     }
 
     /// Sets the number of bytes that wait to be written to the client.
-    pub fn set_waiting(&self, bytes: usize) {
+    pub(crate) fn set_waiting(&self, bytes: usize) {
         self.outbox_bytes.store(bytes, Ordering::Relaxed);
     }
 
@@ -241,19 +241,19 @@ impl Pressure {
     }
 
     /// The session has started to end and accepts nothing for its client any more.
-    pub fn set_ending(&self) {
+    pub(crate) fn set_ending(&self) {
         self.ending.store(true, Ordering::Release);
         self.processed.notify_waiters();
         self.relieved.notify_waiters();
     }
 
     /// A new session with the same address has not waited for the end of this one, and will notify the contacts instead.
-    pub fn set_displaced(&self) {
+    pub(crate) fn set_displaced(&self) {
         self.displaced.store(true, Ordering::Release);
     }
 
     /// Whether a new session notifies the contacts instead of this one.
-    pub fn is_displaced(&self) -> bool {
+    pub(crate) fn is_displaced(&self) -> bool {
         self.displaced.load(Ordering::Acquire)
     }
 

@@ -64,7 +64,7 @@ impl NodeContext {
 
 impl Sleepers {
     /// Whether the presence that waits for sleeping clients has used up `push.sleep_bytes`.
-    pub fn is_short_of_memory(&self) -> bool {
+    pub(crate) fn is_short_of_memory(&self) -> bool {
         self.is_short_of_memory.load(Ordering::Relaxed)
     }
 

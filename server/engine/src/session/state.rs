@@ -157,7 +157,7 @@ impl SessionState {
 
     /// Sets the avatar of the account.
     #[must_use]
-    pub fn with_avatar(self, avatar: Avatar) -> Self {
+    pub(crate) fn with_avatar(self, avatar: Avatar) -> Self {
         SessionState { avatar, ..self }
     }
 
@@ -202,12 +202,12 @@ impl SessionState {
 
     /// The guard of the client's stanza whose effects are being performed, on a stream with XEP-0198. If something has to be
     /// committed for the stanza, the guard is cloned. The server does not acknowledge the stanza until the clone is dropped.
-    pub fn ack_guard(&self) -> Option<&AckGuard> {
+    pub(crate) fn ack_guard(&self) -> Option<&AckGuard> {
         self.ack_guard.as_ref()
     }
 
     /// Sets the guard of the current stanza, and returns the previous one.
-    pub fn replace_ack_guard(&mut self, ack_guard: Option<AckGuard>) -> Option<AckGuard> {
+    pub(crate) fn replace_ack_guard(&mut self, ack_guard: Option<AckGuard>) -> Option<AckGuard> {
         std::mem::replace(&mut self.ack_guard, ack_guard)
     }
 
@@ -250,7 +250,7 @@ impl SessionState {
 
     /// The client was sent `version` of its roster and gets pushes from now on. If it lacks later changes, returns the version
     /// after which they have to be read.
-    pub fn roster_sent(&mut self, version: u64) -> Option<u64> {
+    pub(crate) fn roster_sent(&mut self, version: u64) -> Option<u64> {
         self.pushes.record_sent(version)
     }
 
@@ -300,20 +300,20 @@ impl SessionState {
     }
 
     /// The addresses whose available presence was delivered to this session, as hashes of full JIDs.
-    pub fn seen_mut(&mut self) -> &mut KnownPresences {
+    pub(crate) fn seen_mut(&mut self) -> &mut KnownPresences {
         &mut self.seen
     }
 
     /// The unavailable presence that the client must get for sessions that were lost with a failed node. `is_back` tells whether
     /// an address is available again on another node. Then the client gets no unavailable presence, because the new presence may
     /// already have arrived.
-    pub fn on_lost(&self, lost: &Lost, is_back: impl Fn(&FullJid) -> bool) -> Vec<Effect> {
+    pub(crate) fn on_lost(&self, lost: &Lost, is_back: impl Fn(&FullJid) -> bool) -> Vec<Effect> {
         let gone = lost.seen_by(&self.seen).into_iter().filter(|jid| !is_back(jid));
         gone.map(|jid| Effect::Deliver(known_presences::unavailable(jid, self.account.clone()))).collect()
     }
 
     /// Processes an event of the account.
-    pub fn on_event(&mut self, event: UserEvent) -> Vec<Effect> {
+    pub(crate) fn on_event(&mut self, event: UserEvent) -> Vec<Effect> {
         match event {
             UserEvent::Roster(change) => self.on_roster_changed(change),
             UserEvent::Probe { from } => self.answer_probe(&from).into_iter().collect(),
@@ -432,7 +432,7 @@ impl SessionState {
     }
 
     /// Sends the current presence to all who may see it now.
-    pub fn presence_broadcast(&self) -> Option<Effect> {
+    pub(crate) fn presence_broadcast(&self) -> Option<Effect> {
         let presence = self.presence.clone()?;
         Some(match self.invisible {
             None => self.broadcast(presence),
@@ -477,7 +477,7 @@ impl SessionState {
     }
 
     /// Removes and returns the unavailable presence that is not sent yet.
-    pub fn take_untold(&mut self) -> Vec<Effect> {
+    pub(crate) fn take_untold(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.untold)
     }
 
@@ -488,7 +488,7 @@ impl SessionState {
     }
 
     /// The final presence of the session: the client's own unavailable presence, or one that the server creates.
-    pub fn final_presence(&self) -> Stanza {
+    pub(crate) fn final_presence(&self) -> Stanza {
         let gone = |sent: &&Stanza| sent.kind() == Kind::Presence(PresenceType::Unavailable);
         self.client_presence.as_ref().filter(gone).cloned().unwrap_or_else(|| self.unavailable())
     }

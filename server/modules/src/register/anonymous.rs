@@ -21,7 +21,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_mins(1);
 const ACCOUNTS_PER_PAGE: usize = 200;
 
 /// Must be called when a session of `user` has ended. If it was the last one of an anonymous user, removes the account.
-pub fn remove_if_ended(node: &Arc<NodeContext>, user: BareJid) {
+pub(crate) fn remove_if_ended(node: &Arc<NodeContext>, user: BareJid) {
     if !allows(node, &user, Ability::Persist) && node.routes.locate_account(&user).is_empty() {
         let node = Arc::clone(node);
         boxed::spawn(node.begin_write().during(async move {

@@ -60,7 +60,7 @@ impl Node {
     }
 
     /// The node with this name.
-    pub fn from_uri(uri: &str) -> Option<Node> {
+    pub(crate) fn from_uri(uri: &str) -> Option<Node> {
         Node::ALL.into_iter().find(|node| node.uri() == uri)
     }
 

@@ -94,7 +94,12 @@ impl PeerChain {
     ///
     /// # Errors
     /// The reason, for an operator.
-    pub fn verify_by(&self, authorities: &Authorities, domain: &str, now: UnixTime) -> Result<(), String> {
+    pub(crate) fn verify_by(
+        &self,
+        authorities: &Authorities,
+        domain: &str,
+        now: UnixTime,
+    ) -> Result<(), String> {
         let (der, intermediates) = self.0.split_first().ok_or("no certificate was presented")?;
         let authorities = authorities.0.load_full();
         let Err(refusal) = verify_public(&authorities, der, intermediates, domain, now) else {

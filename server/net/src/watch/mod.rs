@@ -29,7 +29,7 @@ use outline::HashKey;
 /// Maximum duration of a watch.
 pub const MAX_DURATION: Duration = Duration::from_hours(1);
 /// Maximum number of watches on a node.
-pub const MAX_WATCHES: usize = 16;
+pub(crate) const MAX_WATCHES: usize = 16;
 /// A watch that nobody has read for this long is removed.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 

@@ -54,7 +54,7 @@ impl ProxyMisconfiguration {
 
 /// When each mistake was logged last.
 #[derive(Default)]
-pub struct ProxyHints {
+pub(crate) struct ProxyHints {
     proxy: Mutex<[Option<Instant>; 5]>,
     origin: Mutex<Option<Instant>>,
 }

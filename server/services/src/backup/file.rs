@@ -20,11 +20,11 @@ use althing_storage::embedded::backup::{PART_BYTES, split_rows};
 use super::settings::Settings;
 
 /// The first bytes of each backup.
-pub const MAGIC: &[u8] = b"althing backup\n";
+pub(crate) const MAGIC: &[u8] = b"althing backup\n";
 /// The layout without uploaded files, which all releases read.
 const ROWS_ONLY: u32 = 1;
 /// The layout with uploaded files, and the latest one.
-pub const VERSION: u32 = 2;
+pub(crate) const VERSION: u32 = 2;
 /// Maximum size of a piece of an uploaded file, in bytes.
 pub const PIECE_BYTES: u64 = 1 << 20;
 /// Maximum length of a frame, in bytes.

@@ -68,7 +68,7 @@ pub async fn run(node: Arc<NodeContext>) {
 }
 
 /// Updates this node's copy of the administrators, the metric and the health conditions. They stay as they are if the store fails.
-pub async fn read_states(node: &NodeContext) -> Result<(), StorageError> {
+pub(crate) async fn read_states(node: &NodeContext) -> Result<(), StorageError> {
     ADMINS_TABLE.load_with(node, load_states(node)).await
 }
 

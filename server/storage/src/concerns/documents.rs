@@ -28,7 +28,7 @@ pub const MAX_NOTE_BYTES: usize = 1 << 10;
 /// Maximum number of words by which the directory finds a document.
 pub const MAX_WORDS: usize = 16;
 /// Maximum size of what the directory shows of a document, in bytes.
-pub const MAX_SHOWN_BYTES: usize = 2 << 10;
+pub(crate) const MAX_SHOWN_BYTES: usize = 2 << 10;
 
 /// Maximum size of a part in bytes. The change with its addresses stays below 64 KiB, the usual size of a log entry.
 pub(crate) const PART_BYTES: usize = 48 << 10;

@@ -108,7 +108,7 @@ pub const MAX_PAGE: usize = 500;
 /// Maximum number of addresses in both lists of [`ArchivePreferences`] together.
 pub const MAX_PREFERENCES: usize = 500;
 /// Maximum size of these addresses, in bytes.
-pub const MAX_PREFERENCE_BYTES: usize = 32 << 10;
+pub(crate) const MAX_PREFERENCE_BYTES: usize = 32 << 10;
 /// Maximum number of devices of an account for which messages wait. A new device replaces the one that was last seen
 /// longest ago.
 pub const MAX_DEVICES: usize = 16;

@@ -31,7 +31,7 @@ const COUNTER: Counter = Counter { shared: NUMBERS.kind(), headroom: 0 };
 pub(crate) const ROWS: &[Keyspace] = &[HEADS, OUTBOXES, SHARES, NUMBERS];
 
 /// Largest stanza in an outbox, in bytes of XML.
-pub const MAX_OUTBOUND_BYTES: usize = 513 << 10;
+pub(crate) const MAX_OUTBOUND_BYTES: usize = 513 << 10;
 /// A page of an outbox ends when it has this many bytes.
 const PAGE_BYTES: u64 = 256 << 10;
 /// One sender can fill this part of the bytes of an outbox: a quarter.

@@ -53,9 +53,9 @@ pub(crate) const ROWS: &[Keyspace] = &[
 ];
 
 /// Maximum size of the name of a node or item, in bytes.
-pub const MAX_NODE_NAME_BYTES: usize = 1 << 10;
+pub(crate) const MAX_NODE_NAME_BYTES: usize = 1 << 10;
 /// Maximum size of a payload within its item, in bytes. Larger ones are documents.
-pub const MAX_ITEM_BYTES: usize = 48 << 10;
+pub(crate) const MAX_ITEM_BYTES: usize = 48 << 10;
 /// What a row counts as, besides its texts: the addresses in its key, and the overhead of the store.
 const ROW_BYTES: usize = 64;
 /// Maximum number of affiliations of a node.

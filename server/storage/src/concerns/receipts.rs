@@ -24,7 +24,7 @@ pub(crate) const COUNTS: Keyspace = Keyspace::of_users(b'"', RowContent::Data);
 pub(crate) const ROWS: &[Keyspace] = &[COUNTS];
 
 /// Maximum size of a receipt in bytes. A larger one counts as a message.
-pub const MAX_RECEIPT_BYTES: usize = 2 << 10;
+pub(crate) const MAX_RECEIPT_BYTES: usize = 2 << 10;
 
 /// As [`StoreMessage`], for a receipt. An inbox holds as many receipts as messages. Beyond that, a receipt for an absent user is
 /// only archived. If the user does not archive it either, the change fails with [`StorageError::Full`].

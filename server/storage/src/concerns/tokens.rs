@@ -35,9 +35,9 @@ pub(super) fn ends_device_tokens(change: LifeCycle) -> bool {
 }
 
 /// Maximum size of a device's name, in bytes.
-pub const MAX_DEVICE_BYTES: usize = 256;
+pub(crate) const MAX_DEVICE_BYTES: usize = 256;
 /// Maximum number of devices of an account that have tokens. A new device replaces the one whose token expires first.
-pub const MAX_TOKEN_DEVICES: usize = 50;
+pub(crate) const MAX_TOKEN_DEVICES: usize = 50;
 
 /// A token. `Debug` does not show its secret.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -75,7 +75,7 @@ impl Embedded {
     ///
     /// # Errors
     /// As [`Embedded::open`].
-    pub fn open_alone(dir: &Path, options: EmbeddedOptions) -> Result<Self, StorageError> {
+    pub(crate) fn open_alone(dir: &Path, options: EmbeddedOptions) -> Result<Self, StorageError> {
         let rows = recovery::open(dir, options)?;
         rows.leave_group().map_err(|fault| rows.explain(fault, "write"))?;
         Self::start(rows, dir, options, || {})

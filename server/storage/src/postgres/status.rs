@@ -80,7 +80,7 @@ impl Durability {
     }
 
     /// Whether a commit waits for a standby.
-    pub fn survives_failover(&self) -> bool {
+    pub(crate) fn survives_failover(&self) -> bool {
         self.has_synchronous_standby && !matches!(self.synchronous_commit.as_str(), "off" | "local")
     }
 

@@ -27,7 +27,7 @@ impl Replicated {
     /// # Errors
     /// Nothing was written. The reason is a text for the log of the other node, which asks another replica. If it is
     /// unknown whether the change was made, this is no error: the reply is [`Reply::Lost`].
-    pub async fn answer_write(&self, command: Bytes) -> Result<Bytes, String> {
+    pub(crate) async fn answer_write(&self, command: Bytes) -> Result<Bytes, String> {
         self.check_open().map_err(text)?;
         let command =
             Command::decode(&command).map_err(|error| format!("the change cannot be read: {error}"))?;

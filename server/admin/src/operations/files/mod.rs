@@ -41,7 +41,7 @@ impl From<FileError> for Error {
 /// against the user's quota, and expires like a client's upload.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct CreateFile {
+pub(crate) struct CreateFile {
     /// The address of the user who owns the file.
     pub user: String,
     /// The file name.
@@ -101,7 +101,7 @@ impl Operation for CreateFile {
 /// Its URL stops working immediately, and the user's quota is freed. This also works for files that a client has uploaded.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct DeleteFile {
+pub(crate) struct DeleteFile {
     /// The address of the user who owns the file.
     pub user: String,
     /// The id of the file, which follows `/upload/` in its URL.

@@ -89,7 +89,7 @@ impl Operation for AddRoomSubscribers {
 /// A membership that the subscription has created ends too. It is not an error if the user is not subscribed.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct RemoveRoomSubscriber {
+pub(crate) struct RemoveRoomSubscriber {
     /// The address of the room, such as `team@conference.example.org`.
     pub room: String,
     /// The address of the account.
@@ -121,7 +121,7 @@ impl Operation for RemoveRoomSubscriber {
 /// Results are sorted by domain and name. A page can be empty although more pages follow.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ListRoomSubscribers {
+pub(crate) struct ListRoomSubscribers {
     /// The address of the room, such as `team@conference.example.org`.
     pub room: String,
     /// The value of `next` in the previous page.
@@ -151,7 +151,7 @@ impl Operation for ListRoomSubscribers {
 /// Results are sorted by the address of the room. A key restricted to some domains gets only their rooms.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ListUserSubscriptions {
+pub(crate) struct ListUserSubscriptions {
     /// The address of the account.
     pub user: String,
     /// The value of `next` in the previous page.

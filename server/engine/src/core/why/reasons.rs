@@ -94,7 +94,7 @@ impl Reason {
     }
 
     /// Whether this happens to healthy phones all day. On a large node, such records would displace those of failures.
-    pub const fn is_everyday(self) -> bool {
+    pub(crate) const fn is_everyday(self) -> bool {
         matches!(
             self,
             Reason::ConnectionLost

@@ -70,7 +70,7 @@ impl<'a> Event<'a> {
     }
 
     /// A stanza was refused, and only the `error` that answers it is known.
-    pub fn answered_by(reason: Reason, error: &'a Stanza) -> Self {
+    pub(crate) fn answered_by(reason: Reason, error: &'a Stanza) -> Self {
         let kind = match error.kind() {
             Kind::Message(_) => Kind::Message(MessageType::Normal),
             Kind::Presence(_) => Kind::Presence(PresenceType::Available),

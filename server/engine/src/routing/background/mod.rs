@@ -79,7 +79,7 @@ fn submit_within(
 }
 
 /// Adds a job that belongs to no session. Requests of other servers leave half of the queue to the users of this one.
-pub fn submit_alone(node: &Arc<NodeContext>, job: Job) -> Effects {
+pub(crate) fn submit_alone(node: &Arc<NodeContext>, job: Job) -> Effects {
     let stanza = &job.packet.stanza;
     let is_remote =
         matches!(stanza.kind(), Kind::Iq(_)) && stanza.from().is_some_and(|from| node.is_remote(from));

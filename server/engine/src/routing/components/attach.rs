@@ -144,7 +144,7 @@ pub fn cut_off() -> StreamError {
 }
 
 /// Ends the components of this node that were attached before the lease was lost for the `losses`-th time.
-pub fn end_lost(node: &NodeContext, losses: u64) {
+pub(crate) fn end_lost(node: &NodeContext, losses: u64) {
     for handle in node.components().all().into_iter().filter(|handle| handle.losses < losses) {
         handle.end(Ending::LeaseLost);
     }

@@ -12,10 +12,10 @@ use althing_proto::stanza::{IqType, Kind, Stanza};
 use althing_storage::PUSH_REGISTRATIONS as PUSH;
 
 /// The number of lanes of a domain.
-pub const LANES: u8 = 64;
+pub(crate) const LANES: u8 = 64;
 
 /// The lane of this sender. All stanzas without a sender share one lane.
-pub fn lane_of(from: Option<&Jid>) -> u8 {
+pub(crate) fn lane_of(from: Option<&Jid>) -> u8 {
     let bare = from.map_or("", |from| from.as_str().split('/').next().unwrap_or_default());
     // A user who chooses addresses that share a lane has only one connection, as with a single address.
     lane_of_key(bare)
@@ -25,7 +25,7 @@ pub fn lane_of(from: Option<&Jid>) -> u8 {
 ///
 /// All push notifications come from the server's domain (XEP-0357 §7), so one connection and its node would carry them all.
 /// They are spread by their pubsub node instead, which keeps the notifications of one device in order.
-pub fn lane_for(stanza: &Stanza) -> u8 {
+pub(crate) fn lane_for(stanza: &Stanza) -> u8 {
     push_node(stanza).map_or_else(|| lane_of(stanza.from()), lane_of_key)
 }
 

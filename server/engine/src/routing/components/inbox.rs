@@ -88,7 +88,7 @@ impl Inbox {
     }
 
     /// Changes the limits. Stanzas that are waiting stay.
-    pub fn set_bounds(&self, max_stanzas: usize, most_bytes: usize) {
+    pub(crate) fn set_bounds(&self, max_stanzas: usize, most_bytes: usize) {
         let mut state = self.state.lock();
         state.max_stanzas = max_stanzas;
         state.most_bytes = most_bytes;
@@ -119,7 +119,7 @@ impl Inbox {
     }
 
     /// Adds a notification from the server, in order with the stanzas. Returns `false` if the component has ended.
-    pub fn push_notification(&self, what: InboxItem) -> bool {
+    pub(crate) fn push_notification(&self, what: InboxItem) -> bool {
         let mut state = self.state.lock();
         if state.closed {
             return false;
@@ -165,7 +165,7 @@ impl Inbox {
     }
 
     /// Counts a stanza that the host has created itself, as if it had been taken from the inbox.
-    pub fn count_in(&self, item: &QueuedStanza) {
+    pub(crate) fn count_in(&self, item: &QueuedStanza) {
         let mut state = self.state.lock();
         state.items += 1;
         state.bytes += item.bytes();

@@ -12,18 +12,18 @@ use althing_base::rules::known_presences::Lost;
 use althing_proto::jid::{FullJid, Jid};
 
 /// The maximum number of pairs of a sender and an address that are remembered for a component.
-pub const MAX_SEEN: usize = 100_000;
+pub(crate) const MAX_SEEN: usize = 100_000;
 
 /// The remembered pairs, by the hash of the sender's full JID.
 #[derive(Debug, Default)]
-pub struct KnownSenders {
+pub(crate) struct KnownSenders {
     senders: HashMap<u64, Vec<Jid>>,
     pairs: usize,
 }
 
 impl KnownSenders {
     /// Records that the address `at` has received available presence. Returns `false` if this cannot be remembered.
-    pub fn available(&mut self, sender: u64, at: &Jid) -> bool {
+    pub(crate) fn available(&mut self, sender: u64, at: &Jid) -> bool {
         if self.senders.get(&sender).is_some_and(|known| known.contains(at)) {
             return true;
         }
@@ -36,7 +36,7 @@ impl KnownSenders {
     }
 
     /// Records that the address `at` has received unavailable presence.
-    pub fn unavailable(&mut self, sender: u64, at: &Jid) {
+    pub(crate) fn unavailable(&mut self, sender: u64, at: &Jid) {
         let Some(known) = self.senders.get_mut(&sender) else { return };
         let before = known.len();
         known.retain(|address| address != at);
@@ -47,7 +47,11 @@ impl KnownSenders {
     }
 
     /// Forgets the lost sessions that were seen and are not back. Returns each with the addresses that must be notified.
-    pub fn lost(&mut self, lost: &Lost, is_back: impl Fn(&FullJid) -> bool) -> Vec<(FullJid, Vec<Jid>)> {
+    pub(crate) fn lost(
+        &mut self,
+        lost: &Lost,
+        is_back: impl Fn(&FullJid) -> bool,
+    ) -> Vec<(FullJid, Vec<Jid>)> {
         let mut told = Vec::new();
         for (hash, jid) in lost.sessions() {
             if self.senders.contains_key(&hash)

@@ -106,7 +106,7 @@ pub async fn deliver_task(node: &Arc<NodeContext>, task: &DeliverStanza, stanza:
 }
 
 /// The connection with the bind index `index` that serves the lane `to`. Waits for a connection that is not registered yet.
-pub async fn wait_for_connection(
+pub(crate) async fn wait_for_connection(
     node: &NodeContext,
     to: &FullJid,
     index: BindIndex,

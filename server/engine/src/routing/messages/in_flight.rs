@@ -111,7 +111,7 @@ impl InFlight {
     }
 
     /// Whether a message of that sender is being retried, so that new ones have to wait.
-    pub fn is_retrying(&self, sender: Option<&Jid>) -> bool {
+    pub(crate) fn is_retrying(&self, sender: Option<&Jid>) -> bool {
         self.with_sender(sender, |of| of.is_retrying)
     }
 
@@ -140,14 +140,14 @@ impl InFlightGuard {
     }
 
     /// Records that the message is committed.
-    pub fn mark_committed(&self) {
+    pub(crate) fn mark_committed(&self) {
         if let Some(of) = self.all.senders.lock().get_mut(&self.sender) {
             of.last_committed = of.last_committed.max(Some(self.number));
         }
     }
 
     /// Waits until all earlier messages of the sender are done.
-    pub async fn wait_until_first(&self) {
+    pub(crate) async fn wait_until_first(&self) {
         let is_first =
             |of: &Sender| of.messages.first_key_value().is_none_or(|(first, _)| *first >= self.number);
         wait::until(&self.all.changed, || self.all.with_sender(self.sender.as_ref(), is_first)).await;
@@ -175,7 +175,7 @@ impl InFlightGuard {
 
     /// Waits until the message may be retried; new messages of the sender wait for it. Returns `false` if later ones are already
     /// committed, so that a retry would change the order.
-    pub async fn wait_for_retry(&self) -> bool {
+    pub(crate) async fn wait_for_retry(&self) -> bool {
         self.mark_retrying();
         self.wait_until_first().await;
         !self.all.with_sender(self.sender.as_ref(), |of| of.last_committed > Some(self.number))

@@ -181,7 +181,7 @@ impl Reader {
     ///
     /// # Errors
     /// [`StorageError`].
-    pub async fn has_some(&self) -> Result<bool, StorageError> {
+    pub(crate) async fn has_some(&self) -> Result<bool, StorageError> {
         if self.is_empty().await? {
             return Ok(false);
         }
@@ -368,7 +368,7 @@ pub async fn live(node: &NodeContext, account: &BareJid) -> Result<Vec<BindIndex
 
 /// Whether another session of the account has a client that fetches pending messages itself. If so, no session receives them
 /// automatically (XEP-0013 §2.2). A node that does not answer counts as having no such client.
-pub async fn has_fetching_client(node: &NodeContext, account: &BareJid, own: BindIndex) -> bool {
+pub(crate) async fn has_fetching_client(node: &NodeContext, account: &BareJid, own: BindIndex) -> bool {
     let SessionsByNode { here, elsewhere } = SessionsByNode::of(node, account, |route| route.index != own);
     if count_fetching(node, &here) > 0 {
         return true;

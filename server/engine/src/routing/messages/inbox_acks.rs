@@ -145,7 +145,7 @@ impl InboxAcks {
     }
 
     /// Whether this message has [arrived](Self::arrived).
-    pub fn is_acknowledged(&self, user: &BareJid, id: StanzaId, device: Option<DeviceId>) -> bool {
+    pub(crate) fn is_acknowledged(&self, user: &BareJid, id: StanzaId, device: Option<DeviceId>) -> bool {
         let state = self.state.lock();
         state
             .unstored
@@ -156,7 +156,7 @@ impl InboxAcks {
 
 impl Acknowledger {
     /// Records that the client has received a message and all earlier ones, so that its push service need not hear of them.
-    pub fn mark_received_through(&self, id: StanzaId) {
+    pub(crate) fn mark_received_through(&self, id: StanzaId) {
         self.queue(id, Some(self.resource.clone()));
     }
 

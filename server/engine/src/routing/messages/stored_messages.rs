@@ -263,7 +263,7 @@ impl PreparedMessage {
 
     /// Makes the commit append the stanza to an outbox.
     #[must_use]
-    pub fn with_outbox(self, ticket: OutboxTicket) -> Self {
+    pub(crate) fn with_outbox(self, ticket: OutboxTicket) -> Self {
         PreparedMessage { outbox: Some(Box::new(ticket)), ..self }
     }
 

@@ -75,7 +75,7 @@ const ATTEMPTS: u32 = 8;
 
 /// Handles a stanza that is not stored and that no session has accepted. Whatever the route table contains, the rules for an
 /// account without available sessions apply (RFC 6121 §8.5.2.2, §8.5.3.2).
-pub fn no_recipient(node: &Arc<NodeContext>, stanza: &Stanza, account: &BareJid) -> Next {
+pub(crate) fn no_recipient(node: &Arc<NodeContext>, stanza: &Stanza, account: &BareJid) -> Next {
     if let Some(id) = message_entry::id_of(stanza, account) {
         // The message is in the store, where the next session finds it.
         let node = Arc::clone(node);
@@ -197,7 +197,7 @@ async fn notify_available_and_wait(node: &Arc<NodeContext>, account: &BareJid) {
 }
 
 /// As [`notify_available_now`], but only for sessions of this node.
-pub fn notify_available_here(node: &Arc<NodeContext>, account: &BareJid) {
+pub(crate) fn notify_available_here(node: &Arc<NodeContext>, account: &BareJid) {
     for index in SessionsByNode::of(node, account, |route| route.priority >= Some(0)).here {
         receivers::notify(node, index, &UserEvent::Drain);
     }

@@ -109,7 +109,7 @@ fn cannot_send(node: &NodeContext, account: &BareJid, problem: &WireError) {
 }
 
 /// Notifies one session, on any node, of an event. On another node, the other sessions of its account are notified too.
-pub async fn notify_session(node: &Arc<NodeContext>, jid: &FullJid, event: &UserEvent) {
+pub(crate) async fn notify_session(node: &Arc<NodeContext>, jid: &FullJid, event: &UserEvent) {
     let Some(route) = node.routes.locate(jid) else { return };
     if route.node == node.node_id {
         if let Some(session) = receivers::wait_for_session(node, jid, route.index).await {

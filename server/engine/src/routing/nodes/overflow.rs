@@ -24,7 +24,7 @@ use althing_cluster::task::ClusterTask;
 use crate::core::context::NodeContext;
 
 /// The maximum number of tasks that wait for one node.
-pub const MAX_TASKS: usize = 4_096;
+pub(crate) const MAX_TASKS: usize = 4_096;
 
 /// The maximum size of these tasks as they are sent, in bytes.
 pub const MAX_BYTES: usize = 32 << 20;

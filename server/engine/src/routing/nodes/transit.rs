@@ -81,7 +81,7 @@ impl InFlightStanza {
     /// Keeps the stanza unacknowledged while it is on its way. So the next stream of its server cannot overtake it, and that
     /// server sends it again if this node fails.
     #[must_use]
-    pub fn with_ack_guard(self, ack_guard: Option<&AckGuard>) -> Self {
+    pub(crate) fn with_ack_guard(self, ack_guard: Option<&AckGuard>) -> Self {
         InFlightStanza { ack_guard: ack_guard.cloned(), ..self }
     }
 
@@ -348,7 +348,7 @@ fn queue(
 ///
 /// # Errors
 /// [`Congested`]: the stanza is not delivered.
-pub fn queue_behind(
+pub(crate) fn queue_behind(
     node: &Arc<NodeContext>,
     to: &FullJid,
     item: InFlightStanza,

@@ -98,7 +98,7 @@ pub fn ask(
 }
 
 /// Asks for the current presence of the session at `route`, on behalf of a session of this node.
-pub fn ask_one(node: &Arc<NodeContext>, asker: &Arc<SessionHandle>, route: &Route) {
+pub(crate) fn ask_one(node: &Arc<NodeContext>, asker: &Arc<SessionHandle>, route: &Route) {
     if route.index == asker.index {
         return;
     }

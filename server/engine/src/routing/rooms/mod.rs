@@ -131,7 +131,7 @@ fn with_rates<T>(
 }
 
 /// The error that replaces an answer that cannot be delivered, so that its receiver does not wait in vain.
-pub fn failed_answer(answer: &Stanza, error: &StanzaError) -> Stanza {
+pub(crate) fn failed_answer(answer: &Stanza, error: &StanzaError) -> Stanza {
     let element = Element::builder("iq", ns::CLIENT)
         .set(name!("type"), IqType::Error.name())
         .attr(name!("id").to_owned(), answer.id())

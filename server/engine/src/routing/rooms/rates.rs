@@ -24,7 +24,7 @@ const AUTOMATIC_FACTOR: u32 = 10;
 /// The room accepts stanzas this much too early, because they need different times to get there.
 const ARRIVAL_TOLERANCE: Duration = Duration::from_secs(1);
 /// The same for a sender that its node paces. Its stanzas arrive together after the room was unavailable, for this long at most.
-pub const PACED_TOLERANCE: Duration = REQUEST_TIMEOUT.saturating_add(ATTEMPT_TIMEOUT);
+pub(crate) const PACED_TOLERANCE: Duration = REQUEST_TIMEOUT.saturating_add(ATTEMPT_TIMEOUT);
 
 /// The stanzas that share a limit. Clients send signals and requests by themselves, and these must not silence their user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -127,7 +127,7 @@ impl<K: Hash + Eq + Clone> Rates<K> {
     }
 
     /// For the sender's node: delays the sender's next stanza by the [`lead`](Self::lead) that the room has reported.
-    pub fn record_lead(
+    pub(crate) fn record_lead(
         &mut self,
         sender: K,
         traffic: Traffic,

@@ -42,7 +42,7 @@ use crate::session::state::sent_messages::Occurrence;
 use crate::session::stream::acknowledgements::{AckGuard, as_first_sent};
 
 /// With more stanzas of one client that rooms have not handled, the server does not read its socket.
-pub const MAX_UNHANDLED_PER_SESSION: usize = 64;
+pub(crate) const MAX_UNHANDLED_PER_SESSION: usize = 64;
 /// Maximum size of a stanza to a room, in bytes. A message may be as large as the store accepts.
 const MAX_STANZA_BYTES: usize = 512 << 10;
 /// Maximum size of the requests that wait for one room, and for all rooms together, in bytes.
@@ -380,7 +380,7 @@ fn fingerprint(
 }
 
 /// Tells `room` whether the session is in it.
-pub fn report_attendance(node: &Arc<NodeContext>, room: &BareJid, session: &SessionState) {
+pub(crate) fn report_attendance(node: &Arc<NodeContext>, room: &BareJid, session: &SessionState) {
     let jid = session.jid().clone().into();
     let attendance = session.attendance(room);
     let request = Request::Attendance { jid, session: session.index(), attendance };

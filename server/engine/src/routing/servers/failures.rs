@@ -53,7 +53,7 @@ pub fn too_large(limit: usize) -> StanzaError {
 }
 
 /// The error for a stanza that has no space in a queue or in the outbox.
-pub fn queue_full(pair: &Pair) -> StanzaError {
+pub(crate) fn queue_full(pair: &Pair) -> StanzaError {
     let text = format!("too many stanzas are waiting for {}: try again later", pair.remote());
     StanzaError::new(StanzaCondition::ResourceConstraint, text)
 }

@@ -29,7 +29,7 @@ const MAX_OTHER_WAIT: Duration = Duration::from_secs(5);
 const MAX_ANSWER_DELAY: Duration = Duration::from_secs(10);
 
 /// Whether a room of another server has sent the stanza.
-pub fn is_of_remote_room(node: &NodeContext, stanza: &Stanza) -> bool {
+pub(crate) fn is_of_remote_room(node: &NodeContext, stanza: &Stanza) -> bool {
     let is_of_room = match stanza.kind() {
         Kind::Message(kind) => kind == MessageType::Groupchat,
         Kind::Presence(_) => stanza.element().has_child("x", ns::MUC_USER),

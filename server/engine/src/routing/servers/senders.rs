@@ -100,7 +100,7 @@ pub struct Batch {
 }
 
 /// The number of a batch that precedes those of all nodes, and is accepted before the outbox is claimed.
-pub const HANDOVER: u64 = 0;
+pub(crate) const HANDOVER: u64 = 0;
 
 impl Batch {
     pub(super) fn new(node: &NodeContext, pair: Pair, number: u64, items: Vec<Item>) -> Self {

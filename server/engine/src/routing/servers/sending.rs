@@ -54,7 +54,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The stanzas of this node that the senders of their pairs have not taken yet.
 #[derive(Default)]
-pub struct PairQueues {
+pub(crate) struct PairQueues {
     queues: Mutex<Queues>,
     /// Notified when stanzas have left the queues.
     progress: Notify,
@@ -102,7 +102,7 @@ struct Deferred {
 
 /// The place of a stanza in the queue of its pair, while the stanza is committed. Dropping it gives the place up.
 #[derive(Debug)]
-pub struct OutboxTicket {
+pub(crate) struct OutboxTicket {
     /// The domains.
     pub pair: Pair,
     result: Arc<OnceLock<Option<u64>>>,
@@ -111,7 +111,7 @@ pub struct OutboxTicket {
 
 impl OutboxTicket {
     /// Reports the number of the committed row.
-    pub fn commit(&self, number: u64) {
+    pub(crate) fn commit(&self, number: u64) {
         self.result.get_or_init(|| Some(number));
         self.changed.notify_one();
     }
@@ -136,7 +136,7 @@ pub fn outbox_limits(node: &NodeContext) -> OutboxLimits {
 }
 
 /// Whether a stanza is for another server, and can be sent there.
-pub fn is_outbound(node: &NodeContext, stanza: &Stanza) -> bool {
+pub(crate) fn is_outbound(node: &NodeContext, stanza: &Stanza) -> bool {
     stanza.to().is_some_and(|to| node.is_remote(to))
         && stanza.from().is_some_and(|from| !node.is_remote(from))
         && is_active(node)
@@ -215,7 +215,7 @@ fn sender_key(node: &NodeContext, sender: Option<&Jid>) -> SenderKey {
 ///
 /// # Errors
 /// The error for the sender.
-pub fn send_unstored(
+pub(crate) fn send_unstored(
     node: &Arc<NodeContext>,
     pair: &Pair,
     stanza: &Stanza,
@@ -249,7 +249,7 @@ fn pause_above(node: &Arc<NodeContext>, queues: &Queues, sender: SenderKey, limi
 
 /// Commits a stanza to the outbox of `pair`, and has it sent. The permits of the store limit the number of such stanzas.
 /// Returns a pause for its client if too many commits are deferred.
-pub fn send_stored(
+pub(crate) fn send_stored(
     node: &Arc<NodeContext>,
     pair: &Pair,
     message: PreparedMessage,

@@ -227,7 +227,11 @@ pub fn site_of(domain: &str) -> &str {
 
 /// Whether `stanza` is presence from another server, and its sender is neither a contact of the session nor has got its directed
 /// presence, as a room has. Such presence is dropped before it can end the session.
-pub fn is_unsolicited_presence(node: &NodeContext, session: &PublishedPresence, stanza: &Stanza) -> bool {
+pub(crate) fn is_unsolicited_presence(
+    node: &NodeContext,
+    session: &PublishedPresence,
+    stanza: &Stanza,
+) -> bool {
     let (Kind::Presence(_), Some(from)) = (stanza.kind(), stanza.from()) else { return false };
     node.is_remote(from) && {
         let sender = from.to_bare();

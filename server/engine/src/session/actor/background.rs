@@ -186,7 +186,7 @@ impl Session {
 }
 
 /// Maximum number of stanzas that one session queues behind background jobs. Their bytes count as in the mailbox.
-pub const MAX_QUEUED_BEHIND_JOBS: usize = 256;
+pub(crate) const MAX_QUEUED_BEHIND_JOBS: usize = 256;
 
 /// A sender with background jobs, and its later stanzas.
 #[derive(Debug)]
@@ -198,7 +198,7 @@ struct Sender {
 
 /// The stanzas of one session that wait for background jobs. Needs no memory while there are no jobs.
 #[derive(Debug, Default)]
-pub struct SenderQueues {
+pub(crate) struct SenderQueues {
     /// Only senders with background jobs. These are few, so a search needs no index.
     senders: Vec<Sender>,
     waiting: usize,
@@ -206,12 +206,12 @@ pub struct SenderQueues {
 
 impl SenderQueues {
     /// Whether no sender has background jobs or queued stanzas.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.senders.is_empty()
     }
 
     /// Records the start of a background job for a stanza of `sender`.
-    pub fn begin(&mut self, sender: u64) {
+    pub(crate) fn begin(&mut self, sender: u64) {
         match self.of(sender) {
             Some(at) => at.under_way += 1,
             None => self.senders.push(Sender { id: sender, under_way: 1, stanzas: VecDeque::new() }),
@@ -219,12 +219,12 @@ impl SenderQueues {
     }
 
     /// Whether a stanza of `sender` has to wait.
-    pub fn contains(&mut self, sender: u64) -> bool {
+    pub(crate) fn contains(&mut self, sender: u64) -> bool {
         self.of(sender).is_some()
     }
 
     /// Queues a stanza behind earlier ones of its sender. Returns it if there are none, or if the queue is full.
-    pub fn push(&mut self, sender: u64, incoming: IncomingStanza) -> Option<IncomingStanza> {
+    pub(crate) fn push(&mut self, sender: u64, incoming: IncomingStanza) -> Option<IncomingStanza> {
         if self.waiting >= MAX_QUEUED_BEHIND_JOBS {
             return Some(incoming);
         }
@@ -235,14 +235,14 @@ impl SenderQueues {
     }
 
     /// Records the end of a background job for `sender`.
-    pub fn finish_job(&mut self, sender: u64) {
+    pub(crate) fn finish_job(&mut self, sender: u64) {
         if let Some(at) = self.of(sender) {
             at.under_way = at.under_way.saturating_sub(1);
         }
     }
 
     /// Removes the next stanza of `sender`, unless the sender still has a background job. Forgets the sender if there is none.
-    pub fn next(&mut self, sender: u64) -> Option<IncomingStanza> {
+    pub(crate) fn next(&mut self, sender: u64) -> Option<IncomingStanza> {
         let at = self.of(sender)?;
         if at.under_way > 0 {
             return None;
@@ -256,7 +256,7 @@ impl SenderQueues {
     }
 
     /// Removes all queued stanzas, in order for each sender.
-    pub fn take_all(&mut self) -> Vec<IncomingStanza> {
+    pub(crate) fn take_all(&mut self) -> Vec<IncomingStanza> {
         self.waiting = 0;
         std::mem::take(&mut self.senders).into_iter().flat_map(|sender| sender.stanzas).collect()
     }

@@ -119,7 +119,7 @@ const MAX_OWED: usize = 1_024;
 
 /// The messages without a receipt, in the order in which they were sent.
 #[derive(Debug, Default)]
-pub struct PendingReceipts {
+pub(crate) struct PendingReceipts {
     next: u64,
     messages: BTreeMap<u64, Message>,
     by_id: HashMap<StanzaId, u64>,
@@ -154,7 +154,7 @@ impl PendingReceipts {
     ///
     /// # Errors
     /// [`TooMany`].
-    pub fn sent(&mut self, id: StanzaId, name: Option<u64>, now: Timestamp) -> Result<(), TooMany> {
+    pub(crate) fn sent(&mut self, id: StanzaId, name: Option<u64>, now: Timestamp) -> Result<(), TooMany> {
         if self.by_id.contains_key(&id) {
             return Ok(());
         }
@@ -168,29 +168,29 @@ impl PendingReceipts {
     }
 
     /// Records a receipt. Returns whether the client owed it.
-    pub fn received(&mut self, id: StanzaId) -> bool {
+    pub(crate) fn received(&mut self, id: StanzaId) -> bool {
         self.given = true;
         let number = self.by_id.remove(&id);
         number.is_some_and(|number| self.messages.remove(&number).is_some())
     }
 
     /// The oldest message of that name for which a receipt is owed.
-    pub fn named(&self, name: u64) -> Option<StanzaId> {
+    pub(crate) fn named(&self, name: u64) -> Option<StanzaId> {
         self.messages.values().find(|message| message.name == Some(name)).map(|message| message.id)
     }
 
     /// Whether the client has ever sent a receipt. If so, an acknowledgement may still be on its way to the store.
-    pub fn has_given(&self) -> bool {
+    pub(crate) fn has_given(&self) -> bool {
         self.given
     }
 
     /// Whether the client owes no receipt.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.messages.is_empty()
     }
 
     /// Restarts the time limits of all messages at `now`: nothing is sent to a client without a connection (R4).
-    pub fn restart_time_limits(&mut self, now: Timestamp) {
+    pub(crate) fn restart_time_limits(&mut self, now: Timestamp) {
         for message in self.messages.values_mut() {
             message.first = now;
             message.last = now;
@@ -199,7 +199,7 @@ impl PendingReceipts {
 
     /// Returns what has to be done at `now`. A message is sent again after `repeat`. If it was first sent `validity` ago, its
     /// receipt is too late.
-    pub fn due(&mut self, now: Timestamp, repeat: Duration, validity: Duration) -> Due {
+    pub(crate) fn due(&mut self, now: Timestamp, repeat: Duration, validity: Duration) -> Due {
         if self.messages.values().any(|message| message.first.after(validity) <= now) {
             return Due::TooOld;
         }

@@ -114,7 +114,7 @@ impl Session {
     }
 
     /// Starts a session only to end it, for a route whose session was lost: contacts may still see the address as available.
-    pub fn of_lost(
+    pub(crate) fn of_lost(
         node: &Arc<NodeContext>,
         (jid, index): (FullJid, BindIndex),
         carried: Carried,

@@ -19,7 +19,7 @@ const RECENT_TIME: Duration = Duration::from_secs(90);
 
 /// The ids of the last messages that a session has received.
 #[derive(Debug, Default)]
-pub struct RecentIds {
+pub(crate) struct RecentIds {
     known: HashSet<StanzaId>,
     /// In the order of arrival.
     order: VecDeque<(StanzaId, Instant)>,
@@ -27,7 +27,7 @@ pub struct RecentIds {
 
 impl RecentIds {
     /// Starts with the ids of messages that another session has received, at `now` at the latest.
-    pub fn new(ids: Vec<StanzaId>, now: Instant) -> Self {
+    pub(crate) fn new(ids: Vec<StanzaId>, now: Instant) -> Self {
         let mut recent = RecentIds::default();
         for id in ids {
             recent.insert(id, now);
@@ -36,7 +36,7 @@ impl RecentIds {
     }
 
     /// Adds an id. Returns `false` if it is already known.
-    pub fn insert(&mut self, id: StanzaId, now: Instant) -> bool {
+    pub(crate) fn insert(&mut self, id: StanzaId, now: Instant) -> bool {
         if !self.known.insert(id) {
             return false;
         }
@@ -61,7 +61,7 @@ impl RecentIds {
     }
 
     /// All ids, the oldest first.
-    pub fn ids(&self) -> impl Iterator<Item = StanzaId> {
+    pub(crate) fn ids(&self) -> impl Iterator<Item = StanzaId> {
         self.order.iter().map(|(id, _)| *id)
     }
 }

@@ -82,7 +82,7 @@ impl SessionRegistry {
     }
 
     /// Runs the actions that still wait for a session, without the session.
-    pub fn cancel_deferred(&self, index: BindIndex) {
+    pub(crate) fn cancel_deferred(&self, index: BindIndex) {
         let actions = self.starting.lock().remove(&index);
         actions.into_iter().flatten().for_each(|action| action(None));
     }

@@ -125,7 +125,7 @@ impl Outbox {
     ///
     /// # Errors
     /// [`Full`].
-    pub fn push_stored(
+    pub(crate) fn push_stored(
         &self,
         entry: Entry<'_>,
         bytes: Bytes,
@@ -146,7 +146,7 @@ impl Outbox {
     ///
     /// # Errors
     /// [`Full`].
-    pub fn push_copy(&self, entry: Entry<'_>, bytes: Bytes, id: StanzaId) -> Result<bool, Full> {
+    pub(crate) fn push_copy(&self, entry: Entry<'_>, bytes: Bytes, id: StanzaId) -> Result<bool, Full> {
         let pushed = self.push_stanza(entry, bytes, (None, Some(id)))?;
         self.stored.copies.borrow_mut().add(id, Instant::now());
         Ok(pushed)
@@ -154,7 +154,7 @@ impl Outbox {
 
     /// Lets the carbon copy of a pending message count as the message: it leaves the store when the client has the copy. Returns
     /// `false` if there is no copy, so the message itself has to be sent.
-    pub fn substitute_copy(&self, id: StanzaId, acknowledger: impl FnOnce() -> Acknowledger) -> bool {
+    pub(crate) fn substitute_copy(&self, id: StanzaId, acknowledger: impl FnOnce() -> Acknowledger) -> bool {
         let Some(state) = self.stored.copies.borrow().state(id) else { return false };
         self.stored.acknowledger.borrow_mut().get_or_insert_with(acknowledger);
         match state {
@@ -180,12 +180,12 @@ impl Outbox {
     }
 
     /// Whether the client has received a carbon copy of this message.
-    pub fn has_received_copy(&self, id: StanzaId) -> bool {
+    pub(crate) fn has_received_copy(&self, id: StanzaId) -> bool {
         self.stored.copies.borrow().state(id) == Some(CopyState::Received)
     }
 
     /// The messages of which the client has received carbon copies, the oldest first.
-    pub fn received_copies(&self) -> Vec<StanzaId> {
+    pub(crate) fn received_copies(&self) -> Vec<StanzaId> {
         self.stored.copies.borrow().received().collect()
     }
 
@@ -200,27 +200,27 @@ impl Outbox {
     }
 
     /// Sets the [`Acknowledger`] for the stored messages of a resumed stream.
-    pub fn set_acknowledger(&self, acknowledger: Acknowledger) {
+    pub(crate) fn set_acknowledger(&self, acknowledger: Acknowledger) {
         self.stored.acknowledger.borrow_mut().get_or_insert(acknowledger);
     }
 
     /// Whether the outbox may have had stored messages.
-    pub fn had_stored_messages(&self) -> bool {
+    pub(crate) fn had_stored_messages(&self) -> bool {
         self.stored.acknowledger.borrow().is_some()
     }
 
     /// Whether there are stored messages that the client has not received yet.
-    pub fn has_unreceived(&self) -> bool {
+    pub(crate) fn has_unreceived(&self) -> bool {
         !self.stored.unreceived.borrow().is_empty()
     }
 
     /// Whether `id` is one of them.
-    pub fn is_unreceived(&self, id: StanzaId) -> bool {
+    pub(crate) fn is_unreceived(&self, id: StanzaId) -> bool {
         self.stored.unreceived.borrow().contains(&id)
     }
 
     /// Removes stored messages that are not being written yet, when the session ends. Other sessions get them.
-    pub fn release_waiting(&self) {
+    pub(crate) fn release_waiting(&self) {
         if self.has_unreceived() {
             self.extract_stanzas(|stanza| stanza.pending_id.is_some());
         }

@@ -229,7 +229,7 @@ impl Outbox {
     ///
     /// # Errors
     /// [`Full`].
-    pub fn push_answer(&self) -> Result<(), Full> {
+    pub(crate) fn push_answer(&self) -> Result<(), Full> {
         self.queue_answer(RequestKind::Prompt)
     }
 
@@ -325,12 +325,12 @@ impl Outbox {
     }
 
     /// Whether all unacknowledged stanzas can be resent. Otherwise the stream cannot be resumed.
-    pub fn can_resend(&self) -> bool {
+    pub(crate) fn can_resend(&self) -> bool {
         self.managed.borrow().as_ref().is_none_or(|managed| managed.sent.dropped() == 0)
     }
 
     /// Whether the client acknowledges fewer stanzas than it reads. It would get some of them twice after a resumption.
-    pub fn is_miscounting(&self) -> bool {
+    pub(crate) fn is_miscounting(&self) -> bool {
         self.managed.borrow().as_ref().is_some_and(|managed| managed.sent.is_miscounting())
     }
 
@@ -390,20 +390,20 @@ impl Outbox {
     }
 
     /// The messages that the client has not acknowledged or was not sent, in order. Omits those that a miscounting client has read.
-    pub fn unacknowledged_messages(&self) -> Vec<Bytes> {
+    pub(crate) fn unacknowledged_messages(&self) -> Vec<Bytes> {
         let mut stanzas = self.unacknowledged_stanzas();
         stanzas.retain(|bytes| bytes.starts_with(b"<message"));
         stanzas
     }
 
     /// As [`unacknowledged_messages`](Self::unacknowledged_messages), including IQs.
-    pub fn unacknowledged_stanzas(&self) -> Vec<Bytes> {
+    pub(crate) fn unacknowledged_stanzas(&self) -> Vec<Bytes> {
         self.read_unacknowledged(|all| all.map(|stanza| stanza.bytes.clone()).collect())
     }
 
     /// Removes the stanzas that the client has not acknowledged or was not sent and that can be delivered elsewhere. Returns them
     /// in order, when the session ends.
-    pub fn take_undelivered(&self) -> Vec<UnacknowledgedStanza> {
+    pub(crate) fn take_undelivered(&self) -> Vec<UnacknowledgedStanza> {
         let mut managed = self.managed.borrow_mut();
         if managed.is_none() && !self.is_fetched() {
             return Vec::new();

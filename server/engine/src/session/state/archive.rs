@@ -15,7 +15,7 @@ use crate::core::message_entry::CopyDirection;
 
 impl SessionState {
     /// Sets the archive settings of the account. `None`: there are none, or they are not known.
-    pub fn set_archive(&mut self, preferences: Option<ArchivePreferences>) {
+    pub(crate) fn set_archive(&mut self, preferences: Option<ArchivePreferences>) {
         self.archive = preferences;
     }
 
@@ -31,7 +31,7 @@ impl SessionState {
 
     /// Removes the account's `<stanza-id/>` from a message that is not archived. Returns `None` if nothing has to be removed.
     /// `default` applies to accounts without settings. It is `None` if the server has no archive.
-    pub fn without_false_stanza_id(
+    pub(crate) fn without_false_stanza_id(
         &self,
         stanza: &Stanza,
         default: Option<ArchiveDefault>,

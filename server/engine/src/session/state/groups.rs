@@ -67,7 +67,12 @@ impl SessionState {
 
     /// Processes groups that were read again: sends roster pushes, and presence to contacts who may see it now or no longer. If more
     /// than `max_pushes` contacts have changed, the client has to connect again, and gets the whole roster.
-    pub fn on_groups(&mut self, roster: &OwnRoster, groups: &Groups, max_pushes: usize) -> Vec<Effect> {
+    pub(crate) fn on_groups(
+        &mut self,
+        roster: &OwnRoster,
+        groups: &Groups,
+        max_pushes: usize,
+    ) -> Vec<Effect> {
         let Some(mut effects) = self.group_pushes(roster, groups, max_pushes) else {
             return vec![connect_again("too many contacts of shared groups have changed: connect again")];
         };

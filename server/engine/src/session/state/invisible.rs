@@ -18,7 +18,7 @@ impl SessionState {
     }
 
     /// Makes the session invisible, or visible again with `None`. `others` are the account's other available sessions.
-    pub fn set_invisible(&mut self, invisible: Option<bool>, others: Vec<FullJid>) -> Vec<Effect> {
+    pub(crate) fn set_invisible(&mut self, invisible: Option<bool>, others: Vec<FullJid>) -> Vec<Effect> {
         match (self.invisible, invisible) {
             (None, Some(_)) => self.hide(invisible, others),
             (Some(asked), Some(asks)) => {

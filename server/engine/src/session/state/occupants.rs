@@ -44,7 +44,7 @@ impl KnownOccupants {
     }
 
     /// Whether the client may see this occupant.
-    pub fn may_contain(&self, occupant: OccupantHash) -> bool {
+    pub(crate) fn may_contain(&self, occupant: OccupantHash) -> bool {
         self.is_incomplete
             || self.by_room.get(&occupant.room).is_some_and(|all| all.contains(&occupant.nickname))
     }
@@ -59,7 +59,7 @@ impl KnownOccupants {
     }
 
     /// Removes all occupants of a room that the client has left.
-    pub fn remove_room(&mut self, room: u64) {
+    pub(crate) fn remove_room(&mut self, room: u64) {
         self.count -= self.by_room.remove(&room).map_or(0, |nicknames| nicknames.len());
     }
 }

@@ -84,7 +84,7 @@ impl SessionState {
     }
 
     /// Whether the client gets pushes for changes of the block list.
-    pub fn asked_for_blocks(&self) -> bool {
+    pub(crate) fn asked_for_blocks(&self) -> bool {
         self.privacy.asked_for_blocks
     }
 
@@ -108,7 +108,7 @@ impl SessionState {
     }
 
     /// Whether the privacy list permits the presence of at least one resource of `contact`.
-    pub fn wants_to_see(&self, contact: &BareJid) -> bool {
+    pub(crate) fn wants_to_see(&self, contact: &BareJid) -> bool {
         self.decide(contact, Kinds::PRESENCE_IN) == Decision::Allow
             || self.privacy.rules.as_ref().is_some_and(|rules| rules.names_resources())
     }
@@ -157,13 +157,13 @@ impl SessionState {
     }
 
     /// Selects the list that this session uses, or the default list. The caller then has to read it.
-    pub fn set_active_list(&mut self, active: Option<u32>) {
+    pub(crate) fn set_active_list(&mut self, active: Option<u32>) {
         self.privacy.active = active;
     }
 
     /// Processes a change of the lists. If the change directly follows the known version and is complete, it is applied.
     /// Otherwise, the lists are read again.
-    pub fn on_privacy(
+    pub(crate) fn on_privacy(
         &mut self,
         change: &PrivacyChanged,
         keys: &RandomState,
@@ -216,7 +216,7 @@ impl SessionState {
     }
 
     /// Processes lists that were read again.
-    pub fn on_privacy_loaded(
+    pub(crate) fn on_privacy_loaded(
         &mut self,
         loaded: LoadedPrivacy,
         keys: &RandomState,

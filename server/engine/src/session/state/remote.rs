@@ -96,12 +96,12 @@ impl Remote {
     }
 
     /// Whether no address sees the session as available.
-    pub fn has_no_receivers(&self) -> bool {
+    pub(crate) fn has_no_receivers(&self) -> bool {
         self.receivers.jids.is_empty()
     }
 
     /// Whether the session has written its row at any time.
-    pub fn has_row(&self) -> bool {
+    pub(crate) fn has_row(&self) -> bool {
         self.first_bind.is_some()
     }
 
@@ -131,7 +131,7 @@ impl Remote {
 }
 
 /// Whether `stanza` answers a ping that the server has sent to a room for the session.
-pub fn is_room_ping_answer(stanza: &Stanza) -> bool {
+pub(crate) fn is_room_ping_answer(stanza: &Stanza) -> bool {
     matches!(stanza.kind(), Kind::Iq(IqType::Result | IqType::Error)) && stanza.id() == Some(ROOM_PING_ID)
 }
 

@@ -57,7 +57,7 @@ impl SessionState {
     }
 
     /// Restores these states after a resumption.
-    pub fn restore_occupancies(&mut self, occupancies: Vec<Occupancy>) {
+    pub(crate) fn restore_occupancies(&mut self, occupancies: Vec<Occupancy>) {
         let by_room = |state: Occupancy| {
             (state.identity.address.to_bare(), Joined { state: state.moved(), has_voice: false })
         };
@@ -71,7 +71,7 @@ impl SessionState {
     }
 
     /// The client's nickname in a room of this server, of another one, or of a component.
-    pub fn nick_in(&self, room: &BareJid) -> Option<&str> {
+    pub(crate) fn nick_in(&self, room: &BareJid) -> Option<&str> {
         if let Some(state) = self.occupancy(room) {
             return Some(state.identity.address.resource().as_str());
         }
@@ -80,7 +80,7 @@ impl SessionState {
     }
 
     /// The address in `room` that has the client's directed presence. There is none once the session has become unavailable.
-    pub fn directed_to(&self, room: &BareJid) -> Option<&Jid> {
+    pub(crate) fn directed_to(&self, room: &BareJid) -> Option<&Jid> {
         self.directed.iter().find(|target| is_of_account(target, room))
     }
 
@@ -101,7 +101,7 @@ impl SessionState {
     }
 
     /// Applies events of a room. Returns the stanzas for the client.
-    pub fn apply_room_events(&mut self, publication: &Publication) -> Vec<Stanza> {
+    pub(crate) fn apply_room_events(&mut self, publication: &Publication) -> Vec<Stanza> {
         let (room, mut state, mut has_voice) = match self.rooms.joined.remove_entry(&publication.room) {
             Some((room, Joined { state, has_voice })) => (room, Some(state), has_voice),
             None => (publication.room.clone(), None, false),
@@ -131,19 +131,19 @@ impl SessionState {
     }
 
     /// Forgets a room whose events the session has missed for good. Returns the presence that informs the client.
-    pub fn abandon_room(&mut self, room: &BareJid) -> Option<Stanza> {
+    pub(crate) fn abandon_room(&mut self, room: &BareJid) -> Option<Stanza> {
         let address = self.rooms.joined.remove(room)?.state.identity.address;
         self.directed.remove(&address);
         Some(muc::not_in_room(&address).with_to(self.jid.clone()))
     }
 
     /// Counts the session's stanzas that rooms have not handled yet.
-    pub fn room_stanza_counter(&self) -> &watch::Sender<usize> {
+    pub(crate) fn room_stanza_counter(&self) -> &watch::Sender<usize> {
         self.rooms.unhandled.get_or_init(|| watch::Sender::new(0))
     }
 
     /// If more than `most` of these stanzas are not handled, returns a future that waits for the end of this.
-    pub fn wait_for_rooms(&self, most: usize) -> Option<impl Future<Output = ()> + use<>> {
+    pub(crate) fn wait_for_rooms(&self, most: usize) -> Option<impl Future<Output = ()> + use<>> {
         let mut count = self.rooms.unhandled.get().filter(|count| *count.borrow() > most)?.subscribe();
         // An error means that the session and all its stanzas are gone.
         Some(async move { drop(count.wait_for(|count| *count <= most).await) })

@@ -77,7 +77,7 @@ impl Pushes {
     }
 
     /// Whether the client has asked for its roster.
-    pub fn is_interested(&self) -> bool {
+    pub(crate) fn is_interested(&self) -> bool {
         self.client != Client::Uninterested
     }
 
@@ -106,7 +106,7 @@ impl Pushes {
 
     /// The client was sent `version` of the roster, completely or by pushes. If the session knows a later version, returns the
     /// version after which it has to read changes from the store.
-    pub fn record_sent(&mut self, version: u64) -> Option<u64> {
+    pub(crate) fn record_sent(&mut self, version: u64) -> Option<u64> {
         let before = match self.client {
             Client::Uninterested => None,
             Client::Has(has) | Client::Lacks(has) => Some(has),

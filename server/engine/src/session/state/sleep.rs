@@ -43,17 +43,17 @@ impl Schedule {
     }
 
     /// Whether the session sleeps if its device can be woken.
-    pub fn may_sleep(self) -> bool {
+    pub(crate) fn may_sleep(self) -> bool {
         self.sleep.is_some()
     }
 
     /// How long the record of the stream outlasts the session, in seconds. A device that is woken after the end needs it too.
-    pub fn record_seconds(self) -> u64 {
+    pub(crate) fn record_seconds(self) -> u64 {
         self.sleep.map_or(self.resume, |_| self.resume + WAKE_TIME).as_secs()
     }
 
     /// Whether a record with these [seconds](Self::record_seconds) belongs to a session that may sleep.
-    pub fn is_record_of_sleeper(config: &Config, seconds: u64) -> bool {
+    pub(crate) fn is_record_of_sleeper(config: &Config, seconds: u64) -> bool {
         config.push.sleep_s > 0 && seconds > config.limits.resume_s
     }
 

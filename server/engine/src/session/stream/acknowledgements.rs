@@ -39,7 +39,7 @@ use crate::core::faults::Fault;
 use handled_counter::{AssignedPosition, EpochPosition, HandledCounter, NextActions};
 
 /// Maximum number of stanzas of one client that are received but not handled. At this limit, the server stops reading its socket.
-pub const MAX_UNHANDLED_STANZAS: usize = 1_024;
+pub(crate) const MAX_UNHANDLED_STANZAS: usize = 1_024;
 
 /// How long messages wait for the record of their stream, from the moment at which it was requested.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(25);
@@ -250,7 +250,7 @@ impl ReceivedStanzas {
     }
 
     /// Whether all received stanzas are handled.
-    pub fn is_all_handled(&self) -> bool {
+    pub(crate) fn is_all_handled(&self) -> bool {
         self.counter.lock().unhandled_stanzas() == 0
     }
 
@@ -261,7 +261,7 @@ impl ReceivedStanzas {
     }
 
     /// Waits until the stanzas before the unhandled stanza `number` are handled.
-    pub async fn handled_before(&self, number: Count) {
+    pub(crate) async fn handled_before(&self, number: Count) {
         self.wait_until(|counter| counter.handled().next() == number).await;
     }
 
@@ -303,12 +303,12 @@ impl AckGuard {
     }
 
     /// Ends the guard: its message is committed.
-    pub fn mark_committed(mut self) {
+    pub(crate) fn mark_committed(mut self) {
         self.is_committed = true;
     }
 
     /// Ends the guard without a commit: the sender got the error on another stream. This stream acknowledges nothing more.
-    pub fn never_acknowledge(mut self) {
+    pub(crate) fn never_acknowledge(mut self) {
         self.void_position();
         self.never_handled = true;
     }
@@ -326,7 +326,7 @@ impl AckGuard {
     }
 
     /// Whether this stanza or another one has [abandoned](Self::abandon_stream) the stream.
-    pub fn is_stream_abandoned(&self) -> bool {
+    pub(crate) fn is_stream_abandoned(&self) -> bool {
         self.received.is_abandoned()
     }
 
@@ -341,30 +341,30 @@ impl AckGuard {
     }
 
     /// The session that has received the stanza, if its stream can be resumed.
-    pub fn resumable_session(&self) -> Option<BindIndex> {
+    pub(crate) fn resumable_session(&self) -> Option<BindIndex> {
         self.received.record.get().map(|record| record.bind)
     }
 
     /// Called on the session's own guard before the session performs an effect. `last`: nothing that has to be stored can follow.
-    pub fn mark_last(&self, last: bool) {
+    pub(crate) fn mark_last(&self, last: bool) {
         self.received.counter.lock().mark_last(self.number, last);
     }
 
     /// Whether a message of this stanza can be submitted to the store without waiting for the record or for earlier stanzas.
-    pub fn is_ready_to_commit(&self) -> bool {
+    pub(crate) fn is_ready_to_commit(&self) -> bool {
         let counter = self.received.counter.lock();
         !counter.needs_record() && !counter.needs_earlier_stanzas(self.number)
     }
 
     /// Waits until the store has the record of the stream, if it needs one. Returns `false` after a timeout.
-    pub async fn wait_for_record(&self) -> bool {
+    pub(crate) async fn wait_for_record(&self) -> bool {
         let Some(record) = self.received.record.get() else { return true };
         let stored = self.received.wait_until(|counter| !counter.needs_record());
         timeout_at(record.requested + RECORD_TIMEOUT, stored).await.is_ok()
     }
 
     /// Waits until a commit can count all earlier stanzas as handled. A slow stanza causes one timeout, not one per message.
-    pub async fn wait_for_earlier_stanzas(&self) {
+    pub(crate) async fn wait_for_earlier_stanzas(&self) {
         let handled = self.received.wait_until(|counter| !counter.needs_earlier_stanzas(self.number));
         if timeout(EARLIER_STANZA_TIMEOUT, handled).await.is_err() {
             self.received.counter.lock().mark_first_slow();
@@ -377,7 +377,7 @@ impl AckGuard {
     /// ([`Storage::store_stream_message`](althing_storage::Storage::store_stream_message)). Returns `None` if the store has no record of the
     /// stream.
     #[must_use]
-    pub fn assign_position(&mut self) -> Option<Handled> {
+    pub(crate) fn assign_position(&mut self) -> Option<Handled> {
         let record = self.received.record.get()?;
         if self.own || self.position.is_some() || faults::makes(Fault::HandledNotCommitted) {
             return None;
@@ -392,7 +392,7 @@ impl AckGuard {
 
     /// The message of this guard was not committed, or the result is unknown. Its position and all later ones of the epoch are
     /// void: their commits no longer say how many stanzas are handled.
-    pub fn void_position(&mut self) {
+    pub(crate) fn void_position(&mut self) {
         if let Some(EpochPosition { epoch, .. }) = self.position.take() {
             self.received.change(|counter| counter.void_positions(epoch));
         }

@@ -28,7 +28,7 @@ use crate::session::state::remote::Remote;
 use crate::session::state::sent_messages::SentMessages;
 
 /// How long the transfer of a session from another node may take. Longer than the timeout for a change of the route table.
-pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(28);
+pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(28);
 
 /// What is needed to resume a stream, and how long this is possible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,7 +80,7 @@ pub enum TransferError {
 }
 
 /// Creates the SM-ID of a stream: random octets, followed by the resource, with which every node can find the session.
-pub fn sm_id(random: [u8; 16], jid: &FullJid) -> String {
+pub(crate) fn sm_id(random: [u8; 16], jid: &FullJid) -> String {
     let mut octets = random.to_vec();
     octets.extend_from_slice(jid.resource().as_str().as_bytes());
     base64::Engine::encode(&base64::engine::general_purpose::URL_SAFE_NO_PAD, octets)
@@ -265,7 +265,7 @@ impl TransferredSession {
     }
 
     /// Removes and returns the stanzas that have to be sent to the client, in order.
-    pub fn take_unsent(&mut self) -> Vec<UnacknowledgedStanza> {
+    pub(crate) fn take_unsent(&mut self) -> Vec<UnacknowledgedStanza> {
         let unsent = std::mem::take(&mut self.unsent).into_iter();
         unsent
             .map(|Unsent { bytes, elsewhere, known, pending_id }| UnacknowledgedStanza {

@@ -132,12 +132,12 @@ impl State {
     }
 
     /// When the current chain began; `None` if the next backup is a base.
-    pub fn chain_began(&self) -> Option<Timestamp> {
+    pub(crate) fn chain_began(&self) -> Option<Timestamp> {
         self.chain.as_ref().map(|chain| chain.end.chain.began)
     }
 
     /// Whether each minute gets a point, rather than each base.
-    pub fn has_pieces(&self) -> bool {
+    pub(crate) fn has_pieces(&self) -> bool {
         self.has_pieces
     }
 }

@@ -34,7 +34,7 @@ impl SessionState {
 
     /// The pushes that send the whole block list: one unblocks everybody, and one blocks the current addresses. Used if the
     /// removed addresses are unknown.
-    pub fn whole_block_list(&self, lists: &Lists) -> Vec<Effect> {
+    pub(crate) fn whole_block_list(&self, lists: &Lists) -> Vec<Effect> {
         let mut all: Vec<Jid> = lists.list.iter().flat_map(|list| list.blocked()).cloned().collect();
         all.sort();
         all.dedup();

@@ -18,7 +18,7 @@ const STATUS_REMOVED_BY_ERROR: &str = "333";
 
 impl SessionState {
     /// The server of `domain` is lost: its users become unavailable for the client, which also leaves its rooms.
-    pub fn on_server_lost(&mut self, domain: &DomainRef) -> Vec<Effect> {
+    pub(crate) fn on_server_lost(&mut self, domain: &DomainRef) -> Vec<Effect> {
         let seen = self.remote.seen.jids.iter().filter(|jid| jid.domain() == domain);
         let mut effects: Vec<Effect> = seen
             .map(|jid| Effect::Deliver(presence(PresenceType::Unavailable, jid, &self.account)))
@@ -34,7 +34,7 @@ impl SessionState {
     }
 
     /// The server of `domain` has returned. Presence may have been lost in both directions, so it is sent and requested again.
-    pub fn on_server_returned(&self, domain: &DomainRef) -> Vec<Effect> {
+    pub(crate) fn on_server_returned(&self, domain: &DomainRef) -> Vec<Effect> {
         let mut effects = Vec::new();
         let is_probing = self.presence.is_some() && self.invisible != Some(false);
         for (contact, subscription) in self.contacts.iter().filter(|(jid, _)| jid.domain() == domain) {
@@ -65,14 +65,14 @@ impl SessionState {
     }
 
     /// The servers of the client's rooms, and of the contacts that it sees as available. Strangers cannot add to them.
-    pub fn needed_servers(&self) -> BTreeSet<Pair> {
+    pub(crate) fn needed_servers(&self) -> BTreeSet<Pair> {
         let rooms = self.remote.rooms.values().filter(|room| room.join_state == JoinState::Joined);
         let contacts = self.remote.seen.jids.iter().filter(|jid| self.subscription(&jid.to_bare()).is_to());
         rooms.map(|room| &room.occupant).chain(contacts).map(|jid| Pair::of(&self.account, jid)).collect()
     }
 
     /// Records that a room of another server has sent a message, and so still has the occupant.
-    pub fn note_room_activity(&mut self, room: &BareJid) {
+    pub(crate) fn note_room_activity(&mut self, room: &BareJid) {
         if let Some(room) = self.remote.rooms.get_mut(room) {
             room.is_active = true;
         }
@@ -80,7 +80,7 @@ impl SessionState {
 
     /// Pings the rooms that have been silent since the last call (XEP-0410 §3.2). A server can lose a room, or its occupants,
     /// without an outage that this one notices.
-    pub fn ping_silent_rooms(&mut self) -> Vec<Effect> {
+    pub(crate) fn ping_silent_rooms(&mut self) -> Vec<Effect> {
         let mut effects = Vec::new();
         for room in self.remote.rooms.values_mut() {
             let is_in = room.join_state == JoinState::Joined && self.directed.contains(&room.occupant);
@@ -92,7 +92,7 @@ impl SessionState {
     }
 
     /// Processes the answer to a ping that the server has sent to a room for the session (XEP-0410 §3.2).
-    pub fn on_room_ping_answer(&self, answer: &Stanza) -> Vec<Effect> {
+    pub(crate) fn on_room_ping_answer(&self, answer: &Stanza) -> Vec<Effect> {
         use StanzaCondition::{
             FeatureNotImplemented, RemoteServerNotFound, RemoteServerTimeout, ServiceUnavailable,
         };

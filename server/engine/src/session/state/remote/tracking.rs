@@ -33,18 +33,18 @@ impl SessionState {
     }
 
     /// Restores the state of the previous actor.
-    pub fn set_remote(&mut self, remote: Remote) {
+    pub(crate) fn set_remote(&mut self, remote: Remote) {
         self.remote = remote;
     }
 
     /// The session as its row in the store names it. The first call determines the key of the row.
-    pub fn claim_announcement(&mut self) -> Announcement {
+    pub(crate) fn claim_announcement(&mut self) -> Announcement {
         let first_bind = *self.remote.first_bind.get_or_insert(self.index);
         Announcement { jid: self.jid.clone(), first_bind, bind: self.index }
     }
 
     /// Records that `to` gets available presence. Returns whether the receivers have changed.
-    pub fn add_remote_receiver(&mut self, to: &Jid) -> bool {
+    pub(crate) fn add_remote_receiver(&mut self, to: &Jid) -> bool {
         if to.is_bare() {
             return self.remote.receivers.insert(to, MAX_RECEIVER_BYTES);
         }
@@ -56,12 +56,12 @@ impl SessionState {
     }
 
     /// Records that `to` has got unavailable presence. Returns whether the receivers have changed.
-    pub fn remove_remote_receiver(&mut self, to: &Jid) -> bool {
+    pub(crate) fn remove_remote_receiver(&mut self, to: &Jid) -> bool {
         self.remote.receivers.remove(to)
     }
 
     /// Records a presence of another server that the client has got. Returns whether the receivers have changed.
-    pub fn see_remote(&mut self, presence: &Stanza) -> bool {
+    pub(crate) fn see_remote(&mut self, presence: &Stanza) -> bool {
         let (Kind::Presence(kind), Some(from)) = (presence.kind(), presence.from()) else { return false };
         let of_room = presence.element().get_child("x", ns::MUC_USER);
         match (kind, of_room) {

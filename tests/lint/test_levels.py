@@ -52,8 +52,7 @@ def sources(suffix: str) -> dict[str, str]:
 
 
 def test_each_test_target_has_a_level() -> None:
-    aliases = re.findall(r"^([\w-]+):", (ROOT / "tests/make/aliases.mk").read_text(), re.MULTILINE)
-    targets = {name for name in variable("COMMANDS") if "test" in name.split("-")}.difference(aliases)
+    targets = {name for name in variable("COMMANDS") if "test" in name.split("-")}
     assert targets == {"test-all", *variable("PARTS_OF_FULL"), *targets_of_test_all()}, ADVICE
 
 

@@ -7,7 +7,7 @@
 GATE_PROGRAMS := --test interface --test postgres --test upgrade
 
 # Other Rust tests of the gate, by a part of their names. These repeat a test on another kind of server or store:
-GATE_NAMES := wire::three wire::postgres ::replicated:: postgres_takes_added
+GATE_NAMES := wire::three wire::postgres ::replicated::
 # Many random cases:
 GATE_NAMES += properties:: balance::decision:: session::tests:: embedded::engine_tests:: embedded::replica_tests:: lsm::tests:: writes_during_a_read
 # Clusters, beyond their main paths:

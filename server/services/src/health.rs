@@ -6,8 +6,8 @@
 
 mod worker_probe;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -51,7 +51,6 @@ pub struct Health {
     last_tick: Mutex<Stopwatch>,
     workers: Mutex<Vec<WorkerProbe>>,
     certificate_until: AtomicU64,
-    fatal: OnceLock<String>,
     conditions: RwLock<Vec<(&'static str, Condition)>>,
 }
 
@@ -72,7 +71,6 @@ impl Health {
             last_tick: Mutex::default(),
             workers: Mutex::default(),
             certificate_until: AtomicU64::new(u64::MAX),
-            fatal: OnceLock::new(),
             conditions: RwLock::new(Vec::new()),
         })
     }
@@ -91,11 +89,6 @@ impl Health {
     /// Reports that the node is stopping. This cannot be undone.
     pub fn set_draining(&self) {
         self.draining.store(true, Ordering::Release);
-    }
-
-    /// Reports a failure that only a restart can repair. Only the first reason is kept.
-    pub(crate) fn set_fatal(&self, why: String) {
-        let _ = self.fatal.set(why);
     }
 
     /// Sets when the served certificate expires.
@@ -128,23 +121,16 @@ impl Health {
     /// The checks of `/startupz`.
     pub fn startup(&self) -> Vec<Check> {
         let started = self.started.load(Ordering::Acquire);
-        vec![
-            Check::new("started", started, "the store is not open or a listener is not bound yet"),
-            self.fatal_check(),
-        ]
+        vec![Check::new("started", started, "the store is not open or a listener is not bound yet")]
     }
 
-    /// The checks of `/livez`: the runtime ticks, no worker is stuck, and nothing has failed permanently.
+    /// The checks of `/livez`: the runtime ticks, and no worker is stuck.
     pub fn liveness(&self) -> Vec<Check> {
         // Opening a large store blocks the runtime.
         let is_starting = !self.started.load(Ordering::Acquire);
         let age = self.last_tick.lock().elapsed();
         let why = format!("the runtime has been stalled for {} s", age.as_secs());
-        vec![
-            Check::new("runtime", is_starting || age < STUCK_AFTER, &why),
-            self.fatal_check(),
-            self.workers_check(),
-        ]
+        vec![Check::new("runtime", is_starting || age < STUCK_AFTER, &why), self.workers_check()]
     }
 
     /// The checks of `/readyz`: the node accepts new clients.
@@ -174,11 +160,6 @@ impl Health {
         let longest = self.workers.lock().iter().map(WorkerProbe::unanswered_for).max().unwrap_or_default();
         let why = format!("a worker thread has been stuck for {} s", longest.as_secs());
         Check::new("workers", longest < STUCK_AFTER, &why)
-    }
-
-    fn fatal_check(&self) -> Check {
-        let fatal = self.fatal.get();
-        Check::new("not_broken", fatal.is_none(), fatal.map_or("", String::as_str))
     }
 }
 
@@ -303,15 +284,6 @@ mod tests {
         }
         assert!(finished.load(Ordering::Relaxed) < BACKLOG / 2);
         worker.stop();
-    }
-
-    #[test]
-    fn the_first_fatal_reason_stays() {
-        let (health, _) = health();
-        health.set_fatal("disk".to_owned());
-        health.set_fatal("later".to_owned());
-        assert_eq!(failing(&health.liveness()), ["not_broken"]);
-        assert_eq!(health.liveness()[1].why, "disk");
     }
 
     #[test]

@@ -250,6 +250,8 @@ def test_a_watch_prints_text_and_ends_after_its_time(node):
 def test_lines_that_are_not_read_in_time_are_counted(node):
     ann, api = node.add_user("ann"), Api(node)
     client = session(node, ann, xmpp.bind2())
+    # A watch that starts before the connection is established would also get the lines of the login.
+    client.sync()
     path = start_watch(api, ann.jid)
     # Each line has about 2 KB, and an IQ result gets no response.
     sent = 1_200

@@ -170,7 +170,6 @@ impl Handler<Input> for Session {
 
             Input::JobEffects(effects, reply) => respond(reply, self.on_job_effects(effects)),
             Input::Advance(work, reply) => respond(reply, self.advance(work)),
-            Input::CheckReceipts(reply) => respond(reply, self.check_receipts()),
             Input::CountReceived(positions, reply) => respond(reply, self.count_received(&positions)),
 
             Input::Detach(reply) => respond(reply, self.detach()),

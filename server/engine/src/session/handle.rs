@@ -129,7 +129,6 @@ pub(crate) enum Input {
     Server(ServerEvent),
     JobEffects(JobEffects, Reply<bool>),
     Advance(Work, Reply<Progress>),
-    CheckReceipts(Reply<bool>),
     CountReceived(Arc<HashMap<StanzaId, usize>>, Reply<usize>),
     Detach(Reply<bool>),
     CloseIfIdle(Reply<bool>),
@@ -430,11 +429,6 @@ impl SessionHandle {
                 None => return std::mem::take(&mut *effects.lock()),
             }
         }
-    }
-
-    /// Lets the session check whether receipts are overdue. Returns `false` if no further checks are necessary.
-    pub(crate) async fn check_receipts(&self) -> bool {
-        self.ask(Input::CheckReceipts).await.unwrap_or(false)
     }
 
     /// Notifies the session of other sessions that were lost with a failed node.

@@ -204,8 +204,7 @@ mod tests {
             "{foreign}"
         );
         assert!(error(&certificate).ends_with("ca.key: holds no private key"));
-        // As after a template has joined the lines.
-        let joined = error(&key.replace('\n', " "));
-        assert!(joined.ends_with("or the text between them, are damaged"), "{joined}");
+        let truncated = error(&key[..key.len() / 2]);
+        assert!(truncated.ends_with("or the text between them, are damaged"), "{truncated}");
     }
 }

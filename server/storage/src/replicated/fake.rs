@@ -187,7 +187,7 @@ impl RemoteStore for Links {
 /// A store with long time limits, so that tests also pass on a busy machine.
 fn with_long_timeouts(node: Replicated) -> Replicated {
     let long = Duration::from_secs(120);
-    Replicated { deadlines: Deadlines { request: 2 * long, serving: long, read: long, lag: long }, ..node }
+    Replicated { deadlines: Deadlines { request: 2 * long, read: long, lag: long }, ..node }
 }
 
 /// Some replicas, and a node without one.

@@ -115,9 +115,6 @@ pub use remote::RemoteStore;
 pub(crate) struct Deadlines {
     /// From a request to its answer, including repetitions.
     pub(crate) request: Duration,
-    /// For a change that this node makes for an older one. It is less than `request`, so that the other node learns the
-    /// result in time to ask the next replica.
-    pub(crate) serving: Duration,
     /// For the answer of one replica to a read.
     pub(crate) read: Duration,
     /// How long a read waits for one replica, of this node or another, before it asks further ones.
@@ -128,7 +125,6 @@ impl Default for Deadlines {
     fn default() -> Self {
         Deadlines {
             request: Duration::from_secs(10),
-            serving: Duration::from_secs(8),
             read: Duration::from_secs(3),
             lag: Duration::from_secs(1),
         }

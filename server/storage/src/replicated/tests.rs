@@ -14,7 +14,7 @@ use super::super::conformance::messages::{JULIET, ROMEO, id, message};
 use super::super::conformance::{account, ask, jid, run};
 use super::super::*;
 use super::fake::{Cluster, Links, Outside};
-use super::{Deadlines, Replicated, Reply};
+use super::{Deadlines, Replicated};
 use crate::{GetInboxMessage, OwnerOutcome};
 
 fn unavailable() -> StoreLogError {
@@ -193,18 +193,6 @@ async fn without_a_group_requests_end_at_the_deadline() {
 }
 
 #[tokio::test]
-async fn changes_of_older_nodes_are_made_and_an_unknown_result_is_reported() {
-    let (cluster, query) = with_juliet().await;
-    let command = Command::DeleteAccount(DeleteAccount { user: jid(JULIET) }).encode().unwrap();
-    cluster.members[1].faults.lock().push_back(StoreLogError::Unknown);
-    for expected in [Err(StorageError::Unknown), Ok(true)] {
-        let reply = cluster.nodes[1].answer_write(command.clone()).await.unwrap();
-        assert_eq!(bool::of_reply(Reply::decode(&reply).unwrap()), expected);
-    }
-    assert_eq!(ask(&*cluster.outsider, query).await, Ok(None));
-}
-
-#[tokio::test]
 async fn a_replica_that_never_catches_up_ends_at_the_deadline() {
     let cluster = Cluster::start(1);
     let juliet = jid("juliet@example.com");
@@ -234,7 +222,6 @@ async fn a_node_without_a_replica_passes_no_read_on() {
     assert!(cluster.outsider.answer_read(query).await.unwrap_err().contains("no replica"));
     assert!(cluster.links.asked.lock().is_empty());
     let damaged = command.slice(..command.len() - 1);
-    assert!(cluster.nodes[0].answer_write(damaged.clone()).await.is_err());
     assert!(cluster.nodes[0].answer_read(damaged).await.is_err());
     assert_eq!(cluster.members[0].tried.load(Ordering::SeqCst), 0);
 }
@@ -248,9 +235,7 @@ async fn what_is_too_large_never_gets_into_the_log() {
         key: "k".to_owned(),
         value: vec![0; MAX_VALUE_BYTES + 1],
     };
-    let bytes = Command::PutPrivate(put).encode().unwrap();
-    let reply = cluster.nodes[0].answer_write(bytes).await.unwrap();
-    let refused = bool::of_reply(Reply::decode(&reply).unwrap());
+    let refused = run(&cluster.nodes[0], put).await;
     assert!(matches!(refused, Err(StorageError::TooLarge { what: "value", .. })), "{refused:?}");
     assert_eq!(cluster.members[0].tried.load(Ordering::SeqCst), 0);
 }

@@ -75,29 +75,26 @@ impl Session {
         self.close_stream(StreamError::new(StreamCondition::ConnectionTimeout, text));
     }
 
-    /// Resends the messages whose receipts are late. Returns `false` if the session is over.
-    pub(super) fn check_receipts(&mut self) -> bool {
+    /// Resends the messages whose receipts are late.
+    pub(super) fn check_receipts(&mut self) {
         if self.check_over() {
-            return false;
+            return;
         }
 
         self.receipt_check = (!self.receipts.is_empty()).then(|| Instant::now() + CHECK_INTERVAL);
         if !self.node.lease.holds() || self.receipts.is_empty() {
-            return true;
+            return;
         }
         if !self.outbox.is_open() {
             self.receipts.restart_time_limits(self.node.now());
-            return true;
+            return;
         }
 
         let config = self.node.config();
         let repeat = config.receipts.repeat();
         let validity = config.receipts.validity();
         match self.receipts.due(self.node.now(), repeat, validity) {
-            Due::TooOld => {
-                self.give_up("a receipt is overdue");
-                return false;
-            }
+            Due::TooOld => self.give_up("a receipt is overdue"),
             Due::Again(ids) if !ids.is_empty() => {
                 let reader = Reader::new(&self.node, &self.state);
                 actix_rt::spawn(async move {
@@ -110,7 +107,6 @@ impl Session {
             }
             Due::Again(_) => {}
         }
-        true
     }
 }
 

@@ -25,5 +25,5 @@ pub use self::{
     database::database_findings,
     finding::{Finding, Verdict, has_failure, summarize},
     login::Account,
-    upload::{UploadReport, test_upload},
+    upload::UploadReport,
 };

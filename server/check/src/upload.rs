@@ -52,20 +52,6 @@ impl UploadReport {
         self.url.as_ref().map_or_default(|url| format!(", at {url}"))
     }
 
-    /// Whether no step has failed.
-    pub fn works(&self) -> bool {
-        self.steps.iter().all(|step| step.problem.is_none())
-    }
-
-    /// The report as text, outside a checklist.
-    pub fn text(&self) -> String {
-        let mut text = format!("file upload of {}{}", self.domain, self.place());
-        for Step { step, problem } in &self.steps {
-            text += &format!("\n  {step:<12}{}", problem.as_deref().unwrap_or("ok"));
-        }
-        text
-    }
-
     /// The lines in the checklist.
     pub(super) fn findings(&self, setup: &Setup, domain: &DomainSetup) -> Vec<Finding> {
         let finding = if !setup.is_upload_enabled {
@@ -106,7 +92,7 @@ pub(super) async fn check(checklist: &Checklist, domain: &DomainSetup) -> Upload
 }
 
 /// Tests one domain. The test ends with the first step that fails.
-pub fn test_upload(client: &HttpClient, check: UploadCheck) -> LocalBoxFuture<'_, UploadReport> {
+fn test_upload(client: &HttpClient, check: UploadCheck) -> LocalBoxFuture<'_, UploadReport> {
     Box::pin(async move {
         let UploadCheck { domain, small, large, problem } = check;
         let url = small.as_ref().map(|slot| slot.get.clone());
@@ -247,9 +233,5 @@ mod tests {
         let problem = problem_of(Err(HttpError::Status(StatusCode::PAYLOAD_TOO_LARGE).into())).unwrap();
         assert!(problem.contains("413") && problem.contains("client_max_body_size"), "{problem}");
         assert_eq!(problem_of(Ok(())), None);
-        let steps =
-            vec![Step { step: "slot", problem: None }, Step { step: "upload", problem: Some("no".into()) }];
-        let report = UploadReport { domain: "a.example".into(), url: None, steps };
-        assert_eq!(report.text(), "file upload of a.example\n  slot        ok\n  upload      no");
     }
 }

@@ -79,7 +79,7 @@ impl AccountAccess {
         matches!(self.source, AccountSource::Node(_))
     }
 
-    /// The server knows the domains that were added at run time. A node of an older release has none, and cannot tell.
+    /// The server knows the domains that were added at run time. If it does not respond, those of the configuration apply.
     async fn through(mut source: AccountSource, config: &Config) -> Self {
         let domains = match &mut source {
             AccountSource::Store(accounts) => accounts.config.xmpp.domains.clone(),
@@ -153,7 +153,7 @@ impl Connection {
         keep_sessions: bool,
     ) -> anyhow::Result<Option<UserChange>> {
         let mut input = json!({"user": jid, "password": password.expose(), "only": "change"});
-        // A node of an earlier release rejects fields that it does not know.
+        // A node of 0.9.0 rejects this field.
         if keep_sessions {
             input["keep_sessions"] = true.into();
         }
@@ -175,7 +175,7 @@ impl Connection {
         Ok(self.change_user(json!({"user": jid, "disabled": true, "only": "change"}))?.is_some())
     }
 
-    /// Enables the account. Returns `None` if it does not exist. A node of an earlier release names no holds.
+    /// Enables the account. Returns `None` if it does not exist.
     pub(super) fn enable(&mut self, jid: &str) -> anyhow::Result<Option<ClearedHolds>> {
         let change = self.change_user(json!({"user": jid, "disabled": false, "only": "change"}))?;
         Ok(change.map(|change| change.holds))

@@ -13,7 +13,6 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::{Value, json, to_value};
 
-use althing_admin::control::client::OlderRelease;
 use althing_admin::telemetry::Printable;
 use althing_base::config::Config;
 
@@ -254,13 +253,8 @@ pub(super) fn needs_confirmation(file: &Path) -> bool {
 
 /// Shows the losses on the terminal, and fails unless the operator agrees to `action`.
 pub(super) fn confirm(action: &str, preview: anyhow::Result<Losses>) -> anyhow::Result<()> {
-    let text = match preview {
-        Ok(losses) => describe_preview(&losses, NAMES_IN_QUESTION),
-        Err(error) if error.is::<OlderRelease>() => {
-            "the node's release cannot list what would be removed".to_owned()
-        }
-        Err(error) => return Err(error.context(UNCHANGED)),
-    };
+    let losses = preview.map_err(|error| error.context(UNCHANGED))?;
+    let text = describe_preview(&losses, NAMES_IN_QUESTION);
     ask(&format!("{text}\n{action}"))
 }
 

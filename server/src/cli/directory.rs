@@ -215,7 +215,7 @@ fn adopt_one(node: &mut Connection, user: &str, is_migration: bool) -> anyhow::R
     let changed = match node.run(&ResetBinding { user: user.to_owned(), former_issuer: is_migration }) {
         Ok(reset) if !reset.has_directory => return Ok(reset.changed),
         Ok(reset) => reset.changed,
-        // A node of an earlier release only has directories.
+        // Resetting a binding needs all scopes, whereas `users:write` is enough for the directory entry.
         Err(error) => {
             let Ok(adopted) = node.run(&AdoptAccount { user: user.to_owned() }) else { return Err(error) };
             note(format_args!("{user}: only the directory entry was checked: {error:#}"));

@@ -58,8 +58,7 @@ fn list(args: &CommonOptions) -> anyhow::Result<ExitCode> {
     Ok(exit_code(report.status != HealthStatus::Critical))
 }
 
-/// The warnings and critical conditions, as an addition to another command. That command must also work with an older node, which
-/// rejects the request.
+/// The warnings and critical conditions, as an addition to another command. Empty if the request fails.
 pub(super) fn problems(node: &mut Connection) -> Vec<Condition> {
     let Ok(report) = node.run(&GetHealth {}) else { return Vec::new() };
     report.conditions.into_iter().filter(|found| found.severity > Severity::Notice).collect()

@@ -98,7 +98,7 @@ pub(super) fn invite(args: InviteArgs) -> anyhow::Result<()> {
 
 fn create(args: CreateArgs) -> anyhow::Result<()> {
     let CreateArgs { user, contact, no_contact, groups, rooms, max_uses, domain, valid_for, common } = args;
-    // The node chooses the default, because those of earlier releases reject the field.
+    // The node chooses the default.
     let admin_contact = no_contact.then_some(false);
     let input = CreateInvitation {
         user,

@@ -23,7 +23,7 @@ pub(super) fn top(common: &CommonOptions, since_s: Option<u64>) -> anyhow::Resul
     let mut node = common.open()?;
     let current = node.run(&ListTopAccounts {})?;
 
-    // Without `--since`, the command also works with a node of an earlier release, and for a caller who may not see the history.
+    // Without `--since`, the command also works for a caller who may not see the history.
     let history = match node.run(&GetTopHistory { since_s }) {
         Ok(history) => Some(history),
         Err(error) if since_s.is_none() => {

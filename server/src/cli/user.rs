@@ -213,7 +213,7 @@ fn set_password(access: &mut Connection, args: &NewPassword) -> anyhow::Result<(
 
     let ended = match change.ended {
         Some(ended) => ended,
-        // A node of an earlier release ends only the sessions of tokens, and does not count them.
+        // A node of 0.9.0 ends only the sessions of tokens, and does not count them.
         None if args.end_sessions || change.changed => {
             let ended = access.run(&EndSessions::at(jid, Some("the password was changed".to_owned())))?;
             // This removes all push registrations. It comes last, so that no session can register again.

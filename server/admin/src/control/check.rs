@@ -62,7 +62,7 @@ pub fn plan<'a>(list: &'a mut Checklist, node: &'a mut dyn CheckedNode) -> Askin
     })
 }
 
-/// `None` for a node of an older release, which rejects the request.
+/// `None` if the request fails: the other parts are tested anyway.
 async fn health(node: &mut dyn CheckedNode) -> Option<HealthReport> {
     let Ok(Answer::Operation { output }) = node.request(Request::operation::<GetHealth>(json!({}))).await
     else {

@@ -25,15 +25,14 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
 /// The error if the node's answer belongs to another request.
 pub const OTHER_ANSWER: &str = "the node's response does not match the request";
 
+/// The error if the node does not know an operation.
+const OLDER_RELEASE: &str =
+    "the running server is an older release that does not support this command: restart the server";
+
 /// A stream of bytes in both directions: a Unix socket, TCP or TLS.
 pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug> Transport for T {}
-
-/// The node does not know an operation.
-#[derive(Debug, thiserror::Error)]
-#[error("the running server is an older release that does not support this command: restart the server")]
-pub struct OlderRelease;
 
 /// The node has responded with a failure, so the connection can still be used.
 #[derive(Debug, thiserror::Error)]
@@ -149,7 +148,7 @@ impl AdminClient {
             answer.await.context("the node is not responding")?.context("the node is not responding")?;
         let answer = answer.context("the node stopped before it responded")?;
         match serde_json::from_slice(&answer).context("the node's response is from a different release")? {
-            Answer::Failed { reason } if reason.starts_with(UNKNOWN_OPERATION) => Err(OlderRelease.into()),
+            Answer::Failed { reason } if reason.starts_with(UNKNOWN_OPERATION) => bail!(OLDER_RELEASE),
             Answer::Failed { reason } => Err(RequestFailed(reason).into()),
             answer => Ok(answer),
         }

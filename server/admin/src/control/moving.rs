@@ -86,18 +86,13 @@ async fn free_file_ids(node: &NodeContext, import: &UpdateImport) -> anyhow::Res
     Ok(())
 }
 
-/// Makes an encoded [`UpdateImport`], or the [`Import`](althing_storage::Import) of an earlier release.
+/// Makes an encoded [`UpdateImport`], or another change that belongs to an import.
 pub(super) async fn import(node: &Arc<NodeContext>, command: &[u8]) -> anyhow::Result<Answer> {
     let command = Command::decode(command).context("the command and the node are from different releases")?;
     check_version(node, command.since())?;
 
     let offered = node.stream_config();
     let (outcomes, steps): (_, Vec<_>) = match command {
-        Command::Import(import) => {
-            let outcomes = run(node, import.clone()).await?;
-            let entries = import.entries.into_iter();
-            (outcomes, entries.map(|entry| (entry.owner, ImportAction::Put(entry.data))).collect())
-        }
         Command::UpdateImport(import) => {
             free_file_ids(node, &import).await?;
             let outcomes = run(node, import.clone()).await?;

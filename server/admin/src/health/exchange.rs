@@ -75,10 +75,8 @@ fn rank(node: &NodeContext) -> Rank {
 struct Poll {
     rank: Rank,
     ledger: Ledger,
-    /// Missing in the polls of older releases.
-    machines: Option<Machines>,
-    /// Missing in the polls of 0.8.0 and earlier.
-    zones: Option<Zones>,
+    machines: Machines,
+    zones: Zones,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -109,8 +107,8 @@ pub fn respond(node: &NodeContext, task: &ExchangeHealth) -> anyhow::Result<Byte
             own.outranked_at = Some(Instant::now());
             own.is_notifier = false;
         }
-        own.machines = poll.machines.unwrap_or_default();
-        own.zones = poll.zones.unwrap_or_default();
+        own.machines = poll.machines;
+        own.zones = poll.zones;
         own.ledger.merge(poll.ledger.clone(), node.now());
         reply.ledger = (own.ledger != poll.ledger).then(|| own.ledger.clone());
     }
@@ -131,8 +129,8 @@ pub async fn serving_peers(node: &NodeContext) -> Vec<NodeId> {
 /// Collects the conditions as a candidate for notifier, and synchronizes the ledgers.
 pub(super) async fn poll(operations: &Operations) -> serde_json::Result<Survey> {
     let ledger = state(&operations.node).ledger.clone();
-    let machines = Some(state(&operations.node).machines.clone());
-    let zones = Some(state(&operations.node).zones.clone());
+    let machines = state(&operations.node).machines.clone();
+    let zones = state(&operations.node).zones.clone();
     let poll = serde_json::to_vec(&Poll { rank: rank(&operations.node), ledger, machines, zones })?;
     Ok(survey(operations, Some(poll.into()), POLL_TIMEOUT).await)
 }

@@ -618,7 +618,7 @@ impl Actor<'_> {
         Ok(())
     }
 
-    /// Handles a request that is newer than release 0.6.0. Returns its refusal, if any.
+    /// Handles an `AddedRequest`. Returns its refusal, if any.
     fn handle_added(
         &self,
         room: &mut Room,

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use clap::Args;
 
-use althing_admin::control::client::OlderRelease;
 use althing_admin::operations::server::{
     BackupPeriod, BackupRepository, GetBackups, GetContinuousBackups, ListedBackup, describe_point_age,
 };
@@ -75,11 +74,7 @@ pub(super) fn read_repository(
     node: &mut Connection,
     cached: bool,
 ) -> anyhow::Result<Option<BackupRepository>> {
-    match node.run(&GetContinuousBackups { cached }) {
-        Ok(backups) => Ok(backups.repository),
-        Err(error) if error.is::<OlderRelease>() => Ok(None),
-        Err(error) => Err(error),
-    }
+    Ok(node.run(&GetContinuousBackups { cached })?.repository)
 }
 
 fn print_repository(format: Format, repository: BackupRepository) -> anyhow::Result<()> {

@@ -19,7 +19,6 @@ use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
-use althing_admin::control::client::OlderRelease;
 use althing_admin::control::protocol::{Answer, OperationInput, Request};
 use althing_admin::control::restore::GET_SETTINGS;
 use althing_base::config::{AgeRecipients, Config, bucket_address};
@@ -101,10 +100,8 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
     let mut run = BackupRun::begin(id, clock::now(), path.display().to_string(), is_encrypted);
     let client = args.node_options.open()?;
     let mut node = NodeSource { client, id, progress: Progress::default(), is_cancelled: Arc::default() };
-    // An earlier release rejects this request. After any other failure, the next request fails too.
-    let answer = node.client.ask(Request::BackupDisk);
-    let data_disk = if let Ok(Answer::BackupDisk(disk)) = answer { Some(disk) } else { None };
-    let options = Options { has_files: !args.no_files, recipients, data_disk };
+    expect_answer!(Answer::BackupDisk(disk) = node.client.ask(Request::BackupDisk)?);
+    let options = Options { has_files: !args.no_files, recipients, data_disk: Some(disk) };
 
     let result = write(node, path, &options, args);
     conclude(&mut run, &result, clock::now());
@@ -115,7 +112,6 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
     // A rotating backup usually runs unattended, so its failure becomes a health condition.
     if result.is_ok() || args.keep.is_some() {
         let is_complete = result.as_ref().is_ok_and(Written::is_complete);
-        let run = options.data_disk.is_some().then_some(run);
         if let Err(error) = record(&args.node_options, run, is_complete) {
             note(format_args!("the server has not recorded the result: {error:#}"));
         }
@@ -192,14 +188,12 @@ pub(super) fn credentials_file(config: &Path) -> Option<PathBuf> {
     Config::load_for_command(config).unwrap_or_default().backup.credentials_file
 }
 
-/// Uses a new connection, because verification can outlast the idle timeout of the first. `run` is `None` for a node of
-/// an earlier release, which keeps no history.
-fn record(options: &NodeOptions, run: Option<BackupRun>, is_complete: bool) -> anyhow::Result<()> {
+/// Uses a new connection, because verification can outlast the idle timeout of the first.
+fn record(options: &NodeOptions, run: BackupRun, is_complete: bool) -> anyhow::Result<()> {
     let mut node = options.open()?;
     if is_complete {
         node.ask(Request::BackupFinish)?;
     }
-    let Some(run) = run else { return Ok(()) };
     node.ask(Request::BackupReport { run: Box::new(run) }).map(drop)
 }
 
@@ -270,15 +264,11 @@ impl Source for NodeSource {
     }
 }
 
-/// The settings of a running node. `None` if its release does not report them.
+/// The settings of a running node.
 pub(super) fn settings_of(node: &mut Connection) -> anyhow::Result<Option<Settings>> {
-    match node.ask(Request::Operation { name: GET_SETTINGS.to_owned(), input: OperationInput(json!({})) }) {
-        Err(error) if error.is::<OlderRelease>() => Ok(None),
-        answer => {
-            expect_answer!(Answer::Operation { output } = answer?);
-            Ok(serde_json::from_value(output)?)
-        }
-    }
+    let request = Request::Operation { name: GET_SETTINGS.to_owned(), input: OperationInput(json!({})) };
+    expect_answer!(Answer::Operation { output } = node.ask(request)?);
+    Ok(serde_json::from_value(output)?)
 }
 
 /// Returns a random number for a backup or a restore.

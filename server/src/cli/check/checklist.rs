@@ -12,17 +12,17 @@ use althing_admin::control::users::deletion;
 use althing_base::config::Config;
 use althing_base::runtime::http_client::HttpClient;
 use althing_check::{
-    Checklist, Finding, Part, Section, UploadReport, database_findings, has_failure, summarize, test_upload,
+    Checklist, Finding, Part, Section, UploadReport, database_findings, has_failure, summarize,
 };
 use althing_services::database::report::{DatabaseReport, Ownership};
 use althing_storage::postgres::PostgresOptions;
 
 use super::Options;
+use crate::cli::CommonOptions;
 use crate::cli::backup::note;
 use crate::cli::console::{Format, print_line};
 use crate::cli::node_user::NodeUser;
 use crate::cli::signals::{EndSignals, end_at_second_interrupt};
-use crate::cli::{CommonOptions, OTHER_ANSWER};
 
 /// The output with `--json`, one line for each domain.
 #[derive(Serialize)]
@@ -54,16 +54,8 @@ pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result
     };
 
     let http = HttpClient::new(ca.as_deref()).context("the CA certificates cannot be read")?;
-    let mut list = match node.ask(&Request::Setup).await {
-        Ok(Answer::Setup(setup)) => Checklist::new(*setup, only, host, http),
-        Ok(_) => bail!(OTHER_ANSWER),
-        // A node of release 0.2.0 supports only the upload check.
-        Err(error) if only.is_none_or(|part| part == Part::Upload) => {
-            note(format_args!("only file upload is tested: {error:#}"));
-            return upload_alone(options, &http).await;
-        }
-        Err(error) => return Err(error),
-    };
+    expect_answer!(Answer::Setup(setup) = node.ask(&Request::Setup).await?);
+    let mut list = Checklist::new(*setup, only, host, http);
     plan(&mut list, &mut node).await?;
 
     let mut signals = EndSignals::catch()?;
@@ -156,19 +148,5 @@ async fn database_alone(options: &PostgresOptions, config: &Config, format: Form
         format!("database in the configuration; the node is not running\n{}", lines.join("\n"))
     })?;
     ensure!(works, "the database cannot be used");
-    Ok(())
-}
-
-/// Tests a node that does not know the other parts.
-async fn upload_alone(options: &Options, http: &HttpClient) -> anyhow::Result<()> {
-    let answer = options.common.node_options.connect().await?.ask(&Request::UploadCheck).await?;
-    expect_answer!(Answer::UploadChecks { domains } = answer);
-    let mut works = true;
-    for domain in domains {
-        let report = test_upload(http, domain).await;
-        options.common.format.print(&report, || report.text())?;
-        works &= report.works();
-    }
-    ensure!(works, "file upload or download is not working correctly");
     Ok(())
 }

@@ -2,7 +2,6 @@
 
 use std::fmt::Write as _;
 
-use althing_admin::control::client::OlderRelease;
 use althing_admin::operations::server::list_shares::{
     BalancingState, ListShares, Measure, NodeShare, Shares,
 };
@@ -19,7 +18,6 @@ const HEAD: [&str; 8] = ["NODE", "TARGET", "USED", "IDLE", "SLEEPING", "ROOMS", 
 pub(super) fn read(node: &mut Connection) -> Shares {
     match node.run(&ListShares {}) {
         Ok(shares) => shares,
-        Err(error) if error.is::<OlderRelease>() => Shares::default(),
         Err(error) => {
             note(format_args!("the nodes' shares are not known: {error:#}"));
             Shares::default()

@@ -5,7 +5,6 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
-use althing_admin::control::client::OlderRelease;
 use althing_admin::control::copies::{StoreCopy, are_writes_blocked};
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::control::status::{ClusterStatus, GroupStatus, MemberState, MemberStatus, Role, Standing};
@@ -34,10 +33,6 @@ pub(super) fn status(args: &CommonOptions) -> anyhow::Result<ExitCode> {
     let status = read(&mut node)?;
     let releases = match node.run(&ListReleases {}) {
         Ok(releases) => releases.items,
-        Err(error) if error.is::<OlderRelease>() => {
-            let id = status.node.id.clone();
-            vec![NodeRelease { id, name: status.node.name.clone(), release: Some("older".to_owned()) }]
-        }
         Err(error) => {
             note(format_args!("the releases are not known: {error:#}"));
             Vec::new()
@@ -76,7 +71,6 @@ pub(super) fn read(node: &mut Connection) -> anyhow::Result<ClusterStatus> {
 pub(super) fn read_copies(node: &mut Connection) -> Vec<StoreCopy> {
     match node.run(&ListCopies {}) {
         Ok(copies) => copies.items,
-        Err(error) if error.is::<OlderRelease>() => Vec::new(),
         Err(error) => {
             note(format_args!("the state of the copies is not known: {error:#}"));
             Vec::new()

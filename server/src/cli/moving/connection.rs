@@ -53,7 +53,7 @@ impl Server for Connection {
     }
 
     fn has_deleted_names(&mut self) -> anyhow::Result<bool> {
-        // A node's settings do not list its queries, and released nodes report errors only as text.
+        // A node of 0.9.0 lacks this query, and reports that only as text.
         // Any other error must stop an export.
         const TOO_OLD: [&str; 2] = ["from different releases", "running an older release"];
         match Server::ask(self, storage::GetHistoryAtDeletion { user: BareJid::new("invalid")? }.into()) {

@@ -98,7 +98,7 @@ pub(super) fn load(
     retry_during_outage(node, &mut |node| node.ask(Request::RestoreFinish { id })).map(drop)
 }
 
-/// Whether the node confirms that a retry cannot fix this failure of the first request. An earlier release cannot tell.
+/// Whether the node confirms that a retry cannot fix this failure of the first request.
 fn is_refusal(node: &mut Connection, error: &anyhow::Error, head: &Head) -> bool {
     let request = Request::Operation { name: IS_REFUSED.to_owned(), input: OperationInput(json!(head)) };
     has_responded(node, error)

@@ -151,7 +151,7 @@ impl Invitation {
 }
 
 /// The properties of an invitation that serves several people, or adds them to rooms. They have their own row,
-/// because older nodes also read the [`Invitation`].
+/// because the encoding of an [`Invitation`] never changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InvitationTeam {
     /// The number of people that the invitation serves.

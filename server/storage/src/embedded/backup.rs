@@ -30,11 +30,10 @@ pub(crate) const ROWS: &[Keyspace] = &[keys::STORE];
 /// The newest format of the rows in a backup.
 pub const FORMAT: u32 = crate::format::CURRENT;
 
-/// Maximum size of the rows in one command, unless a single row is larger. It suits releases up to 0.7.0, which limit their Raft
-/// log by the number of its entries.
+/// Default maximum size of the rows in one part of a backup, unless a single row is larger.
 pub const PART_BYTES: usize = 64 << 10;
 
-/// The same for later releases. A node commits one Raft entry or transaction at a time, so larger ones are faster.
+/// The same for the commands of a restore. A node commits one Raft entry or transaction at a time, so larger ones are faster.
 pub const LARGE_PART_BYTES: usize = MAX_CHUNK;
 
 /// Maximum number of rows that one [`BeginRestore`] deletes.

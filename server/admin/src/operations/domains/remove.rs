@@ -34,8 +34,7 @@ pub struct RemoveDomain {
     #[serde(default)]
     pub keep_data: bool,
     /// Whether to delete its data permanently. Repeat the request until `waiting_for` is absent.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")] // Older nodes reject the field.
-    #[schemars(!skip_serializing_if)]
+    #[serde(default)]
     pub purge: bool,
 }
 

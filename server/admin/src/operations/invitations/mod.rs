@@ -58,7 +58,7 @@ pub struct Invitation {
     pub rooms: Vec<String>,
 }
 
-/// Nodes of earlier releases omit `max_uses`.
+/// The default of `max_uses`, which the API describes as optional.
 const fn single_use() -> u32 {
     1
 }

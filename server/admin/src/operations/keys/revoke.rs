@@ -17,8 +17,7 @@ pub struct RevokeKey {
     pub name: String,
     /// Whether the sessions of its login tokens continue, for a routine rotation. The key then stays in the list as expired, and
     /// revoking it again without this option ends them.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")] // Older nodes reject the field.
-    #[schemars(!skip_serializing_if)]
+    #[serde(default)]
     pub keep_sessions: bool,
 }
 

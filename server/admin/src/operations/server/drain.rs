@@ -50,7 +50,7 @@ impl Operation for DrainNode {
                 None => MemberReply::AllStop,
             };
             match reply {
-                // Nodes of an older release know no permissions, so this node decides by what it sees itself.
+                // A leader of 0.9.0 gives no permission while it counts an older member, so this node decides by what it sees.
                 MemberReply::TooOld(_) if cluster.is_some_and(is_last_of_majority) => {
                     return defer(MemberReply::Wait(
                         "a replica that is down: stopping this node would break quorum".to_owned(),

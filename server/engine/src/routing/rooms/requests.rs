@@ -98,8 +98,8 @@ pub enum Request {
     Caused(String, Box<Request>),
 }
 
-/// A request that is newer than release 0.6.0. It travels as a [`Request::Operator`] that older nodes
-/// refuse. Fields never change, and new cases are added at the end.
+/// A request that travels inside a [`Request::Operator`].
+/// Fields never change, and new cases are added at the end.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum AddedRequest {
     /// Asks whether the room permits the sender to send such a message. It changes nothing.

@@ -42,8 +42,7 @@ pub struct AccessGrant {
 }
 
 impl AccessGrant {
-    /// The grant without the stamp of a source's password, which matches none of the account's keys. A node of release 0.7.0 would
-    /// refuse that stamp, so a grant that other nodes read must have this form.
+    /// The grant without the stamp of a source's password, which matches none of the account's keys.
     pub fn without_source_stamp(self) -> Self {
         let stamp = self.stamp.filter(|stamp| matches!(TokenBasis::of(*stamp), TokenBasis::Password(_)));
         AccessGrant { stamp, ..self }

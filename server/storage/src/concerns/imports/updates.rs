@@ -310,7 +310,7 @@ pub enum ImportAction {
 }
 
 impl UpdateImport {
-    /// Whether it has to be sent as an [`ExtendedImport`](super::ExtendedImport), because older nodes could not decode it.
+    /// Whether it has to be sent as an [`ExtendedImport`](super::ExtendedImport).
     pub fn is_extended(&self) -> bool {
         self.updates.iter().any(|update| matches!(update.action, ImportAction::Extended(_)))
     }

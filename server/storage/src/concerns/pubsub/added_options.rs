@@ -1,4 +1,4 @@
-//! The options of a node that are stored apart from its configuration, whose encoding older nodes read.
+//! The options of a node that are stored apart from its configuration, whose encoding never changes.
 
 use althing_proto::pubsub::AccessModel;
 

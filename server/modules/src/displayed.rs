@@ -176,7 +176,7 @@ pub enum Marked {
     NoMessage,
 }
 
-/// Stores a read position, and publishes it if it has moved. Needs [`ProtocolFeature::ReadPositions`].
+/// Stores a read position, and publishes it if it has moved.
 ///
 /// # Errors
 /// The store is unavailable.

@@ -38,7 +38,12 @@ impl Stores {
     fn open(self, dir: &Path) -> Log {
         // So few entries stay in memory that nearly all are read from disk.
         let uses_segments = matches!(self, Stores::Segments);
-        LogStore::open(dir, LogOptions { cache_bytes: 1 << 20, tail_bytes: 100, uses_segments }).unwrap()
+        LogStore::open(
+            dir,
+            LogOptions { cache_bytes: 1 << 20, tail_bytes: 100, uses_segments },
+            Gate::default(),
+        )
+        .unwrap()
     }
 }
 

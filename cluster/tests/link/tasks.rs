@@ -112,15 +112,15 @@ async fn what_nobody_waits_for_any_more_is_not_run_later() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_executor_that_fails_panics_or_lies_is_a_typed_error_and_ends_nothing() {
     let [a, b, _] = three().await;
-    let failed = |why: &str| Err(LinkError::Refused(TaskRefusal::Failed(why.to_owned())));
+    let failed = |why: &str| LinkError::Refused(TaskRefusal::Failed(why.to_owned()));
     let (jid, owner, by) = (FullJid::new("a@b/c").unwrap(), BindIndex(1), BindIndex(2));
     for node in [b.id, a.id] {
         let describe = DescribeSession { jid: jid.clone() };
         let expected = failed("DescribeSession is not in this test");
-        assert_eq!(a.links.request(node, describe, TIMEOUT).await, expected);
-        assert_eq!(a.links.request(node, note("panic"), TIMEOUT).await, failed("it panicked"));
+        assert_eq!(a.links.request(node, describe, TIMEOUT).await, Err(expected));
+        assert_eq!(a.links.request(node, note("panic"), TIMEOUT).await, Err(failed("it panicked")));
         let lied = a.links.request(node, ReplaceSession { jid: jid.clone(), owner, by }, TIMEOUT).await;
-        assert_eq!(lied, failed("ReplaceSession was answered as DeliverStanza"));
+        assert_eq!(lied, Err(failed("ReplaceSession was answered as DeliverStanza")));
         assert!(is_note(&a.links.request(node, note(3), TIMEOUT).await.unwrap(), 3));
     }
 }

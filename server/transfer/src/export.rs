@@ -55,6 +55,8 @@ const EXTENSION: &str = "urn:althing:export:0";
 const ACCOUNTS_PER_PAGE: usize = 500;
 /// The size from which a page of the API is full.
 const PAGE_BYTES: usize = 1 << 20;
+/// The number of roster items from groups above which an export suggests compact rosters. They take about 13 MB.
+const MANY_GROUP_CONTACTS: u64 = 100_000;
 
 /// The scope of an export. The default is all accounts and groups; a domain, a user, rooms or groups replace it.
 #[derive(Debug, Default)]
@@ -69,6 +71,8 @@ pub struct Selection {
     pub rooms: bool,
     /// All shared roster groups.
     pub groups: bool,
+    /// Whether rosters omit what groups add. Only an import into Althing restores that, and only if the export has the groups.
+    pub compact_rosters: bool,
     /// The time of the earliest archived message.
     pub since: Option<Timestamp>,
     /// The time of the latest archived message.
@@ -148,6 +152,13 @@ pub fn export(mut store: Store, args: &Selection, destination: Destination<'_>) 
     store.note(format!("exported {counts}"));
     if counts.group_contacts > 0 && counts.groups == 0 {
         store.note("not exported: the shared roster groups that some contacts come from; --groups adds them");
+    } else if counts.group_contacts > MANY_GROUP_CONTACTS && args.user.is_none() {
+        store.note("each roster repeats the members of its groups; for an import into Althing, --compact-rosters omits them");
+    }
+    if args.compact_rosters && counts.groups > 0 {
+        store.note(
+            "the rosters omit contacts from shared roster groups: only an import into Althing restores them",
+        );
     }
 
     store.server.close()?;
@@ -179,6 +190,7 @@ fn write_all(
     let mut export = Export::new(store, out);
     export.out.begin_document()?;
     export.is_personal = is_personal;
+    export.has_compact_rosters = args.compact_rosters;
     export.domain = args.domain.as_ref().map(BareJid::to_string);
     export.period.start = args.since;
     export.period.end = args.until;
@@ -301,6 +313,8 @@ struct Export<'a, 'o> {
     is_personal: bool,
     /// Whether the export comes from a backup, and is imported immediately.
     is_restore: bool,
+    /// See [`Selection::compact_rosters`].
+    has_compact_rosters: bool,
     /// The only domain, which is exported as a whole.
     domain: Option<String>,
     /// The query for the first page of an archive.
@@ -329,6 +343,7 @@ impl<'a, 'o> Export<'a, 'o> {
             out: Output { file: BufWriter::new(out), open: Vec::new(), bytes: 0 },
             is_personal: false,
             is_restore: false,
+            has_compact_rosters: false,
             domain: None,
             period: ArchiveQuery { limit: MAX_PAGE as u32, ..ArchiveQuery::default() },
             holding: None,
@@ -499,16 +514,9 @@ impl<'a, 'o> Export<'a, 'o> {
         Ok(())
     }
 
-    /// The listed items as clients see them, for other servers. An item that groups have changed also has the user's own version.
     /// Writes the contacts from whom the user has withdrawn presence, which the imported groups would share again.
-    fn contacts(&mut self, user: &BareJid, items: &[RosterItem]) -> anyhow::Result<Vec<Element>> {
-        let listed = items.iter().filter(|item| item.listed);
-        if self.is_personal {
-            return Ok(listed.map(item_element).collect());
-        }
-
-        let ungrouped = self.store.ask(LoadUngroupedRoster { owner: user.clone() })?;
-        for contact in &ungrouped.unsubscribed {
+    fn withdrawals(&mut self, contacts: &[BareJid]) -> io::Result<()> {
+        for contact in contacts {
             if !self.includes(contact.domain().as_str()) {
                 continue;
             }
@@ -516,6 +524,18 @@ impl<'a, 'o> Export<'a, 'o> {
                 Element::builder("presence-withdrawn", EXTENSION).set(name!("jid"), contact.as_str());
             self.out.element(&withdrawal.build())?;
         }
+        Ok(())
+    }
+
+    /// The listed items as clients see them, for other servers. An item that groups have changed also has the user's own version.
+    fn contacts(&mut self, user: &BareJid, items: &[RosterItem]) -> anyhow::Result<Vec<Element>> {
+        let listed = items.iter().filter(|item| item.listed);
+        if self.is_personal || self.has_compact_rosters {
+            return Ok(listed.map(item_element).collect());
+        }
+
+        let ungrouped = self.store.ask(LoadUngroupedRoster { owner: user.clone() })?;
+        self.withdrawals(&ungrouped.unsubscribed)?;
 
         let mut elements = Vec::new();
         for item in listed {
@@ -536,7 +556,14 @@ impl<'a, 'o> Export<'a, 'o> {
 
     /// §4.4, §4.9.
     fn roster(&mut self, user: &BareJid) -> anyhow::Result<()> {
-        let items = self.store.ask(LoadRoster { owner: user.clone() })?.items;
+        let items: Vec<RosterItem> = if self.has_compact_rosters {
+            let ungrouped = self.store.ask(LoadUngroupedRoster { owner: user.clone() })?;
+            self.withdrawals(&ungrouped.unsubscribed)?;
+            ungrouped.items.into_values().collect()
+        } else {
+            self.store.ask(LoadRoster { owner: user.clone() })?.items
+        };
+
         let listed = self.contacts(user, &items)?;
         self.out.list("query", ns::ROSTER, &listed)?;
         for item in items {

@@ -105,8 +105,8 @@ def test_an_export_keeps_ejabberds_bans_and_reports_what_openfire_omits(api: Api
     assert disabled_users(api.node) == [f"banned@{DOMAIN}"]
 
 
-@pytest.mark.parametrize("is_older_export", [False, True])
-def test_a_moved_group_does_not_share_withdrawn_presence(api: Api, tmp_path: Path, is_older_export: bool) -> None:
+@pytest.mark.parametrize("kind", ["default", "older", "compact"])
+def test_a_moved_group_does_not_share_withdrawn_presence(api: Api, tmp_path: Path, kind: str) -> None:
     def subscriptions(app: App) -> dict[str | None, str | None]:
         roster = app.ask("get", "<query xmlns='jabber:iq:roster'/>")[0]
         return {item.get("jid"): item.get("subscription") for item in roster}
@@ -122,12 +122,41 @@ def test_a_moved_group_does_not_share_withdrawn_presence(api: Api, tmp_path: Pat
         app.ask("set", f"<query xmlns='jabber:iq:roster'><item jid='{cat.jid}' subscription='remove'/></query>")
         until(lambda: subscriptions(App(old, ben))[ann.jid] == "from", "Ben loses the subscription")
         until(lambda: subscriptions(App(old, cat))[ann.jid] == "none", "Cat loses both subscriptions")
-        lines = old.run("export", "--domain", DOMAIN, "-").splitlines()
+        options = ["--compact-rosters"] if kind == "compact" else []
+        lines = old.run("export", "--domain", DOMAIN, *options, "-").splitlines()
     assert any("presence-withdrawn" in line for line in lines)
-    path.write_text("\n".join(line for line in lines if not (is_older_export and "presence-withdrawn" in line)))
+    path.write_text("\n".join(line for line in lines if not (kind == "older" and "presence-withdrawn" in line)))
 
     for _ in range(2):
         report_of(api.node, path)
         own = subscriptions(App(api.node, ann))
         assert [own[it.jid] for it in (ben, cat, dan)] == ["to", "none", "both"]
         assert [subscriptions(App(api.node, it))[ann.jid] for it in (ben, cat, dan)] == ["from", "none", "both"]
+
+
+def test_compact_rosters_name_each_member_once_and_import_whole(api: Api, tmp_path: Path) -> None:
+    def roster(app: App) -> dict[str | None, Any]:
+        items = app.ask("get", "<query xmlns='jabber:iq:roster'/>")[0]
+        return {it.get("jid"): (it.get("name"), it.get("subscription"), {group.text for group in it}) for it in items}
+
+    path = tmp_path / "export.xml"
+    with Node(tmp_path / "old") as old:
+        ann, ben, *_, last = accounts = [old.add_user() for _ in range(6)]
+        group = f"team {ann.user}"
+        old.run("group", "create", group)
+        old.run("group", "add", group, *(account.jid for account in accounts))
+        app = App(old, ann)
+        for jid, label in ((ben.jid, group), (f"eve@{FAR}", "Friends")):
+            item = f"<item jid='{jid}' name='Own name'><group>{label}</group></item>"
+            app.ask("set", f"<query xmlns='jabber:iq:roster'>{item}</query>")
+        before = [roster(App(old, account)) for account in accounts]
+        assert [len(contacts) for contacts in before] == [6, 5, 5, 5, 5, 5]
+
+        # Other servers need the member in each of the five other rosters.
+        assert old.run("export", "--domain", DOMAIN, "-").count(last.jid) == 1 + 5
+        old.run("export", "--domain", DOMAIN, "--compact-rosters", str(path))
+        assert "cannot be used with" in old.run("export", "--user", ann.jid, "--compact-rosters", "-", fails=True)
+    assert path.read_text().count(last.jid) == 1
+
+    report_of(api.node, path)
+    assert [roster(App(api.node, account)) for account in accounts] == before

@@ -90,6 +90,9 @@ pub(super) struct ExportArgs {
     /// All shared roster groups, instead of all accounts
     #[arg(long)]
     groups: bool,
+    /// Omit the contacts that shared roster groups add to rosters. Only an import into Althing restores them
+    #[arg(long, conflicts_with_all = ["user", "personal", "room", "rooms", "groups"])]
+    compact_rosters: bool,
     /// Only archived messages since this day (UTC) or time: 2030-01-31, or 2030-01-31T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_time(text, "00:00:00"))]
     since: Option<Timestamp>,
@@ -121,7 +124,7 @@ pub(super) fn import(args: &ImportArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub(super) fn export(args: &ExportArgs) -> anyhow::Result<()> {
-    let ExportArgs { rooms, groups, since, until, replace, .. } = *args;
+    let ExportArgs { rooms, groups, compact_rosters, since, until, replace, .. } = *args;
     let name = args.file.to_string_lossy();
     if !replace {
         refuse_verb(&name, &format!("For a file of this name, write ./{name}"))?;
@@ -131,8 +134,16 @@ pub(super) fn export(args: &ExportArgs) -> anyhow::Result<()> {
     let store = open(Connection::open(Box::pin(AccountAccess::open(&args.options)))?)?;
     let mut stdout = io::stdout();
     let user = args.user.as_ref().map(|jid| account_address(jid, &store.settings.domains)).transpose()?;
-    let selection =
-        Selection { domain: args.domain.clone(), user, room: args.room.clone(), rooms, groups, since, until };
+    let selection = Selection {
+        domain: args.domain.clone(),
+        user,
+        room: args.room.clone(),
+        rooms,
+        groups,
+        compact_rosters,
+        since,
+        until,
+    };
     let destination = match (args.personal, args.file.as_os_str() == "-") {
         (true, true) => bail!("--personal writes a folder: give its name in place of \"-\""),
         (true, false) => Destination::PersonalFolder(&args.file),

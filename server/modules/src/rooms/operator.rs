@@ -23,8 +23,7 @@ use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    GetAccount, GetRoomHead, ListRooms, ListRoomsOfUser, Paged, ReadRoomRows, RoomHead, RoomPart, RoomRow,
-    StorageError,
+    GetAccount, GetRoomHead, ListRooms, ListRoomsOfUser, ReadRoomRows, RoomHead, RoomPart, StorageError,
 };
 
 use super::bot_access::{excluded_bots, exclusion_text};
@@ -554,8 +553,7 @@ pub async fn members(
     after: Option<Bytes>,
     limit: usize,
 ) -> Result<Listed<Membership>, RoomError> {
-    let rows = ReadRoomRows::new(room, RoomPart::Affiliations);
-    read_part(node, rows, after, limit, Membership::from_row).await
+    read_part(node, room, RoomPart::Affiliations, after, limit, Membership::from_row).await
 }
 
 /// As [`members`], with all pages.
@@ -573,18 +571,18 @@ pub async fn occupants(
     after: Option<Bytes>,
     limit: usize,
 ) -> Result<Listed<OccupantDetails>, RoomError> {
-    read_part(node, ReadRoomRows::new(room, RoomPart::Occupants), after, limit, OccupantDetails::decode).await
+    read_part(node, room, RoomPart::Occupants, after, limit, OccupantDetails::decode).await
 }
 
 async fn read_part<T>(
     node: &NodeContext,
-    rows: ReadRoomRows,
+    room: &BareJid,
+    part: RoomPart,
     after: Option<Bytes>,
     limit: usize,
     decode: fn(&[u8]) -> Result<T, WireError>,
 ) -> Result<Listed<T>, RoomError> {
-    let last = after.map(|key| RoomRow { key, value: Bytes::new() });
-    let mut page = node.storage.ask(rows.after(last.as_ref(), u64::MAX)).await?;
+    let mut page = node.storage.ask(ReadRoomRows::after_key(room, part, after.unwrap_or_default())).await?;
     let has_more = shorten(&mut page.rows, page.more, limit, |_| true);
     let entries = page.rows.iter().map(|row| decode(&row.value)).collect::<Result<_, _>>()?;
     let next = if has_more { page.rows.pop().map(|row| row.key) } else { None };

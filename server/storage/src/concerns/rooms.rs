@@ -96,6 +96,9 @@ pub(crate) const ROWS: &[Keyspace] = &[
 const MAX_PAGE_ROOMS: usize = 250;
 /// A page of rows ends when it has this many bytes.
 const MAX_PAGE_BYTES: usize = 512 << 10;
+/// Maximum number of affiliations in a page that starts after a key. It is enough for a page of the API. A page from the beginning
+/// has no such limit, so that one query loads all affiliations of most rooms.
+const MAX_CONTINUED_AFFILIATIONS: usize = 1_000;
 /// Public rooms are counted only up to this number.
 const MAX_COUNTED_ROOMS: usize = 10_000;
 
@@ -407,6 +410,11 @@ impl ReadRoomRows {
     pub fn new(room: &BareJid, part: RoomPart) -> Self {
         ReadRoomRows { room: room.clone(), part, after: None }
     }
+
+    /// One short page of the rows of `part` whose keys come after `key`. The empty key precedes all affiliations and occupants.
+    pub fn after_key(room: &BareJid, part: RoomPart, key: Bytes) -> Self {
+        ReadRoomRows { room: room.clone(), part, after: Some(key) }
+    }
 }
 
 impl Lookup for ReadRoomRows {
@@ -421,6 +429,8 @@ impl Lookup for ReadRoomRows {
             RoomPart::Occupants => (OCCUPANTS, None),
             RoomPart::EventsAfter(number) => (EVENTS, Some(Bytes::copy_from_slice(&number.to_be_bytes()))),
         };
+        let is_limited = self.part == RoomPart::Affiliations && self.after.is_some();
+        let max_rows = if is_limited { MAX_CONTINUED_AFFILIATIONS } else { usize::MAX };
         let prefix = kind.of(&self.room);
         let start = match self.after.as_ref().or(skipped.as_ref()) {
             Some(after) => Excluded([prefix.as_slice(), after].concat()),
@@ -431,7 +441,7 @@ impl Lookup for ReadRoomRows {
             let mut page = Page { rows: Vec::new(), more: false };
             let mut bytes = 0;
             for row in tree.range((start, Excluded(end_of(&prefix)))) {
-                if bytes >= MAX_PAGE_BYTES {
+                if bytes >= MAX_PAGE_BYTES || page.rows.len() == max_rows {
                     page.more = true;
                     break;
                 }

@@ -42,6 +42,7 @@ on_every_backend!(
     copies_are_stored_once_and_a_full_inbox_stops_no_step,
     events_have_a_quota_of_their_own,
     rows_are_read_in_pages_and_only_of_their_room,
+    a_page_of_affiliations_does_not_grow_with_the_room,
     a_user_creates_a_limited_number_of_rooms,
     the_count_of_rooms_includes_those_of_an_older_release,
     tombstones_are_limited_and_end_with_a_new_room_or_their_time,
@@ -182,6 +183,37 @@ fn golden_bytes_of_subscriptions() {
     );
     let list = ListRoomMemberships(ListRoomsOfUser { user: jid("a@b"), after: None });
     assert_golden!(Query, [("05780361406200", Query::from(list))]);
+}
+
+/// Creates the room `r@c` with a ban for each user. A row's value is the address.
+async fn ban_all(storage: &Storage, users: &[String]) {
+    let mut revision = None;
+    for chunk in users.chunks(100) {
+        let changes = chunk.iter().map(|user| RoomChange::Affiliation {
+            user: jid(user),
+            value: Some(Bytes::from(user.clone())),
+            outlasts_account: true,
+        });
+        assert!(storage.run(commit("r@c", revision, changes.collect())).await.unwrap());
+        revision = Some(revision.unwrap_or(0) + 1);
+    }
+}
+
+async fn a_page_of_affiliations_does_not_grow_with_the_room(storage: Storage) {
+    let users: Vec<String> = (0..MAX_CONTINUED_AFFILIATIONS + 5).map(|n| format!("u{n:05}@d")).collect();
+    ban_all(&storage, &users).await;
+    let room = jid("r@c");
+    let page_after = |key: Bytes| ReadRoomRows::after_key(&room, RoomPart::Affiliations, key);
+
+    let first = storage.ask(page_after(Bytes::new())).await.unwrap();
+    assert_eq!((first.rows.len(), first.more), (MAX_CONTINUED_AFFILIATIONS, true));
+    let second = storage.ask(page_after(first.rows.last().unwrap().key.clone())).await.unwrap();
+    assert!(!second.more);
+    let found: Vec<Bytes> = first.rows.into_iter().chain(second.rows).map(|row| row.value).collect();
+    assert_eq!(found, users);
+
+    let whole = storage.ask(ReadRoomRows::new(&room, RoomPart::Affiliations)).await.unwrap();
+    assert_eq!(whole.rows.len(), users.len(), "a room is loaded with one query");
 }
 
 async fn rows_are_read_in_pages_and_only_of_their_room(storage: Storage) {

@@ -74,6 +74,21 @@ def create_room(api, **options):
     return room, f"{room['room']}@{SERVICE}"
 
 
+def test_a_users_own_affiliation_precedes_the_ban_of_the_domain(api):
+    room, _ = create_room(api, affiliations=f"owner={register(api).jid}")
+    for jid, affiliation in (("ann@far.test", "member"), ("anna@near.test", "admin"), ("far.test", "outcast")):
+        assert call(api, "set_room_affiliation", **room, jid=jid, affiliation=affiliation) == 0
+    expected = {
+        "ann@far.test": "member",
+        "an@far.test": "outcast",
+        "far.test": "outcast",
+        "anna@near.test": "admin",
+        "ann@near.test": "none",
+        "zoe@zone.test": "none",
+    }
+    assert {jid: call(api, "get_room_affiliation", **room, jid=jid) for jid in expected} == expected
+
+
 def test_the_key_is_a_bearer_token_or_a_password(api):
     def status(login):
         headers = {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"}

@@ -556,6 +556,20 @@ pub async fn members(
     read_part(node, room, RoomPart::Affiliations, after, limit, Membership::from_row).await
 }
 
+/// The affiliation that is stored for exactly this user or domain.
+///
+/// # Errors
+/// The store does not answer.
+pub async fn member(
+    node: &NodeContext,
+    room: &BareJid,
+    user: &BareJid,
+) -> Result<Option<Membership>, RoomError> {
+    let page = node.storage.ask(ReadRoomRows::affiliations_from(room, user)).await?;
+    let first = page.rows.first().map(|row| Membership::from_row(&row.value)).transpose()?;
+    Ok(first.filter(|found| found.user == *user))
+}
+
 /// As [`members`], with all pages.
 pub async fn all_members(node: &NodeContext, room: &BareJid) -> Result<Vec<Membership>, RoomError> {
     Ok(stored::members(node, room).await?)

@@ -26,7 +26,7 @@ use super::messages::read_position_key;
 use super::sends::SendRecord;
 use crate::concern::Tree;
 use crate::concern::prelude::*;
-use crate::keyspace::{Keyspace, RowContent};
+use crate::keyspace::{Keyspace, RowContent, push_user};
 
 pub use archive::{ReadRoomArchive, RoomMessage, RoomMessages};
 pub(crate) use archive::{number_in as room_message_number, room_text_of};
@@ -414,6 +414,15 @@ impl ReadRoomRows {
     /// One short page of the rows of `part` whose keys come after `key`. The empty key precedes all affiliations and occupants.
     pub fn after_key(room: &BareJid, part: RoomPart, key: Bytes) -> Self {
         ReadRoomRows { room: room.clone(), part, after: Some(key) }
+    }
+
+    /// One short page of affiliations. It begins with the affiliation of `user`, if there is one.
+    pub fn affiliations_from(room: &BareJid, user: &BareJid) -> Self {
+        let mut key = Vec::new();
+        push_user(&mut key, user);
+        // Without its final NUL, the key comes immediately before the user's row.
+        key.pop();
+        Self::after_key(room, RoomPart::Affiliations, Bytes::from(key))
     }
 }
 

@@ -9,8 +9,8 @@ use super::room_options::{Changes, describe, fixed_fields, with_implied};
 use super::{Answer, Context, PAGE, Refusal, YES, if_found, subscriptions};
 use crate::health::record_api_room;
 use crate::operations::rooms::{
-    DestroyRoom, GetRoomFields, ListOccupants, ListRoomMembers, ListRooms, ListedRoom, Occupant, PutRoom,
-    PutRoomFields, PutRoomMember, RemoveRoomMember, RoomMember, RoomOptionChanges,
+    DestroyRoom, GetRoomAffiliation, GetRoomFields, ListOccupants, ListRoomMembers, ListRooms, ListedRoom,
+    Occupant, PutRoom, PutRoomFields, PutRoomMember, RemoveRoomMember, RoomMember, RoomOptionChanges,
 };
 use crate::operations::{Error, ErrorKind, Operation, parse_address};
 
@@ -170,14 +170,9 @@ fn affiliations_refusal(error: Error) -> Refusal {
 pub(super) async fn get_room_affiliation(context: &Context, arguments: Arguments) -> Answer {
     let [room, service, user] = arguments.alias("name", "room").texts(["room", "service", "jid"])?;
     let room = address(&room, &service)?;
-    let user = parse_address(&user)?.into_bare();
-    let page = |after| ListRoomMembers { room: room.clone(), after, limit: PAGE };
-    let members = context.list(page, |member| member).await.map_err(affiliations_refusal)?;
-    // The ban of a domain applies to its users who have no affiliation of their own.
-    let find = |address: &str| members.iter().find(|member| member.user == address);
-    let member = find(user.as_str()).or_else(|| find(user.domain().as_str()));
-    Ok(context
-        .single("affiliation", member.map_or_else(|| json!("none"), |member| json!(member.affiliation))))
+    let found = context.run(GetRoomAffiliation { room, user }).await.map_err(affiliations_refusal)?;
+    let affiliation = found.affiliation.map_or_else(|| json!("none"), |affiliation| json!(affiliation));
+    Ok(context.single("affiliation", affiliation))
 }
 
 pub(super) async fn get_room_occupants_number(context: &Context, arguments: Arguments) -> Answer {

@@ -38,6 +38,7 @@ pub(crate) use form::{GetRoomFields, PutRoomFields};
 pub use get::{GetRoom, Room, RoomRules};
 pub use kick::KickOccupant;
 pub use list::ListRooms;
+pub(crate) use list_members::GetRoomAffiliation;
 pub use list_members::ListRoomMembers;
 pub use list_occupants::{ListOccupants, Occupant, OccupantRole};
 pub use list_of_user::ListUserRooms;

@@ -43,6 +43,7 @@ on_every_backend!(
     events_have_a_quota_of_their_own,
     rows_are_read_in_pages_and_only_of_their_room,
     a_page_of_affiliations_does_not_grow_with_the_room,
+    an_affiliation_is_found_among_similar_addresses,
     a_user_creates_a_limited_number_of_rooms,
     the_count_of_rooms_includes_those_of_an_older_release,
     tombstones_are_limited_and_end_with_a_new_room_or_their_time,
@@ -214,6 +215,17 @@ async fn a_page_of_affiliations_does_not_grow_with_the_room(storage: Storage) {
 
     let whole = storage.ask(ReadRoomRows::new(&room, RoomPart::Affiliations)).await.unwrap();
     assert_eq!(whole.rows.len(), users.len(), "a room is loaded with one query");
+}
+
+async fn an_affiliation_is_found_among_similar_addresses(storage: Storage) {
+    let users = ["d", "a@d", "an@d", "ann@d", "zoë@d", "dd", "an@dd"].map(str::to_owned);
+    ban_all(&storage, &users).await;
+    for user in users {
+        let page = storage.ask(ReadRoomRows::affiliations_from(&jid("r@c"), &jid(&user))).await.unwrap();
+        assert_eq!(page.rows[0].value, user);
+    }
+    let page = storage.ask(ReadRoomRows::affiliations_from(&jid("r@c"), &jid("z@dd"))).await.unwrap();
+    assert!(page.rows.is_empty());
 }
 
 async fn rows_are_read_in_pages_and_only_of_their_room(storage: Storage) {

@@ -49,6 +49,7 @@ use crate::routing::servers::strangers::Strangers;
 use crate::session::account_rates::AccountRates;
 use crate::session::admission::Admission;
 use crate::session::bursts::{BurstGrowth, BurstScarcity};
+use crate::session::distribution::ReportedCounts;
 use crate::session::handle::SessionRegistry;
 use crate::session::inbox_checks::InboxChecks;
 use crate::session::logouts::Logouts;
@@ -131,6 +132,7 @@ fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     state.add(Logouts::default());
     state.add(NodeLossWatch::default());
     state.add(Sleepers::default());
+    state.add(ReportedCounts::default());
     state.add(InboxChecks::default());
     state.add(BurstGrowth::default());
     state.add(BurstScarcity::default());

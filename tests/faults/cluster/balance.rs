@@ -118,3 +118,34 @@ async fn busy_clients_of_a_crowded_node_resume_elsewhere_and_get_each_message_on
     let others = busy[SURPLUS..].iter_mut().map(|(client, _)| client);
     try_join_all(others.chain([&mut sender, &mut caller]).map(Client::ping)).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn drained_sessions_go_to_the_emptiest_node_and_do_not_follow_their_clients_to_a_full_one() {
+    let cluster = TestCluster::start(3, "").await.unwrap();
+    let full = cluster.endpoint(0);
+    let mut busy = Vec::new();
+    for _ in 0..KEPT + SURPLUS {
+        busy.push(log_in(&full, true, false).await);
+    }
+
+    // Balancing moves these clients to node 1, and cannot move them again for an hour.
+    let mut moved = Vec::new();
+    for (client, ticket) in &mut busy[..SURPLUS] {
+        let end = client.event().await;
+        assert!(matches!(end, Ok(Event::Eof)), "not like a lost connection: {end:?}");
+        moved.push(ticket.as_ref().unwrap().resume(&cluster.endpoint(1), 0).await.unwrap());
+    }
+    let metric = "althing_cluster_balance_sessions{state=\"used\"}";
+    cluster.node(1).until_metric(metric, |sessions| sessions == SURPLUS as f64).await.unwrap();
+
+    assert_eq!(cluster.node(1).run(&["drain"]).await.unwrap().0, 0);
+    cluster.node(2).until_metric("althing_sessions", |sessions| sessions == SURPLUS as f64).await.unwrap();
+
+    moved.clear();
+    for (_, ticket) in &busy[..SURPLUS] {
+        moved.push(ticket.as_ref().unwrap().resume(&full, 0).await.unwrap());
+    }
+    try_join_all(moved.iter_mut().map(Client::ping)).await.unwrap();
+    cluster.node(2).until_metric(metric, |sessions| sessions == SURPLUS as f64).await.unwrap();
+    cluster.node(0).until_metric("althing_sessions", |sessions| sessions == KEPT as f64).await.unwrap();
+}

@@ -102,6 +102,8 @@ pub struct Session {
     row_writer: Option<Arc<RowWriter>>,
     /// Whether the session has agreed to be moved for balance while its client is connected.
     is_rebalancing: bool,
+    /// Whether a node without a share of the work, such as a draining one, gave this node the session. Only set if it was rebalanced.
+    was_dealt: bool,
     /// Set when the session ends or moves. Completes when the contacts are notified and the route is changed.
     shutdown: Option<Shutdown>,
     tasks: Tasks,
@@ -242,6 +244,7 @@ impl Session {
             room_deadline: None,
             row_writer: None,
             is_rebalancing: false,
+            was_dealt: false,
             shutdown: None,
             tasks: Tasks::default(),
         }

@@ -10,6 +10,7 @@
 //! | `outbox` | the queue for the client |
 //! | `stream` | XEP-0198: counts of handled stanzas, their records in the store, the resend buffer |
 //! | `bind`, `transfer`, `ending` | how a session begins, moves and ends |
+//! | `distribution` | which nodes lack sessions, and which have too many |
 //! | `disconnects` | the records of why a device was disconnected |
 //! | `inbox_reads`, `inbox_checks` | the requests to the store that `delivery` asks for |
 //! | `credit`, `bursts` | backpressure: the pace of a client's requests, and the node's budget for slow clients |
@@ -32,6 +33,7 @@ pub mod busiest;
 mod credit;
 pub mod delivery;
 pub mod disconnects;
+pub mod distribution;
 pub mod ending;
 pub mod eviction;
 pub mod forgetting;

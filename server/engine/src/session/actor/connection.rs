@@ -22,6 +22,7 @@ use crate::core::why::Reason;
 use crate::routing::failover;
 use crate::routing::messages::{stored_messages, waiting_messages};
 use crate::session::credit::Credit;
+use crate::session::distribution::{Class, Distribution};
 use crate::session::handle::{Attach, ClientConnection, EndReason, Prepare, Reply};
 use crate::session::lifecycle::{Action, Event, Phase, Whereabouts};
 use crate::session::outbox::Attachment;
@@ -276,14 +277,21 @@ impl Session {
             && ending::overtaken(&self.node, handle).is_none()
     }
 
-    /// Whether the session stays away from a replica that is giving way. Balancing could not move it again for an hour, and
-    /// relaying its bytes spares the replica the parsing, the routing and the requests to the store.
+    /// Whether the session stays away from a replica that is giving way, or after a drain from a node that is over its target.
+    /// Balancing could not move it again for an hour, and relaying its bytes spares that node the parsing, the routing and the
+    /// requests to the store.
     fn avoids(&self, node: NodeId) -> bool {
-        if self.shown.rebalanced(self.node.now()).is_none() {
+        if node == self.node.node_id || self.shown.rebalanced(self.node.now()).is_none() {
             return false;
         }
         let placement = self.node.placement();
-        placement.work_share(node) < placement.work_share(self.node.node_id)
+        if placement.work_share(node) < placement.work_share(self.node.node_id) {
+            return true;
+        }
+
+        // Other sessions follow their clients, so that balancing notices a load balancer that always chooses the same node.
+        self.was_dealt
+            && Distribution::current(&self.node).is_some_and(|it| it.is_over_target(node, Class::Used))
     }
 
     fn finish_attach(&mut self, Attach { handle, request, opened, serve, .. }: Attach) {

@@ -94,6 +94,7 @@ impl Session {
         session.shown.set_last_active(handed.rebalanced.map_or(handed.since, |last| last.last_active));
         if let Some(last) = handed.rebalanced {
             session.shown.set_rebalanced(last.at);
+            session.was_dealt = connection.is_none() && !node.placement().workers().contains(&handed.from);
         }
 
         session.transition(Event::Arrived { opened: connection.map(|_| outbox.opened()), waited });

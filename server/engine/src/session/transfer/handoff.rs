@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -26,6 +27,7 @@ use althing_storage::ListStreams;
 
 use crate::core::context::NodeContext;
 use crate::session::actor::Session;
+use crate::session::distribution::{Class, Dealer, Distribution, PerClass, class_of};
 use crate::session::ending;
 use crate::session::handle::{EndReason, SessionHandle, Work};
 use crate::session::outbox::{Attachment, Outbox};
@@ -50,6 +52,8 @@ pub struct Handoff {
     targets: Vec<Target>,
     /// The targets that have a share of the work, each as often as its weight.
     rotation: Vec<Target>,
+    /// They name the first choice for a session. Where they name none, `rotation` does.
+    dealers: Mutex<PerClass<Dealer>>,
     turns: Arc<Semaphore>,
     next: AtomicUsize,
     /// No transfer starts after this time.
@@ -72,11 +76,27 @@ impl Handoff {
         let target_of = |peer: NodeId| targets.iter().copied().find(|(target, _)| *target == peer);
         let rotation = node.placement().rotation().into_iter().filter_map(target_of).collect();
 
+        // Idle sessions need no dealer: they follow their clients, which the load balancer spreads evenly.
+        let mut dealers = PerClass::<Dealer>::default();
+        if let Some(distribution) = Distribution::current(node) {
+            dealers.used = distribution.dealer(Class::Used);
+            dealers.sleeping = distribution.dealer(Class::Sleeping);
+        }
+
         let turns = Arc::new(Semaphore::new(MAX_CONCURRENT_TRANSFERS));
         let now = Instant::now();
         let until = now + start_timeout;
         let stored = now + STORE_TIMEOUT;
-        Handoff { node: Arc::clone(node), targets, rotation, turns, next: AtomicUsize::new(0), until, stored }
+        Handoff {
+            node: Arc::clone(node),
+            targets,
+            rotation,
+            dealers: Mutex::new(dealers),
+            turns,
+            next: AtomicUsize::new(0),
+            until,
+            stored,
+        }
     }
 
     /// As [`give`](Self::give), but ends a session that cannot be transferred.
@@ -99,7 +119,7 @@ impl Handoff {
         if Instant::now() >= self.until {
             return false;
         }
-        let targets = order_targets(&self.rotation, &self.targets, self.next.fetch_add(1, Ordering::Relaxed));
+        let targets = self.choose_targets(session);
         let giving = give(Arc::clone(&self.node), Arc::clone(session), targets, self.stored);
         // The transfer is completed even if the caller stops waiting, so that no session is left in between.
         let given = tokio::spawn(async move {
@@ -108,6 +128,16 @@ impl Handoff {
             given
         });
         matches!(timeout_at(self.until + ACCEPT_TIMEOUT, given).await, Ok(Ok(true)))
+    }
+
+    /// The order in which `session` is offered to the targets.
+    fn choose_targets(&self, session: &SessionHandle) -> Vec<Target> {
+        let dealt = class_of(session, self.node.now()).and_then(|class| self.dealers.lock()[class].next());
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+
+        let mut targets = order_targets(&self.rotation, &self.targets, number);
+        targets.sort_by_key(|(node, _)| Some(*node) != dealt);
+        targets
     }
 }
 

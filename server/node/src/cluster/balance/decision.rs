@@ -4,7 +4,6 @@
 //! chance explains are ignored, so balancing comes to rest. Every node decides for itself, and only gives away its own excess.
 
 use std::collections::BTreeMap;
-use std::ops::{Index, IndexMut};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -12,6 +11,7 @@ use tokio::time::Instant;
 use althing_cluster::backoff::Backoff;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::{BalanceObstacle, Balancing};
+use althing_engine::session::distribution::{Class, Dealer, MIN_DEVIATION, PerClass, TOLERATED_LOAD};
 
 /// The interval between two rounds while sessions are moving.
 pub(super) const ROUND_INTERVAL: Duration = Duration::from_secs(2);
@@ -27,8 +27,6 @@ const NODE_MEMORY: Duration = Duration::from_hours(1);
 /// In a cluster with at most this many sessions, each node keeps [`KEPT_SESSIONS`]: they cost too little.
 const SMALL_CLUSTER_SESSIONS: usize = 200;
 const KEPT_SESSIONS: usize = 100;
-/// A deviation of at most this many sessions never starts a move.
-const MIN_DEVIATION: f64 = 5.0;
 
 /// The moves of sleeping sessions by all nodes together in one round. Each is an entry in the route log, which they share.
 const SLEEPER_MOVES_PER_ROUND: usize = 600;
@@ -49,49 +47,6 @@ const MAX_ABSENT: u32 = 8;
 /// After this many gains, the next pause is the shortest again.
 const GAINS_TO_RECOVER: u32 = 10;
 
-/// The classes of sessions, as in [`NodeLoad`](althing_cluster::task::NodeLoad).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Class {
-    Sleeping,
-    Used,
-    Idle,
-}
-
-impl Class {
-    /// In the order in which they move: no client notices the move of a sleeping session.
-    pub(super) const ALL: [Class; 3] = [Class::Sleeping, Class::Used, Class::Idle];
-}
-
-/// One value for each class.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct PerClass<T> {
-    pub(super) sleeping: T,
-    pub(super) used: T,
-    pub(super) idle: T,
-}
-
-impl<T> Index<Class> for PerClass<T> {
-    type Output = T;
-
-    fn index(&self, class: Class) -> &T {
-        match class {
-            Class::Sleeping => &self.sleeping,
-            Class::Used => &self.used,
-            Class::Idle => &self.idle,
-        }
-    }
-}
-
-impl<T> IndexMut<Class> for PerClass<T> {
-    fn index_mut(&mut self, class: Class) -> &mut T {
-        match class {
-            Class::Sleeping => &mut self.sleeping,
-            Class::Used => &mut self.used,
-            Class::Idle => &mut self.idle,
-        }
-    }
-}
-
 /// The sessions of one node.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct NodeSessions {
@@ -99,13 +54,6 @@ pub(super) struct NodeSessions {
     /// The part of the used and sleeping sessions that belongs on the node.
     pub(super) work_share: f64,
     pub(super) counts: PerClass<usize>,
-}
-
-impl NodeSessions {
-    fn total(&self) -> usize {
-        let PerClass { sleeping, used, idle } = self.counts;
-        sleeping + used + idle
-    }
 }
 
 /// The input of a round.
@@ -117,18 +65,19 @@ pub(super) struct Survey {
     pub(super) others: Vec<NodeSessions>,
     /// The sessions whose connections this node has closed, and whose clients have not resumed them yet.
     pub(super) pending: usize,
+    /// The sessions in the route table. Unlike the nodes' counts, it includes those that are moving.
+    pub(super) cluster_sessions: usize,
 }
 
 impl Survey {
-    fn nodes(&self) -> impl Iterator<Item = &NodeSessions> {
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &NodeSessions> {
         std::iter::once(&self.own).chain(&self.others)
     }
 
     /// The most sessions that this node may give away.
     fn spare_sessions(&self) -> usize {
-        let total: usize = self.nodes().map(NodeSessions::total).sum();
-        let kept = if total <= SMALL_CLUSTER_SESSIONS { KEPT_SESSIONS } else { 0 };
-        self.own.total().saturating_sub(kept)
+        let kept = if self.cluster_sessions <= SMALL_CLUSTER_SESSIONS { KEPT_SESSIONS } else { 0 };
+        self.own.counts.total().saturating_sub(kept)
     }
 }
 
@@ -151,7 +100,7 @@ impl Bounds {
     /// The bounds within which they stop. Few closed clients reach one particular node, so it is not filled completely.
     fn for_stop(class: Class) -> Self {
         let underused = if class == Class::Sleeping { 0.9 } else { 0.8 };
-        Bounds { underused, crowded: 1.1, ignores_noise: false }
+        Bounds { underused, crowded: TOLERATED_LOAD, ignores_noise: false }
     }
 }
 
@@ -228,20 +177,9 @@ impl Spread {
     }
 }
 
-/// A receiver for each of `moves` sessions, in proportion to what each lacks. So senders with outdated counts overfill no node.
+/// A receiver for each of `moves` sessions, in proportion to what each lacks.
 fn apportion(receivers: &[Level], moves: usize) -> Vec<NodeId> {
-    let mut seats: Vec<(&Level, f64)> = receivers.iter().map(|level| (level, 0.0)).collect();
-    let claim = |(level, given): &(&Level, f64)| (level.target - level.count) / (given + 0.5);
-
-    let mut chosen = Vec::new();
-    for _ in 0..moves {
-        let Some((level, given)) = seats.iter_mut().max_by(|a, b| claim(a).total_cmp(&claim(b))) else {
-            break;
-        };
-        *given += 1.0;
-        chosen.push(level.node);
-    }
-    chosen
+    Dealer::new(receivers.iter().map(|level| (level.node, level.target - level.count))).take(moves).collect()
 }
 
 /// The sessions of one class that should leave in this round.
@@ -319,7 +257,7 @@ impl Balance {
     pub(super) fn decide(&mut self, survey: &Survey, now: Instant) -> PerClass<Moves> {
         self.observe_nodes(&survey.others, now);
 
-        let own_sessions = survey.own.total();
+        let own_sessions = survey.own.counts.total();
         let closes_per_class = (own_sessions / SESSIONS_PER_CLOSE).max(MIN_CLOSES_PER_ROUND);
         let max_pending = (own_sessions / SESSIONS_PER_PENDING).max(MIN_PENDING);
         let mut closes_left = max_pending.saturating_sub(survey.pending);

@@ -26,8 +26,9 @@ use althing_base::metrics::ClusterMetrics;
 use althing_cluster::task::{BalanceObstacle, Balancing, NodeLoad};
 use althing_cluster::tick;
 use althing_engine::core::context::NodeContext;
+use althing_engine::session::distribution::{Class, PerClass};
 
-use decision::{Balance, Class, PerClass, ROUND_INTERVAL};
+use decision::{Balance, ROUND_INTERVAL};
 use mover::{Attempt, Mover};
 use survey::{Reports, WorkMeter};
 

@@ -12,13 +12,13 @@ use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::{BindIndex, NodeState};
 use althing_cluster::task::{CanTakeSleepers, DeviceState};
 use althing_engine::core::context::NodeContext;
+use althing_engine::session::distribution::{Class, PerClass, class_of};
 use althing_engine::session::handle::SessionHandle;
 use althing_engine::session::reception;
 use althing_engine::session::transfer::handoff::{self, Target};
 use althing_proto::jid::FullJid;
 
-use super::decision::{Class, Moves, Outcome, PerClass};
-use super::survey::class_of;
+use super::decision::{Moves, Outcome};
 
 /// The moves that run concurrently, after one check of their targets.
 const MOVES_PER_GROUP: usize = 50;

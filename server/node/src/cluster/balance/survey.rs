@@ -9,11 +9,11 @@ use tracing::debug;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::{NodeLoad, ReportLoad};
 use althing_engine::core::context::NodeContext;
+use althing_engine::session::distribution::{PerClass, ReportedCounts, class_of};
 use althing_engine::session::handle::SessionHandle;
 use althing_engine::session::workload::process_cpu_time;
-use althing_proto::time::Timestamp;
 
-use super::decision::{Class, NodeSessions, PerClass, Survey};
+use super::decision::{NodeSessions, Survey};
 use super::mover::Pending;
 
 /// How long another node has to report its load.
@@ -22,17 +22,6 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 const REPORT_LIFETIME: Duration = Duration::from_secs(15);
 /// The time constant with which the CPU usage is smoothed.
 const WORK_SMOOTHING: Duration = Duration::from_secs(10);
-
-/// The class of a session. `None` while it is changing its connection or ending.
-pub(super) fn class_of(session: &SessionHandle, now: Timestamp) -> Option<Class> {
-    match session.shown() {
-        _ if session.pressure().is_ending() => None,
-        shown if shown.is_client_away() => Some(Class::Sleeping),
-        shown if shown.is_detached() => None,
-        shown if shown.counts_as_used(now) => Some(Class::Used),
-        _ => Some(Class::Idle),
-    }
-}
 
 /// Counts this node's sessions, apart from the `pending` ones, which are about to leave.
 pub(super) async fn count_sessions(node: &NodeContext, pending: &Pending) -> PerClass<usize> {
@@ -83,7 +72,7 @@ struct Report {
 pub(super) struct Reports(BTreeMap<NodeId, Report>);
 
 impl Reports {
-    /// The input of a round, given this node's own `counts`.
+    /// The input of a round, given this node's own `counts`. Drains and resumptions use its counts too.
     pub(super) async fn survey(
         &mut self,
         node: &NodeContext,
@@ -109,7 +98,15 @@ impl Reports {
             };
             sessions(*peer, counts)
         });
-        Survey { own: sessions(node.node_id, counts), others: others.collect(), pending: pending.len() }
+        let survey = Survey {
+            own: sessions(node.node_id, counts),
+            others: others.collect(),
+            pending: pending.len(),
+            cluster_sessions: node.routes.sessions(),
+        };
+
+        node.state::<ReportedCounts>().replace(survey.nodes().map(|it| (it.node, it.counts)).collect());
+        survey
     }
 
     async fn refresh(&mut self, node: &NodeContext, peers: &[NodeId]) {

@@ -308,6 +308,7 @@ impl Model {
             own: sessions(node, own),
             others: others.map(|(other, counts)| sessions(other, *counts)).collect(),
             pending: self.nodes[node].pending.len(),
+            cluster_sessions: self.clients.iter().filter(|client| client.owner.is_some()).count(),
         }
     }
 

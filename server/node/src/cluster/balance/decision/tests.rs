@@ -219,7 +219,8 @@ fn small_and_even_clusters_and_single_nodes_are_left_alone() {
 fn a_large_node_closes_half_a_percent_a_second_and_moves_hundreds_of_sleepers() {
     let node = |id, counts| NodeSessions { node: NodeId::new(id), work_share: 0.5, counts };
     let own = node(1, PerClass { sleeping: 5_000, used: 0, idle: 5_000 });
-    let survey = Survey { own, others: vec![node(2, PerClass::default())], pending: 0 };
+    let survey =
+        Survey { own, others: vec![node(2, PerClass::default())], pending: 0, cluster_sessions: 10_000 };
     let mut balance = Balance::default();
     let now = Instant::now();
     assert_eq!(balance.decide(&survey, now), PerClass::default());
@@ -227,4 +228,14 @@ fn a_large_node_closes_half_a_percent_a_second_and_moves_hundreds_of_sleepers() 
     let plan = balance.decide(&survey, now + START_DELAY);
     assert_eq!(plan.idle.targets.len(), 100);
     assert_eq!(plan.sleeping.targets, [NodeId::new(2); 600]);
+}
+
+#[test]
+fn moving_sessions_do_not_make_a_cluster_count_as_small() {
+    let node = |id, counts| NodeSessions { node: NodeId::new(id), work_share: 0.5, counts };
+    let own = node(1, PerClass { sleeping: 0, used: 90, idle: 0 });
+    let survey =
+        Survey { own, others: vec![node(2, PerClass::default())], pending: 0, cluster_sessions: 210 };
+    assert_eq!(survey.spare_sessions(), 90);
+    assert_eq!(Survey { cluster_sessions: 200, ..survey }.spare_sessions(), 0);
 }

@@ -462,16 +462,17 @@ impl Lookup for ListRosterItems {
     type Answer = Vec<RosterItem>;
 
     fn read(&self, rows: &Rows) -> Result<Vec<RosterItem>, Fault> {
+        if let Some(items) = groups::derived_page(rows, &self.owner, self.after.as_ref(), self.limit.into())?
+        {
+            return Ok(items);
+        }
+
         let prefix = ROSTERS.of(&self.owner);
         let after = match &self.after {
             Some(after) => item_key(&self.owner, after),
             // After the head, and before each domain.
             None => [prefix.as_slice(), &[0]].concat(),
         };
-        if let Some(roster) = groups::derived_roster(rows, &self.owner)? {
-            let rest = roster.items.into_iter().skip_while(|item| item_key(&self.owner, &item.jid) <= after);
-            return Ok(rest.take(self.limit.into()).collect());
-        }
         rows.scan(&prefix, Some(&after), self.limit.into(), |key, value| decode(&key, &value))
     }
 }

@@ -436,6 +436,72 @@ pub(crate) fn derived_roster(rows: &Rows, owner: &BareJid) -> Result<Option<rost
     Ok(Some(rosters::Roster { version: own.version, items: own.items(&lists) }))
 }
 
+/// Up to `limit` items of [`derived_roster`] that come after the contact `after`. Of the user's own groups, it reads only the
+/// members that can be on this page.
+pub(crate) fn derived_page(
+    rows: &Rows,
+    owner: &BareJid,
+    after: Option<&BareJid>,
+    limit: usize,
+) -> Result<Option<Vec<RosterItem>>, Fault> {
+    let Some(own) = (LoadOwnRoster { owner: owner.clone() }).read(rows)? else { return Ok(None) };
+
+    // Each member yields an item, except for the owner and for settled items that the owner has removed.
+    let count = limit + 1 + own.settled.len();
+    let mut lists = Vec::new();
+    for (name, _) in &own.groups {
+        let list = if visible::parse_view(name).is_some() {
+            GetMemberList { name: name.clone() }.read(rows)?
+        } else {
+            read_next_members(rows, name, after, count)?
+        };
+        lists.push(Arc::new(list));
+    }
+
+    // The items before and after the page may lack groups.
+    let mut items = own.items(&lists);
+    if let Some(after) = after {
+        let last_key = item_key(owner, after);
+        items.retain(|item| item_key(owner, &item.jid) > last_key);
+    }
+    items.truncate(limit);
+    Ok(Some(items))
+}
+
+/// A part of a group's [`MemberList`]: the first `count` members whose keys come after the key of `after`.
+fn read_next_members(
+    rows: &Rows,
+    name: &str,
+    after: Option<&BareJid>,
+    count: usize,
+) -> Result<MemberList, Fault> {
+    let prefix = members_prefix(name);
+    let start = match after {
+        Some(user) => Excluded(member_key(name, user)),
+        None => Included(prefix.clone()),
+    };
+
+    rows.between_batches(|tree| {
+        let version = tree.read::<u64>(&version_key(name))?;
+        let mut members = BTreeSet::new();
+        for row in tree.rest_of_prefix(&prefix, start).expecting(count) {
+            let (key, value) = row?;
+            let member: GroupMember = decode(&key, &value)?;
+            if !member.is_leaving {
+                members.insert(member.user);
+            }
+            if members.len() == count {
+                break;
+            }
+        }
+
+        if version.is_none() {
+            members.clear();
+        }
+        Ok(MemberList { name: name.to_owned(), version: version.unwrap_or_default(), members })
+    })
+}
+
 /// Counts the contacts of several users without building their rosters. Each group is read once for all of them.
 pub(crate) struct ContactCounter {
     /// A number for each member of any group, counted from 0, so that joining groups compares no addresses.
@@ -510,5 +576,44 @@ impl ContactCounter {
         });
         let count = only_stored.count() + is_derived.iter().filter(|is_derived| **is_derived).count();
         Ok(u32::try_from(count).unwrap_or(u32::MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use althing_proto::jid::BareJid;
+    use althing_proto::roster::RosterItem;
+
+    use super::ChangeGroupMembers;
+    use crate::conformance::{account, jid, on_every_backend};
+    use crate::{CreateAccount, CreateGroup, ListRosterItems, LoadRoster, Storage};
+
+    on_every_backend!(the_pages_of_contacts_from_groups_make_the_whole_roster);
+
+    async fn the_pages_of_contacts_from_groups_make_the_whole_roster(storage: Storage) {
+        let users: Vec<BareJid> = (0..24).map(|n| jid(&format!("u{n}@d{}", n % 2))).collect();
+        for user in &users {
+            assert!(storage.run(CreateAccount { user: user.clone(), account: account(1) }).await.unwrap());
+        }
+        for (name, step) in [("thirds", 3), ("halves", 2)] {
+            assert!(storage.run(CreateGroup { name: name.to_owned() }).await.unwrap());
+            let members = users.iter().step_by(step).cloned().collect();
+            let change =
+                ChangeGroupMembers { name: name.to_owned(), users: members, is_member: true, nonce: 1 };
+            storage.run(change).await.unwrap();
+        }
+
+        let owner = &users[12];
+        let whole = storage.ask(LoadRoster { owner: owner.clone() }).await.unwrap().items;
+        assert_eq!(whole.len(), 15);
+        for limit in [1_u16, 2, 5, 100] {
+            let mut listed: Vec<RosterItem> = Vec::new();
+            for expected in whole.chunks(usize::from(limit)) {
+                let after = listed.last().map(|item| item.jid.clone());
+                let page = storage.ask(ListRosterItems { owner: owner.clone(), after, limit }).await.unwrap();
+                assert_eq!(page, expected);
+                listed.extend(page);
+            }
+        }
     }
 }

@@ -203,7 +203,8 @@ mod tests {
         }});
         for (lacks_lease, started, yields) in [(true, 0, false), (false, u64::MAX, false), (false, 0, true)] {
             let rank = serde_json::json!({ "lacks_lease": lacks_lease, "started": started, "node": 0 });
-            let poll = serde_json::json!({ "rank": rank, "ledger": ledger }).to_string();
+            let poll = serde_json::json!({ "rank": rank, "ledger": ledger, "machines": {}, "zones": {} });
+            let poll = poll.to_string();
             respond(&operations.node, &ExchangeHealth { poll: Some(poll.into()) }).unwrap();
             let own = state(&operations.node);
             assert_eq!((own.outranked_at.is_some(), own.ledger.active().count()), (yields, 1));

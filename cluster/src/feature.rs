@@ -1,5 +1,5 @@
 //! PURE: the table of everything that a node may only use once other nodes know it, with its first protocol version.
-//! What the oldest supported version has needs no feature.
+//! Behaviour of the oldest supported version needs no feature.
 //!
 //! Code asks for a feature by name, and never compares version numbers:
 //!

@@ -50,7 +50,8 @@ impl Stores {
 impl StoreBuilder<RouteGroup, Log, RouteStateMachine, TempDir> for Stores {
     async fn build(&self) -> Result<(TempDir, Log, RouteStateMachine), StorageError<RouteGroup>> {
         let dir = tempfile::tempdir().unwrap();
-        let (log, machine) = (self.open(dir.path()), RouteStateMachine::open(dir.path()).unwrap());
+        let log = self.open(dir.path());
+        let machine = RouteStateMachine::open(dir.path()).unwrap();
         Ok((dir, log, machine))
     }
 }

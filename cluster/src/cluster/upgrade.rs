@@ -156,7 +156,7 @@ impl UpgradeCheck {
     }
 }
 
-/// What the disk of a stopped node says about its cluster.
+/// The cluster state that is stored on the disk of a stopped node.
 #[derive(Default)]
 struct Stored {
     cluster: Option<ClusterId>,

@@ -113,7 +113,7 @@ impl Controller {
         None
     }
 
-    /// What the members of `store` lack, according to its `leader`.
+    /// The replication backlogs of the members of `store`, according to its `leader`.
     pub(super) async fn backlogs_of(&self, leader: NodeId) -> Result<Backlogs, ControllerError> {
         if leader == self.own() {
             return Ok(self.own_backlogs());

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use super::types::Group;
 use crate::bugs::Bug;
 
-/// What a request shows about its leader's log.
+/// The state of a leader's log, as its request reveals it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LeaderLog {
     /// It contains this node's committed entries, provided that the group accepts the request.

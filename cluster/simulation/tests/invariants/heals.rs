@@ -31,7 +31,8 @@ fn disorder(site: &Site) -> Option<String> {
     }
     hosts.iter().filter_map(|host| host.server()).find_map(|server| {
         let (view, name) = (server.process.enter(|| server.cluster.view()), &server.name);
-        let (state, most) = (&view.state, ids.len().min(view.state.metadata.replicas.into()).max(1));
+        let state = &view.state;
+        let most = ids.len().min(view.state.metadata.replicas.into()).max(1);
         if state.staying() != ids || state.members.len() != ids.len() {
             return Some(format!(
                 "{name} has the members {}",
@@ -99,7 +100,8 @@ fn describe(site: &Site) -> String {
     for server in site.servers() {
         server.process.enter(|| {
             let view = server.cluster.view();
-            let (state, metadata) = (&view.state, &view.state.metadata);
+            let state = &view.state;
+            let metadata = &view.state.metadata;
             let names = |nodes: &[NodeId]| state.names(&nodes.iter().copied().collect());
             let members: Vec<_> =
                 view.members.iter().map(|member| format!("{} {:?}", member.name, member.state)).collect();

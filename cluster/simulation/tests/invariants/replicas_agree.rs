@@ -7,7 +7,8 @@ pub(crate) fn check(site: &Site) {
         site.servers().filter(|server| server.is_serving() && server.cluster.store_log().is_replica());
     let replicas: Vec<_> = replicas.collect();
     for pair in replicas.windows(2) {
-        let (one, other) = (&pair[0], &pair[1]);
+        let one = &pair[0];
+        let other = &pair[1];
         require!(
             one.store.rows().has_content_of(&other.store.rows()),
             "{} and {} differ",

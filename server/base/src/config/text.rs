@@ -8,7 +8,7 @@ use althing_proto::text::{decode_pem, decode_text};
 /// Reads a text file, without its byte-order mark.
 ///
 /// # Errors
-/// What the system reports; [`io::ErrorKind::InvalidData`] for a file in another encoding.
+/// An error of the file system; [`io::ErrorKind::InvalidData`] for a file in another encoding.
 pub fn read_text(path: &Path) -> io::Result<String> {
     decode_text(std::fs::read(path)?)
 }
@@ -16,7 +16,7 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 /// Reads a file with certificates or keys.
 ///
 /// # Errors
-/// What the system reports.
+/// An error of the file system.
 pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
     std::fs::read(path).map(decode_pem)
 }

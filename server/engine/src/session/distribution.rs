@@ -128,7 +128,7 @@ impl ReportedCounts {
     }
 }
 
-/// What is known about the sessions of a node that is up.
+/// The session counts of a node that is up.
 #[derive(Debug)]
 struct NodeCounts {
     node: NodeId,

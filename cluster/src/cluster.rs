@@ -1,6 +1,12 @@
 //! A node's part in the cluster: links, both groups, lease and members. It has its own runtime, so that many
 //! simultaneous logins do not delay heartbeats. Tasks have a second one, because users choose how much work they are, and
 //! snapshots have a third.
+//!
+//! **Graceful shutdown.** On SIGTERM, a node hands resumable sessions to other nodes and closes the rest (up to 10 s). It waits
+//! for its peers to execute its last tasks (3 s), since they reject tasks from a node that is down. It then transfers leadership,
+//! proposes `NodeDown` for its own incarnation, and stops both groups (3 s per step). Without a connected quorum, as in a full
+//! cluster shutdown, it skips the waits. It remains a member, since a restart is indistinguishable from a final stop. A drained
+//! node does the same, but keeps both groups running.
 
 pub(crate) mod assemble;
 mod external;

@@ -2,6 +2,16 @@
 //!
 //! They exist only with the cargo feature `delays`, and only if `ALTHING_DELAY_SEED` is set. Without the feature, these functions
 //! compile to nothing.
+//!
+//! `make build` has the feature, and shipped builds do not. To run the fault test on an optimized build, which gets through more
+//! faults, use `cargo build --release -p althing-server --features delays` and `ALTHING_BIN`.
+//!
+//! | seam | calls that stall, at most | longest delay |
+//! |---|---:|---:|
+//! | reads from links between nodes | 4 % | 250 ms |
+//! | store calls | 10 % | 200 ms |
+//! | session mailboxes | 4 % | 200 ms |
+//! | deferred acknowledgements | all | 1.2 s |
 
 #[cfg(feature = "delays")]
 mod schedule;

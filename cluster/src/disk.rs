@@ -1,5 +1,9 @@
 //! The free disk space of a node, as its Raft groups see it. They pause while there is too little, because a log
 //! cannot continue after a failed write.
+//!
+//! Nodes report their disk state in lease renewals, and the response tells them which disks are nearly full. With between 1/2 and
+//! 1/8 of `storage.reserve_mib` free, a node rejects new entries for the store's log, but still writes those it has already
+//! accepted. Votes are queued behind them, and a node that cannot persist its vote does not follow a new leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,10 @@
 //! Executes tasks on the node to which they were sent. The server implements the trait in one `match`.
+//!
+//! Before executing a remote task, a node waits up to 20 s for each of these conditions, and otherwise rejects the task:
+//!
+//! - It has applied the `routes` log up to the sender's applied index and the task's bind index.
+//! - Its sessions have been notified of all failed nodes, so that messages stored by those nodes are delivered before later ones.
+//! - It holds a lease. The sender's incarnation must also be up, but the node does not wait for that.
 
 use std::sync::Arc;
 

@@ -12,6 +12,20 @@
 //! | 2      | 1/9          | 1/3        |
 //! | 3      | 0            | 1/3        |
 //! | 6      | 0            | 1/6        |
+//!
+//! A spare has the weight 3, and a replica has 3 minus the number of spares. With PostgreSQL, all nodes have the same weight. A
+//! node that has permission to stop or is being removed has no share and does not count as a spare, unless only such nodes are
+//! up. A stopping node deals its sessions to the others, and offers them to nodes without a share only if all others refuse them.
+//!
+//! Each key, such as a room's address, goes to the node with the highest hash for it (rendezvous hashing). Replicas only compete
+//! for enough keys to fill their share. So an added spare never moves a key between two replicas, or between two other spares.
+//!
+//! Nodes apply an entry at slightly different times, so the previous host may still be running a room. The new host's claim
+//! fences it off. Work can also move away and back unnoticed, so jobs and rooms watch the index of the last change: jobs run a
+//! round, and a room checks its stored revision.
+//!
+//! Placement does not affect backups and file repair, which need a replica, or jobs that run on a single node. Webhooks stay with
+//! their node while it is up.
 
 use std::ops::Range;
 

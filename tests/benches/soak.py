@@ -5,6 +5,9 @@ earliest, so libfaketime advances the nodes' time of day by a day in two minutes
 unchanged, so they delete expired messages each minute.
 """
 
+# Caches look like a leak while they fill, so memory is checked only in runs of at least 24 minutes and 450,000
+# messages.
+
 import argparse
 import concurrent.futures
 import dataclasses

@@ -1,4 +1,27 @@
-//! The simulation of a cluster (`docs/contributors/simulation.md`).
+//! The simulation of a cluster (`docs/contributors/testing.md`, "The simulation").
+//!
+//! `cluster/simulation/` compiles the `cluster` sources a second time, replacing `tokio` with `cluster/simulation/runtime/`: one
+//! thread, a clock per process, and in-memory sockets. `cluster/simulation/substitutes/` replaces TLS, the Raft log files, and
+//! `cluster/src/machine.rs`. The store is a list of numbers, and logs are compacted 200 times sooner, so that short runs send
+//! snapshots. `cluster/src/bugs.rs` lists the deliberate bugs.
+//!
+//! The default scene, `faults`, runs 1 to 9 hosts for 30 to 120 s, with up to three faults and two commands at a time. `Scene` in
+//! `cluster/simulation/tests/scenario.rs` describes the others. `SCENE=crowd RUNS=1` prints the packets and flushes of clusters
+//! of up to 50 nodes. After changing streamed snapshots, also run `refill`, which interrupts each stage of a transfer, and
+//! `cramped`, in which a stale replica has no room for two copies.
+//!
+//! Faults last up to 25 s, and can affect a majority. They kill, pause or starve processes, cut their power, partition or delay
+//! the network, and make disks slow, hung, full or lost. A stale disk copy is injected only when there is no other fault and the
+//! other replicas have caught up, since acknowledged writes must survive. The scene `fork` restores one in any order, and
+//! requires only that the cluster heals and its replicas agree. Commands add, remove and drain nodes, and change the replica
+//! count.
+//!
+//! Throughout the run, the nodes compete to bind a few addresses, write, read, and send tasks. Each file in
+//! `cluster/simulation/tests/invariants/` states and checks one invariant, such as linearizable reads. A panic also fails the
+//! run.
+//!
+//! When the cluster code changes, a seed keeps its sequence of faults and commands, but timing and leaders can differ. If few
+//! seeds trigger a bug, write a scene for it in `scripts.rs`.
 #![cfg(test)]
 
 mod clients;

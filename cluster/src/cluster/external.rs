@@ -2,6 +2,17 @@
 //!
 //! The cluster ID says which kind of store a cluster has. So each node knows it before it joins, and no node serves from another
 //! kind than the others.
+//!
+//! - **One backend.** The ID of such a cluster starts with 48 fixed bits, which a node checks against its `storage.backend`
+//!   before joining.
+//! - **One database.** The database records its owner. Only the node that bootstrapped the cluster may claim an empty database,
+//!   and only once, as recorded in the `database` file in its data directory. A node proposes `NodeUp` only when its database
+//!   belongs to its cluster. Until then it votes, but hosts no rooms or sessions.
+//! - **Fencing.** Before `NodeUp`, a node fences its earlier incarnations in the database. After a `NodeDown`, every other node
+//!   fences that incarnation before notifying its sessions, so their check for unannounced messages misses nothing. If the
+//!   database is unavailable or takes more than 6 s, the sessions are notified first, and check again once the fence is set.
+//! - **Lost commits.** A node whose commits were lost fences all other nodes and gives up its lease, and the fenced nodes give up
+//!   theirs. No session or room therefore keeps sequence numbers that the database will reuse.
 
 use std::io;
 use std::sync::Arc;

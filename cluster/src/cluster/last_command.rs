@@ -1,4 +1,8 @@
 //! The last command of a node that stops.
+//!
+//! After a crash, every session checks the store for unannounced messages. A graceful restart avoids these queries. The node
+//! proposes `NodeLeft` instead of `NodeDown` if it has announced every message that it stored, and the live nodes have executed
+//! all its tasks. A shutdown that leaves sessions in the table is treated as a crash.
 
 use crate::link::Links;
 use crate::link::frame::Lane;

@@ -2,6 +2,23 @@
 //!
 //! A replica may have the only copy of writes that the others have lost. So it keeps its data, and does not start again until an
 //! operator has decided. Without that, a snapshot would overwrite the data.
+//!
+//! **Detecting data loss.** A voter that has lost acknowledged entries or votes could elect a leader that lacks committed
+//! entries. Each log therefore records its flush count twice: with its entries, and in `log.flushes`. If the entries have the
+//! lower count, the node refuses to start. If the whole directory is a stale copy, either the leader notices the missing entries,
+//! or the node finds its new incarnation already in the route table. The node then exits, and needs an empty `node.data_dir`.
+//! Only the leader that received the acknowledgements can notice missing entries. A stale copy that shows neither symptom, or
+//! receives a snapshot first, catches up like any follower.
+//!
+//! **Detecting divergence.** Such a copy can help to elect a leader that lacks committed entries, and openraft assumes that
+//! committed entries match. Two checks notice the difference:
+//!
+//! - Each node compares its last committed log id with a new leader's log, and refuses a leader that lacks it. Once that leader
+//!   has committed an entry of its own, a quorum contradicts the node, and it stops. Until then the leader may be the odd one,
+//!   and the others replace it.
+//! - A stale disk can also reuse a term, which gives different entries the same id. So replicas keep a running CRC-32 of the
+//!   applied commands, and compare it every 2 s. It starts at an empty entry that the leader writes once version 11 is committed,
+//!   and is part of the mark, so snapshots carry it. A replica stops only if a majority agrees on another hash.
 
 use std::fs::File;
 use std::io;

@@ -1,7 +1,16 @@
-//! `althing cluster recover`: the last replica continues the cluster as its only member (`docs/contributors/consensus.md`, "Recovery").
+//! `althing cluster recover`: the last replica continues the cluster as its only member.
 //!
 //! The running node only records the decision in a file. The next process has new IDs for itself and the cluster, rewrites the
 //! logs before it starts the groups, and deletes the file last. So a crash at any step leads to the same result.
+//!
+//! The new process takes these steps:
+//!
+//! 1. It generates a new node ID and a new upper half of the cluster ID, so that the lost nodes are rejected if they return.
+//!    Empty nodes and spares recognize their cluster by the lower half and follow; replicas keep their data and wait. With
+//!    PostgreSQL the cluster ID is kept, because the database records it.
+//! 2. It replaces the `routes` log with a snapshot that has no sessions, all former IDs removed, and itself as the only voter.
+//!    The index jumps by 2^32, since the store may reference binds that this node never saw.
+//! 3. It appends the same membership to the `store` log, which commits all the entries that it has.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -3,6 +3,16 @@
 //! A disk from an older release does not show whether all nodes were stopped for the upgrade, which works, or only this one. So the
 //! node asks the others before it changes any file. It skips that once it knows that the cluster has committed [`VERSION_MIN`], because
 //! no older node can be a member from then on.
+//!
+//! | it finds | result |
+//! |---|---|
+//! | version 10 or later in the file `committed-version`, or in its `routes` log | it asks nobody. It reads a temporary copy of the log, because sled writes to the files that it opens |
+//! | a running node of its cluster below version 10 | it exits |
+//! | running 0.9.0 nodes that have not committed version 10, and a stopped member that last had a lower one | it exits, and names that member |
+//! | anything else | it starts |
+//!
+//! Even then, it proposes `NodeUp` only once version 10 is committed, because 0.9.0 nodes use another placement until then. A
+//! leader of this release commits it immediately.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

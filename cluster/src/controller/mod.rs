@@ -1,5 +1,30 @@
 //! Keeps the members of the cluster in order: gives seats, removes members, and permits nodes to stop. It runs on every node,
 //! and most of it has an effect only on a leader. The decisions are in [`crate::members`].
+//!
+//! **Removal** permanently excludes a node ID, through a `NodeDown` with the maximum incarnation. The node is demoted if it is a
+//! voter, then leaves `routes`, and all nodes drop their links to it. A running node is first marked as retiring. It writes the
+//! entry itself once it is no longer a voter, and has replicated its files and handed over its sessions. If it stays down for a
+//! minute instead, the leader writes the entry. The leader removes a replica only while a non-voting node (a *spare*) is up to
+//! replace it.
+//!
+//! A removed node receives no more entries, so a node without a lease keeps asking whether it is still a member. Once a peer
+//! confirms from committed entries that the ID was removed and has left `routes`, no quorum depends on it. A process that has
+//! served clients then stays out of the cluster. One that has not served records the removal, re-executes itself, and discards
+//! its logs and rows. It keeps the cluster ID and its files, but takes a new node ID, because the old one could vote in an
+//! outdated configuration.
+//!
+//! **Permission to stop.** `althing drain` asks the `routes` leader for permission. Requests and permissions are log entries, so
+//! they survive a leader change. They expire 5 s and 30 s, respectively, after the node last asked.
+//!
+//! - A request applies to one incarnation. A permission applies to the process, which may rejoin while it is stopping, and is not
+//!   revoked if another node fails.
+//! - The leader grants permission if both groups, and both halves of a joint configuration, keep a caught-up quorum without the
+//!   nodes that have permission. It also grants it if all live members have asked.
+//! - A sole voter, or a voter that is due to be replaced, first hands its role to another node.
+//! - A replica that has just gone down is assumed to be staying for 5 s, since it may only have stalled. With a sole replica,
+//!   this applies to every member.
+//! - A node with no lease and no leader stops without permission only if it is not a voter, has never served, or sees all other
+//!   members as down or stopping in its own table.
 
 mod answering;
 mod comparison;

@@ -1,4 +1,7 @@
 //! A sled database with the syncs that sled omits.
+//!
+//! The syncs are slower without a free inotify watch (`fs.inotify.max_user_instances`). sled also mistakes some corrupt
+//! files for an empty database, so a separate file records that the database has been used.
 
 use std::fs::File;
 use std::ops::Deref;

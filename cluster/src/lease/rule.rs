@@ -1,4 +1,6 @@
 //! PURE: derives the state of a node's lease from the grants and the time.
+//!
+//! Lease losses are counted. A session that predates a loss ends, even if the node gets a new lease before the session notices.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! PURE: the three times of a lease, and the conditions between them.
+//!
+//! The 2 s between T2 and T3 cover clock drift and a round trip. The default adds another 2 s for a busy machine that is slow to
+//! close thousands of streams. This only delays failover from unresponsive nodes; a process exit is detected sooner.
 
 use std::time::Duration;
 

@@ -2,6 +2,10 @@
 //! know it.
 //!
 //! Such an address is only a guess for the way back: it may be that of a proxy or of a NAT.
+//!
+//! A node tries it in addition to the advertised address, which it resolves on every attempt. A refused connection proves that a
+//! process has exited only at an address where that process once responded, and only while neither it nor a successor has
+//! connected since.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

@@ -1,4 +1,12 @@
 //! PURE: the first frames of a connection, by which two nodes find out whether they belong to the same cluster.
+//!
+//! For a node that is down, the others use its last known version. No member counts as older than `VERSION_MIN`, because it can
+//! only return with a release that has that version. A 0.9.0 node assumes version 3 for a peer that it has not reached yet, so it
+//! may still send that version's tasks and changes.
+//!
+//! To end rolling upgrades from a release, raise `VERSION_MIN` and `OLDEST_RELEASE`. The features up to that version then stop
+//! compiling: delete them with their fallbacks. Keep the decoders of old data, and the handlers of tasks that the oldest
+//! supported release can still send.
 
 use serde::{Deserialize, Serialize};
 

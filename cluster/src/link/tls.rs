@@ -1,4 +1,6 @@
 //! Mutual TLS between nodes. Both sides prove their names by certificates of the cluster's own CA.
+//!
+//! Certificates are verified during the handshake, so a replacement applies only to new connections.
 
 use std::io;
 use std::os::fd::AsFd as _;

@@ -1,4 +1,10 @@
 //! The start of a node: asks all known nodes, and does what the plan says, until the node belongs to a cluster.
+//!
+//! The process exits with an explanation if two names have the same node ID, or if a node that has not joined yet finds two
+//! clusters. A node with a single server's data exits if it finds any cluster.
+//!
+//! A joining node contacts the `routes` leader and becomes a learner. A node ID that belongs to another name is permanently
+//! rejected. A new node ID under a known name replaces the old one, which must have been silent for T3.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -2,6 +2,9 @@
 //!
 //! After a crash, the kernel resets the connections of the process and refuses new ones. If the machine or the
 //! network fails, it does neither, and nothing is known about the process.
+//!
+//! A firewall can also refuse connections. So the leader still waits until T1 after its last grant to the node, or after the last
+//! moment at which a quorum could have confirmed its predecessor.
 
 use std::io::ErrorKind;
 use std::time::Duration;

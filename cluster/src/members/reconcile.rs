@@ -2,6 +2,16 @@
 //!
 //! The leader of `store` gives the seats to the nodes that [`seats::wanted`](super::seats::wanted) names, and reports its voters
 //! in the cluster metadata. The leader of `routes` follows the cluster metadata. So a removed node leaves `routes` last.
+//!
+//! To add or replace a voter:
+//!
+//! 1. The `store` leader adds the node as a learner, and waits until it is responding and within 1,000 entries.
+//! 2. It waits until the new replicas have all uploaded files. If a live node is being demoted, the remaining replicas must have
+//!    them too.
+//! 3. It changes the voters once quorums of both the old and new sets have caught up. A leader that is demoted transfers
+//!    leadership.
+//! 4. It records the voters in the cluster metadata. The `routes` leader then adopts them too.
+//! 5. The former voter leaves `store` after 10 s, which lets its last reads finish.
 
 use std::collections::BTreeSet;
 

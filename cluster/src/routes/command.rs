@@ -2,6 +2,14 @@
 //!
 //! The tag of a kind is never given to another kind, and the fields of a kind never change. A change needs a new
 //! kind, whose row ends with `since` and its feature. So nodes of two releases can share a log.
+//!
+//! # Adding a command
+//!
+//! Add a row and a struct to this file, and its effect to `table.rs`. The command must be deterministic and must name the bind or
+//! the incarnation that it refers to, so that a stale command cannot affect newer state. The model in
+//! `cluster/tests/route_table.rs` and the bytes in this file need updating too. Other nodes react to a `RouteEvent`
+//! (`cluster/src/routes/batch.rs`, `server/node/src/cluster/events.rs`); a node that gets a snapshot instead must arrive at the
+//! same state (`skipped` in `cluster/src/raft/state_machine.rs`).
 
 use std::fmt;
 

@@ -3,6 +3,14 @@
 //! [`table`] is pure and deterministic: all nodes that apply the same commands in the same order have the same table.
 //! An implementation of [`Routes`] orders the commands: [`local::LocalRoutes`] on a single server,
 //! [`RaftRoutes`](crate::raft::RaftRoutes) in a cluster.
+//!
+//! Commands carry their session's bind index, so a stale session cannot change its successor's route. `Bind` and `Move` also
+//! carry an incarnation, and are rejected unless it is up.
+//!
+//! The table is copy-on-write, so an entry that ends thousands of sessions does not block readers.
+//!
+//! A `Bind` or `Move` that its caller has abandoned is undone with `Unbind`. A discarded `Unbind` or `Priority` would leave the
+//! table stale, so it gets four attempts of 15 s each, as long as the node's incarnation is unchanged.
 
 pub mod batch;
 pub mod command;

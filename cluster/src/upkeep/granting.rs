@@ -1,4 +1,12 @@
 //! The leader's side of leases: grants them, and declares nodes down that had none for too long.
+//!
+//! The leader grants a lease only to the incarnation that the table lists as up, and only after applying all entries from earlier
+//! terms, since one of them may declare the node down. The node uses the lease only once it has reached the leader's applied
+//! index. No lease is granted to a node whose removal is being committed.
+//!
+//! To declare a node down, the leader first stops granting it leases. It then writes `NodeDown` once, in its own term, bypassing the
+//! proposer: a retry under a later leader could evict a node that has regained its lease. If the write fails, the leader
+//! re-evaluates.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

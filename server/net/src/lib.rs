@@ -1,4 +1,9 @@
 //! The sockets for clients, components, browsers and other servers.
+//!
+//! - After a stream error, the server discards input for up to 1 s or 4 MiB before closing the connection. Closing earlier would
+//!   reset the connection, and the client would not see the error.
+//! - The server decodes WebSocket frames directly into the XML stream, which avoids the per-connection buffer that libraries
+//!   need. The XML reader and the writer also free their buffers while a connection is idle.
 
 pub mod acme;
 pub mod bans;

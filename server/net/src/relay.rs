@@ -3,6 +3,16 @@
 //! Only the owner parses, counts and acknowledges stanzas, so every failure of a tunnel is just a lost connection. Each direction has
 //! a window, so a client that does not read blocks no link. All tunnels to one node share a budget, which leaves most of the link to
 //! other tasks.
+//!
+//! Relayed bytes travel as tasks, which gives them ordering, retransmission and lease checks without another connection between
+//! each pair of nodes.
+//!
+//! | event | effect |
+//! |---|---|
+//! | the relay fails or drains | the connection closes without a stream error; the session waits for its client, and sends push notifications |
+//! | the owner drains | the session moves, and the client gets `system-shutdown` |
+//! | the owner fails | the relay closes the connection once the owner is declared down, and the client logs in again |
+//! | the two cannot reach each other | both give up the connection after `cluster.close_ms`, and the client can resume on another node |
 
 use std::collections::HashMap;
 use std::io;

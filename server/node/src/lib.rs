@@ -1,4 +1,7 @@
 //! Builds and stops a whole node from its configuration. A node is a value, so several can run in one process.
+//!
+//! Such nodes share the time of day, the log, the counters of unreadable XML, panics and dropped log lines, and the one-time
+//! warning about a missing PROXY header. Buffers and the login throttle are per thread.
 
 pub mod allocations;
 mod awaited_restore;

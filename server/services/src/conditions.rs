@@ -1,5 +1,15 @@
 //! Health conditions: the problems that need an operator. Each service reports its own here, and `althing_admin::health` combines
 //! those of all nodes. They are kept in memory, because the store may be the problem.
+//!
+//! # Adding a condition
+//!
+//! Call `set` in each round of the service that knows the problem, or `set_part` if several services share the topic. If no topic
+//! fits, add one to `topics!`. Run `make fix`, and add a test to `tests/integration/python/test_health.py` that causes the
+//! problem and sees it clear.
+//!
+//! A periodic job needs none of this: its lasting errors are a condition. Other background work calls
+//! `node.incidents().update(..)` with its result. That needs a variant in `cluster/src/incidents.rs`, and its text and fix in
+//! `server/admin/src/health/incidents.rs`.
 
 use std::collections::BTreeMap;
 

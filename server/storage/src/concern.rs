@@ -1,5 +1,19 @@
 //! The traits that a stored concern implements: the effect of its changes and queries on the rows. They know nothing of the table
 //! of concerns; `request.rs` joins the two. CONTRIBUTING.md explains how to add a concern ("Add a stored concern").
+//!
+//! Further rules for changes and queries:
+//!
+//! - A pair or a `Vec` of queries is one request: `storage.ask((first, second))`. A query whose keys do not depend on other rows
+//!   saves a round trip if `is_shallow` in `server/storage/src/postgres/reader.rs` lists it.
+//! - Stored XML is read with `server/base/src/rules/own_xml.rs`, which applies no stream limits and reports corruption.
+//! - A new change always runs under the rules of the life cycle, and its events name the API key that caused it. A change that
+//!   stores messages also belongs in `is_in_order` (`server/storage/src/replicated/mod.rs`), and a batch for many accounts in
+//!   `server/storage/src/postgres/split.rs`.
+//! - A change whose result is unknown may be retried by the caller; `server/storage/src/replicated/mod.rs` explains the
+//!   consequences.
+//!
+//! In PostgreSQL, rows that belong to no user share one lock, unless they are declared with `Keyspace::of_addresses` or
+//! `Keyspace::of_ids`.
 
 use althing_cluster::disk::SpaceLevel;
 

@@ -1,4 +1,10 @@
 //! Work that takes several changes or queries, so that other changes run between its steps.
+//!
+//! To delete an account, the server first spends up to 15 s notifying the account's contacts. It then disables the account and
+//! deletes its messages, pubsub nodes, contacts, memberships and uploads in steps. This cancels its subscriptions in all other
+//! rosters, so the next owner of the name inherits none. Contacts that were not notified see the change in their next roster
+//! version. The last step deletes the remaining rows. If the node fails midway, the node with the lowest id completes the
+//! deletion within 10 minutes.
 
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::BareJid;

@@ -2,6 +2,8 @@
 //!
 //! A step has one change for each of several accounts. They are submitted together, so they share a commit. One change for all of them
 //! would need the locks of all these accounts at once in PostgreSQL.
+//!
+//! A sweep reads the oldest message of each account, because a time index would add writes to every message.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -8,6 +8,9 @@
 //! | client's share | encapsulation key (1,184 bytes) | public key, 32 bytes |
 //! | server's share | ciphertext (1,088 bytes)        | public key, 32 bytes |
 //! | shared secret  | 32 bytes                        | 32 bytes             |
+//!
+//! The server needs ring for SCRAM, tokens and ACME, and `ml-kem` for encrypted backups. The alternative, aws-lc-rs, would add a
+//! second cryptography library in C to every build. A published test vector, OpenSSL and Chromium check this file.
 
 use ml_kem::ml_kem_768::{DecapsulationKey, EncapsulationKey};
 use ml_kem::{B32, Decapsulate as _, KeyExport as _, Seed, SharedKey, TryKeyInit as _};

@@ -1,4 +1,7 @@
 //! The cryptography of the server's TLS connections, and the choice of their key exchange groups.
+//!
+//! A listener reads the client's hello before it chooses its configuration. rustls would otherwise demand P-384 from nearly every
+//! client, with a second hello.
 
 use std::sync::Arc;
 

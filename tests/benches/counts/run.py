@@ -1,7 +1,23 @@
-"""Counts what a chat, a presence, a login, a room message and a resumption cost, on one node and on three.
+"""Counts what a chat, a presence, a login, a room message and a resumption cost, on one node and on three."""
 
-"Budgets" in docs/contributors/testing.md describes the method.
-"""
+# Each action is counted with the embedded store, direct TLS and XEP-0198:
+#
+# - chat: 700 bytes to a connected user, and the storing of the acknowledgement
+# - presence: a new status for six contacts
+# - login: TLS, SCRAM, binding, the roster and the initial presence
+# - room message: 700 bytes to seven occupants
+# - resumption: TLS, SCRAM and `<resume/>`, in a cluster on another node
+#
+# Allocations may grow by 5 % and 10 per node, and bytes between nodes by 5 % and 100 per node. Store reads, store
+# writes, tasks and TLS hellos may not grow. System calls and instructions are only printed.
+#
+# Actions run one at a time. Each starts just after a tick of the nodes' periodic work, and is counted until all threads
+# sleep and its deferred work is done. Background work can only add to a count, so the test repeats an action until two
+# repetitions are within each budget. If 40 are not enough, it subtracts the counts of equally long idle periods before
+# it decides. A busy machine therefore makes the test slower and more lenient, but does not fail it. Users and rooms are
+# placed by the nodes' Raft roles, so it does not matter which node leads.
+#
+# Instructions (`--instructions`, with valgrind) are only meaningful in an optimized, dynamically linked build.
 
 import argparse
 import shutil

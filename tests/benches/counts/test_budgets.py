@@ -1,4 +1,4 @@
-"""No act costs more than its budget. "Budgets" in docs/contributors/testing.md describes the method."""
+"""No act costs more than its budget. run.py describes the method."""
 
 import os
 from collections.abc import Iterator

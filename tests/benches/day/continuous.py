@@ -5,6 +5,10 @@ seven times the file that `althing backup FILE` writes. The first base is writte
 behind (libfaketime), so that a change of `backup.time` makes the next one due.
 """
 
+# This runs the day of phones without and with continuous backups, and then writes a weekly base under that load. It
+# counts its store as a year of data, so a week adds 1/52 of the messages and uploaded files. It needs libfaketime, to
+# make the base due.
+
 import argparse
 import asyncio
 import contextlib

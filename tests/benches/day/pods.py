@@ -1,7 +1,29 @@
-"""Adds pods to a cluster during a day of phones, and reports the work of each pod. Needs root.
+"""Adds pods to a cluster during a day of phones, and reports the work of each pod. Needs root."""
 
-"Adding pods" in docs/contributors/testing.md describes the method.
-"""
+# This runs a day of phones on three pods, and grows the cluster to six and then nine (`PODS`) while the load continues.
+# The pods are processes on one machine, and the first three are the replicas. Each new connection goes to the next
+# ready pod, as behind a round-robin load balancer. When balancing closes a connection, the phone resumes its stream
+# immediately. The run fails if a message is lost or duplicated, or a stream cannot be resumed.
+#
+# Each size is measured for `SECONDS` (30), once balancing has had 15 s to start, and all pods have reported for 9 s
+# that it is resting. If that takes over five minutes, the size is measured anyway, and the table says so. The results
+# are `pods.md`, `pods.json`, and a picture of each pod's CPU usage over time, such as `pods-embedded.svg`.
+#
+# - To shorten the setup, `USERS` (1,000) users with small archives cause the traffic of `PHONES` (10,000) phones. The
+#   figures therefore show how traffic is divided, but not the cost of many sessions or a large store.
+# - The accounts and their history are kept as a backup in `target/bench/day/` (`CACHE`). A baseline writes its own, in
+#   `baseline/`, which both builds then restore. Delete that folder before you use an older baseline.
+# - The push service stays connected to the third pod.
+# - PostgreSQL has 512 MB of buffers, its default connection limit and no standby. It flushes each commit.
+# - `BASELINE` adds a run of another build, which starts at the largest size, and compares CPU time and message latency.
+#   With `PODS="1 3"`, it also compares a single server.
+# - `RUNS` repeats all runs, so the builds alternate. The table has the medians, and the per-pod figures of the run with
+#   the median CPU time.
+#
+# With `QUOTA=10`, each size gets its own cluster, and after the measurement each pod is limited to that percentage of a
+# core. The load then rises in steps of 20 % until a client gets an error, or over 5 % of the messages and resumptions
+# take more than a second. The previous step is the cluster's capacity. Leave enough CPU for the database and the load
+# generator: the busiest pod should end near its quota.
 
 import argparse
 import contextlib

@@ -1,7 +1,30 @@
-"""Runs the busiest hour of many phones against Althing and ejabberd, on full stores. Needs root.
+"""Runs the busiest hour of many phones against Althing and ejabberd, on full stores. Needs root."""
 
-"A day of phones" in docs/contributors/testing.md describes the method.
-"""
+# `make bench-day` simulates 45 s of the busiest hour for 10,000 users, and prints the medians of three runs. For a
+# short run, add `SERVERS="one ejabberd" USERS=200 SECONDS=10 RUNS=1`. Results for the same load and build are merged,
+# so the servers can be measured one at a time.
+#
+# Users. Each has one phone with a session, 50 contacts, a private room of ten, an avatar, an OMEMO device list and
+# bundle, and 200 archived messages: two million in all. Five seconds after its last action, a phone becomes inactive
+# (XEP-0352). Every second phone also closes its connection. It resumes its stream (XEP-0198) on the next node for its
+# next action, or a second after a push alert (XEP-0357), and resends unacknowledged stanzas.
+#
+# Load. Each user sends ten encrypted 700-byte chats an hour, each with a chat state, a receipt and a marker.
+# `tests/benches/day/plan.py` has the rates of all actions; they are assumptions, not measurements of a real service.
+# Actions start on time even if the server is behind, and archived messages expire as fast as new ones arrive.
+#
+# Figures. CPU time and memory (PSS) include all nodes and PostgreSQL with its standby. Message latency runs from the
+# scheduled send time until a connected phone receives it. A resumption is timed from the connection until `<resumed/>`,
+# and a login until the archives have answered.
+#
+# - Phones use direct TLS with full handshakes. Like Android, they offer X25519, P-256 and P-384, with a key share for
+#   X25519. They use neither the post-quantum key exchange nor SASL2, which this ejabberd lacks.
+# - Althing deletes expired messages in sweeps, so a measurement of 28 s or more is timed to include one. Deletions
+#   match the steady state in number and size. The scan for them does so only in runs of whole sweep intervals with up
+#   to 4,000 users, such as `USERS=4000 SECONDS=240`; other runs scan more often.
+# - ejabberd has only the modules that the phones use, no shapers, caches for all users, and schedulers that do not
+#   spin. PostgreSQL has 512 MB of buffers for both servers, and flushes each commit.
+# - To speed up the logins before the load, only phones whose contacts will publish ask for PEP notifications.
 
 import argparse
 import gc

@@ -1,7 +1,21 @@
-"""Kills one of three nodes, whose phones all return at once, and measures other users' chats meanwhile. Needs root.
+"""Kills one of three nodes, whose phones all return at once, and measures other users' chats meanwhile. Needs root."""
 
-"A reconnection storm" in docs/contributors/testing.md describes the method.
-"""
+# Each of three nodes has `SESSIONS` phones with 20 contacts and a push registration, and half of them are asleep.
+# `OPTIONS=--rooms` also puts each phone into a room of ten. One node is killed, and all its phones reconnect with TLS
+# and SCRAM, fetch their rosters and send presence. Those that were connected first try to resume, which fails. An
+# eighth of the other phones were relayed by the killed node, and resume successfully.
+#
+# Meanwhile, 60 users of the surviving nodes exchange 100 chats per second in a separate process. Latency counts from
+# the scheduled send time, for all chats from the kill until 2 s after the last login. One returning phone in 20 is also
+# sent a message. The run fails if a message is lost, an online client gets an error, or a phone gives up after five
+# attempts.
+#
+# - The generator runs up to 500 handshakes at a time for each node's phones, and its speed is part of the storm's
+#   duration.
+# - The nodes' session threads have a lower priority than the generator, so on a small machine its CPU time is also part
+#   of the chats' latency.
+# - Logins before the kill use no TLS, to shorten the setup.
+# - The first run fills a store in `target/bench/storm/` (`CACHE`). Delete it if a baseline is too old to open it.
 
 import argparse
 import collections

@@ -1,7 +1,29 @@
-"""Measures a store with a year of messages beside a small one, on nodes with limited memory. Needs root.
+"""Measures a store with a year of messages beside a small one, on nodes with limited memory. Needs root."""
 
-"A year of data" in docs/contributors/testing.md describes the steps.
-"""
+# The filler (`server/storage/benches/year/`) writes 20 million messages of 10,000 accounts through the store's
+# commands, in chronological order. A third are encrypted, 29 % are receipts and markers, and 15 % are in rooms. The
+# store is kept in `target/bench/year/store`, and each step works on a copy. A full run takes hours, and needs about
+# five times the store's size on disk. To tune the engine without a server, run the filler alone:
+# `cargo bench -p althing-storage --bench year` lists its modes.
+#
+# Most steps first run on a small store with a week of messages, and print the ratios. Each node starts with an empty
+# page cache, in a cgroup of 1 GiB. If cgroups are unavailable, the first line of the output says so.
+#
+# - `size`: bytes on disk per message
+# - `day`: a day of phones for 4,000 of the accounts, with expiry
+# - `pages`, `search`: cold archive pages, and a search without matches
+# - `restart`, `backup`, `restore`: duration and CPU time on a single server
+# - `delete`: deleting an account that has 1 % of all messages
+# - `retention`: a lower retention period, until at least half of the expired data's space is free
+# - `grow`: growing from one server to three nodes, whose disks are sparse images that stay until `clean`
+# - `outage`: a replica that returns after half an hour, just as the leader is killed; a snapshot is a failure
+# - `refill`: a wiped replica on disks that are 70 % full, or less if a small store would reach the reserve
+# - `reboot`: a replica's restart, before and after its log is filled with 32 KB entries
+# - `compare`: whether all rows of the three replicas are equal
+#
+# Clients chat during `delete`, `retention`, `outage` (except for the election) and `refill`, and a lost message fails
+# the step. The remaining steps still run. To compare two releases, run the earlier one with
+# `ALTHING_BIN=FILE OPTIONS="--work DIR"`, and then the current one with `OPTIONS="--against DIR"`.
 
 import argparse
 import functools

@@ -1,7 +1,33 @@
 """Installs the chart, and scales, restarts, damages and restores it while clients chat.
 
-`make test-kubernetes` runs it. docs/contributors/testing.md explains the checks and the environment variables.
+`make test-kubernetes` runs it. The comment at the top of this script explains the checks and the variables.
 """
+
+# The test installs the chart with `singleNode=true` on the cluster that `kubectl` points to, in a new namespace that it
+# deletes at the end. Without a cluster it is skipped, and `make test-all` runs it only if `ALTHING_K8S_IMAGE` is set.
+# It takes about half an hour. This machine must reach the Service, and for Prometheus also the pods.
+# `target/kubernetes-test/` has the logs of pods and clients.
+#
+# `STEPS` lists the steps. Each message must arrive once and in order. In a planned step, every stream must be
+# resumable, no alert may fire, and no message may be delayed by more than 5 s. Failures and overload may delay messages
+# by 45 s, and failures may cause a second copy.
+#
+# In the step `grow`, 360 busy and idle clients chat in 60 rooms. The cluster scales to 3, 6, 9, 4 and 3 pods, with two
+# rollouts and a killed spare in between. Only that spare's sessions may end, and balancing must come to rest after each
+# change.
+#
+# - `ALTHING_K8S_IMAGE` (default: `althing:dev`): the image, with its tag
+# - `ALTHING_K8S_ADDRESS` (default: the load balancer's address, or the cluster IP): the host at which ports 5223 and
+#   5281 of the Service are reached
+# - `ALTHING_K8S_NODE_OFF`, `ALTHING_K8S_NODE_ON`: commands that cut the power of a node and start it again. They get
+#   its name as the last argument. Without them, `node-off` and `dead-node` are skipped
+# - `ALTHING_K8S_KILL`: a command that sends SIGKILL to a pod's server. It gets the namespace and the pod's name.
+#   Without it, `grow` deletes the pod by force, which is gentler
+# - `ALTHING_K8S_HELM_ARGS`: extra arguments for `helm install`, such as `--set persistence.storageClass=fast`
+# - `ALTHING_K8S_PAUSE_S` (default: 5): the longest delay in a planned step
+# - `ALTHING_K8S_OLD_CHART`, `ALTHING_K8S_OLD_IMAGE`: the last release, for the step `upgrade`
+# - `HELM`, `TRAEFIK`, `PROMETHEUS` (default: found in `PATH`): the binaries. Steps are skipped without Traefik, or
+#   without a Prometheus that can discover pods; Debian's cannot
 
 import argparse
 import json

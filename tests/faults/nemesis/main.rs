@@ -8,6 +8,36 @@
 //! `ALTHING_NEMESIS_SCENE=fixed` there are three nodes that never change; with `slow` they are only starved or get a slow disk;
 //! with `journey` the cluster grows and shrinks by a script. `relays` adds broken links to `fixed`, and `upgrade` is a rolling upgrade.
 //! With `ALTHING_TEST_STORE=postgres` the store is a PostgreSQL with a standby, which has faults too.
+//!
+//! | clients | behaviour | checked for |
+//! |---|---|---|
+//! | users | chat, join rooms, resume on any node | loss, duplicates, order, acknowledged counts |
+//! | devices | share an account, lag, log out without acknowledging | each chat or its carbon copy, `<delay/>` on late chats |
+//! | sleeping phones | never read | a push alert after each text |
+//! | iPhones | like Monal: purge offline messages unread, read the archive, resend, freeze | each chat shown once, no `<r/>` loop |
+//!
+//! | variable | default | meaning |
+//! |---|---|---|
+//! | `ALTHING_BIN_NODE_0` | `ALTHING_BIN` | the first node's binary, for a cluster with mixed releases |
+//! | `ALTHING_NEMESIS_RATE` | 25 | chats per second from each user; lower it on a busy machine |
+//! | `ALTHING_NEMESIS_SCENE` | `general` | `fixed`, `relays`, `slow` or `upgrade` |
+//! | `ALTHING_NEMESIS_OUTAGE_S` | 6 | downtime of a killed PostgreSQL server. From 10 s on, temporary errors from rooms fail the test |
+//! | `ALTHING_NEMESIS_LOGS` | | an existing folder for the client and node logs |
+//!
+//! The scene `upgrade` takes the earlier release from `ALTHING_RELEASED`. No resumption may fail in it, and no message may be
+//! refused. Use an optimized build, because a debug replica may not keep up with released ones.
+//!
+//! # What is not covered
+//!
+//! - Two exceptions to the guarantees are untested: messages behind a refused message or a slow request are stored twice, and a
+//!   message that a failed node commits late arrives out of order.
+//! - The fault test injects one fault at a time, except during membership changes. It checks only messages of the types `chat`
+//!   and `groupchat`. Accounts with several devices enter no rooms, never write to themselves, and use neither
+//!   `offline.per_device` nor individual receipts. Its occupants do not change nicknames or roles, and all their messages have an
+//!   `<origin-id/>`.
+//! - Runs with an earlier release check neither iPhones nor timestamps.
+//! - The iPhones imitate Monal; the app itself is not tested. They join no rooms, and do not register for push notifications.
+//! - The network is never cut between nodes and PostgreSQL, or between federating clusters.
 
 #![allow(clippy::print_stdout, reason = "a test harness speaks to its terminal")]
 

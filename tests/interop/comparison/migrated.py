@@ -3,6 +3,17 @@
 It fails on a difference that is not in differences.toml or differences/PEER*.toml, and if one of the latter is gone.
 """
 
+# A site's apps come from one server, and may rely on behaviour that the other lacks. This target starts Debian's
+# ejabberd or Prosody, runs `althing init --from` on its configuration, and compares the two servers. The configuration
+# is Debian's own, without rate limits and with registration, archives, uploads, push and calls
+# (`tests/interop/comparison/sites.py`).
+#
+# If an installed app would break, fix the difference instead. A habit that departs from a standard becomes a setting
+# that `init --from` writes. An entry that no longer occurs also fails the run.
+#
+# Scripts for one peer, such as `habits.py`, are registered in `ONLY_WITH` in `migrated.py`. A step with an unlisted
+# difference waits 5 s for late stanzas; `ALTHING_COMPARISON_PATIENCE_S=0.5` shortens that while you write a script.
+
 import sys
 
 import habits

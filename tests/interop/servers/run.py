@@ -6,6 +6,9 @@ Without arguments, all checks run in the mode `mixed`, and a short exchange in t
 all checks run in it, or those whose title matches the regular expression. The mode `certs` ends with the spam drill.
 """
 
+# `ALTHING_INTEROP_LOGS` names an existing folder for the logs of the servers. With `ALTHING_INTEROP_LEVEL=debug`,
+# Prosody and ejabberd log their XML.
+
 import asyncio
 import contextlib
 import functools

@@ -22,6 +22,10 @@
 //! | `delivery` | chat messages, the URL and the heartbeat            |
 //! | `format`   | the request that each chat service expects          |
 //! | `endpoint` | one request to a URL, and its errors                |
+//!
+//! Notifications must work without quorum or a writable store, so they use neither Raft nor a job. The longest-running node polls
+//! the others, and nodes with a lease take precedence. Polls also carry the record of sent notifications, which each node saves
+//! in its data directory.
 
 mod api_rooms;
 mod capacity;

@@ -2,6 +2,9 @@
 //!
 //! The store changes first, and then the sessions end. A session that begins in between checks its credential again once its route
 //! exists, and ends itself.
+//!
+//! A deletion calls the modules first, while they can still read the account's rows. A new change or credential also needs a row
+//! or column in `docs/operators/access.md`, whose tables `make test-life-cycle` checks.
 
 use std::sync::Arc;
 

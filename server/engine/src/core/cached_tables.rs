@@ -2,6 +2,20 @@
 //!
 //! The node that changes a table asks all nodes to reload it. A node that misses the request catches up at the table's interval.
 //! A restore replaces all tables, so a node that notices one refuses logins until it has reloaded its whole [`Registry`].
+//!
+//! Otherwise a client could get past a restored ban, or be offered a SCRAM mechanism for which its account has no keys. A node
+//! that misses both announcements of a restore and the restore itself keeps its old tables until their next periodic reload.
+//!
+//! # Adding a table
+//!
+//! Use one for stored data that every node needs without a query. `server/services/src/missing_keys.rs` is the model.
+//!
+//! 1. Write a function that reads the table and replaces the node's copy. Return errors: the previous copy stays in force.
+//! 2. Declare a `static TABLE: CachedTable` with a name, a reload interval and that function. Set `unready_reason` if a node must
+//!    not report ready before the first load.
+//! 3. Add it to `TABLES` in `server/admin/src/cached_tables.rs`, after the tables that it depends on. It is now loaded at
+//!    startup, at its interval and after a restore.
+//! 4. Call `TABLE.reload_everywhere(node)` after each change. You need no new task between nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

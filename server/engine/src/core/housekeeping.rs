@@ -3,6 +3,22 @@
 //! A [`Job`](super::jobs::Job) in [`DELETING_JOBS`] runs no round while a restore is awaited or running. Within a round, it deletes by
 //! [`NodeContext::expiry_time`], which does not follow a clock that has jumped. Backups and uploaded files are outside the store, so
 //! their jobs also ask [`backups_trusted_until`] and [`is_garbage`].
+//!
+//! | job | deletes | evidence |
+//! |---|---|---|
+//! | `message_expiry`, `rooms` | archived and pending messages | the expiry time |
+//! | `pubsub_expiry`, `event_log`, `invitation_expiry`, `report_expiry`, `idempotency_keys` | items, events and audit records, invitations, filter reports, records of sends | the expiry time |
+//! | `anonymous_accounts` | guests that a failed node has left behind | the expiry time, and no session |
+//! | `account_deletions`, `plugin_values` | the remaining rows of deleted accounts and removed plug-ins, and the data of erased users that a restore has brought back | a stored request |
+//! | `upload_expiry` | upload records, files in the bucket, and incomplete files | the expiry time, or a deleted owner |
+//! | `upload_expiry` | files in the upload directory | no record, in a store that could have known the file |
+//! | `rollback_copies` | the stores that rollbacks have set aside | the expiry time |
+//! | `backup` | single-file backups | enough later ones that are not dated after the expiry time |
+//! | `continuous_backup` | chains, and their uploaded files | a later chain that covers the period by the expiry time |
+//!
+//! Other deletions are not housekeeping. Erasure follows a request, directory synchronization follows its source, and queues
+//! delete what they have delivered or returned. A node without a replica deletes a file only after all replicas have confirmed
+//! their copies.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -1,5 +1,32 @@
 //! The trait for modules. A module implements one XEP, or a part of one. `CONTRIBUTING.md`, "Add a XEP", explains how to write
 //! one.
+//!
+//! # Caching a setting in sessions
+//!
+//! Cache an account setting only if every stanza needs it. Otherwise read it from the store in `process`, which needs nothing
+//! outside the module.
+//!
+//! The archive preferences (XEP-0441) are a good example. Each session loads a copy when it starts. `set` in
+//! `server/modules/src/archive/preferences.rs` commits a change, waits for `routes.barrier()`, and returns `Effect::Notify`. The
+//! account's sessions on all nodes then reread the row.
+//!
+//! The event carries no value, so duplicates and reordering are harmless. After the barrier, the route table contains every
+//! session that may have loaded the old value.
+//!
+//! 1. In the module, write the setting as a private row with `PutPrivateWithQuota`; this needs no storage changes. Do it in
+//!    `Outcome::later`, and follow `set`: commit, barrier, `Effect::Notify`, answer. Read the copy from `view.session`.
+//! 2. Notify with `UserEvent::Archive`, which makes sessions reread their settings. This event already has a task that all
+//!    releases know.
+//! 3. `server/engine/src/session/state.rs`: add the field, with methods to set and read it. The engine cannot use a module, so
+//!    the type of the setting and the name of its row belong there or in `proto`.
+//! 4. `server/engine/src/session/actor/start.rs`: ask `GetPrivate` in `load_account`, beside `Login`. Add no field to
+//!    `LoginData`: nodes of different releases exchange it. Add the same query to `read_archive` in `account.rs`.
+//! 5. In the wire script, change the setting with one resource, and check it with a second one, after a resumption, and after a
+//!    new login.
+//!
+//! Moving a session needs no code for a stored setting. State that only the session has, such as enabled carbon copies, must move
+//! with it: see `TransferredSession` in `server/engine/src/session/transfer/handover.rs`. Its encoded fields never change, so new
+//! state is appended for a new protocol version.
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -2,6 +2,10 @@
 //!
 //! The [stages](Stage) are the lookup of a new recipient, the order of the sender's stanzas (RFC 6120 §10.1), fair queuing, and the
 //! capacity of the store. The last two apply to stored messages only, and yield their [`Permit`].
+//!
+//! Stanzas that are not stored go directly to sessions, but wait until the client's earlier messages to the same account are
+//! committed. In the recipient's session, requests and messages also wait until those messages have been sent. When a session
+//! ends, its unprocessed stanzas are rerouted in order.
 
 use std::sync::Arc;
 

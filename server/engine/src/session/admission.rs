@@ -7,6 +7,12 @@
 //!
 //! One commit ends many binds at once. The next ones would then start together, and meet again in each later queue. So each of
 //! them waits for a different time first ([`MAX_START_DELAY`]).
+//!
+//! Each thread interleaves small batches of connections, logins, initial presence and session teardown with other work, which
+//! they would otherwise delay by several hundred milliseconds. After every 16 such steps, the thread catches up with the messages
+//! and store results that other threads have sent it. A resumption gives up its place among `limits.binds_at_once` while its
+//! session's node is unreachable. A bind or resumption that has been queued for more than 1 s is dropped if its client has
+//! disconnected, except with BOSH.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};

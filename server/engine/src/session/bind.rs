@@ -1,4 +1,10 @@
 //! Binds a resource (RFC 6120 §7): makes this node the owner of a full JID, and starts its session.
+//!
+//! If two sessions bind the same full JID, the later bind wins. Before the new client gets its result, the displaced session is
+//! closed with `conflict` and its outgoing stanzas are delivered. If both are on the same node, the new session waits up to 5 s
+//! for this. Otherwise it waits until the old node responds to the `ReplaceSession` task or is declared down. If the old session
+//! could not notify its contacts, the new one does. The old node also sees the new bind in the log, in case the new node fails
+//! before sending the task.
 
 use std::rc::Rc;
 use std::sync::Arc;

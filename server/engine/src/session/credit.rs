@@ -2,6 +2,13 @@
 //!
 //! A response from a room, a component or a remote server cannot be slowed down, so its request waits instead. Each request reserves
 //! the expected size of its response. The reservation expires, because a silent responder must not block the client.
+//!
+//! While a request waits for credit, the server reads up to 256 KiB ahead for acknowledgements and IQ responses. A response can
+//! overtake waiting queries (`get`) to its recipient, but nothing else to it. Over BOSH, a longer pipeline proceeds without
+//! credit. If a message or a ping is waiting and a responder has been silent for 1 s, eight times as many requests can be in
+//! progress.
+//!
+//! Only a client's own stanzas trigger backpressure: pausing its session for other reasons would delay everyone who sends to it.
 
 use std::collections::VecDeque;
 use std::time::Duration;

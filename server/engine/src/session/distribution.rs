@@ -2,6 +2,16 @@
 //!
 //! Load reports count each class, but they are seconds old, and a drain takes no longer than that. The route table is current, but
 //! knows no classes. [`Distribution`] combines both, so no decision waits for a report.
+//!
+//! Balancing cannot correct a drain if it has moved the same clients within the last hour. So the drain itself ends balanced:
+//!
+//! - **A stopping node deals used and sleeping sessions in proportion to each node's shortfall** in that class. A spare that
+//!   already has its target gets none. Idle sessions follow their clients, which the load balancer spreads evenly.
+//! - **A drained session does not follow its client to a node that is over its target** by more than 10 % and five sessions, if
+//!   balancing has moved it as a used one within a day. That node relays the connection. The same holds for a session from a
+//!   replica that has no share of the work.
+//!
+//! With `cluster.balance = false` there are no reports, and sessions are dealt by share.
 
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};

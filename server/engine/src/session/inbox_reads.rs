@@ -1,4 +1,10 @@
 //! Reads the messages that a session's [delivery](super::delivery) asks for: pages of the inbox, and gaps in the numbers.
+//!
+//! - If a gap lasts 20 ms, the missing message is read from the store. Bursts therefore need no buffering, and a lost
+//!   notification does not lose a message.
+//! - A session lists the inbox before the live sessions, and claims messages only from sessions that it has thus seen to be gone.
+//!   So it takes none from one that has just bound.
+//! - A node reads one page at a time per account, so a rapidly reconnecting client cannot fill the store's queue.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

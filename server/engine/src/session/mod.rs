@@ -22,6 +22,25 @@
 //! | `reception` | whether devices have received their alerts, for the push policy |
 //! | `sign_on` | whether single sign-on has suspended an account, or ended its password |
 //! | `sleepers` | the memory of sessions without a connection, and the waking of their devices |
+//!
+//! # Resumption
+//!
+//! A resumed session stays on its node. It closes its old connection, and waits until all stanzas from it are recorded, so two
+//! connections never overlap. The session moves to the accepting node instead in these cases:
+//!
+//! - The client uses BOSH, or its transport, device or rights have changed. A WebSocket client also moves once after a handover.
+//! - The old connection does not end within 1 s (8 s if a burst is buffered), or its stanzas are not recorded within 5 s.
+//! - Messages were left in the store while the client was away, or it owes receipts (`receipts.enabled`).
+//! - Its connection was closed for balance, or because its owner drained. So a rolling restart does not turn direct connections
+//!   into relayed ones. A used session does not follow its client to a replica that is giving way, or to a full node.
+//!
+//! Before a session moves, its node waits up to `cluster.close_ms` plus 2 s for the client's stanzas to be delivered, so that
+//! later ones cannot overtake them. It then updates the route and transfers the state. If a session is lost in transit, its route
+//! is removed after about a minute.
+//!
+//! After a node failure, `<failed/>` waits up to 10 s until the new node's sessions have been notified, so that new messages do
+//! not overtake old ones. A node that rejoins after a partition discards undelivered stanzas, except stored messages, because
+//! their senders have moved to other nodes.
 
 pub mod account_rates;
 pub mod actor;

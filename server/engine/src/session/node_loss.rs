@@ -1,4 +1,14 @@
 //! Notifies sessions of the loss of another node, and ends them if this node loses its lease.
+//!
+//! - A client gets unavailable presence for each ended session that it had seen as available, unless that address is online
+//!   again. Each session tracks up to 10,000 full JIDs for this, as 64-bit hashes.
+//! - Late available presence from the ended incarnation is followed by unavailable presence.
+//! - After a crash, each session checks the store for messages that the failed node committed but never announced. Newer messages
+//!   wait for the result. The check is repeated when the crashed node returns, since a paused process can complete a write late.
+//!
+//! Waking all sessions at once would delay messages by seconds. The notification therefore takes its place in each mailbox
+//! without waking the session, which processes it before its next input. Idle sessions are woken in small steps, connected ones
+//! first. Logins wait up to 5 s for this, because their presence would wake all their contacts.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,13 @@
 //!
 //! A revocation asks the nodes to end its sessions. A node can miss this request, and the revoking node can fail before it sends it.
 //! So each node also compares its sessions with the store, at a low and constant rate.
+//!
+//! A running session ends at the periodic check if its password and its generation are both outdated. A password change that
+//! keeps sessions therefore keeps the generation. For a directory's password, a row holds the time of its last change and the
+//! first generation after it.
+//!
+//! A session that began with a password, or with a device token obtained for one, has a stamp in its `AccessGrant`. For a
+//! directory's or web service's password, the stamp is only a marker. Once `passwords_until` is reached, these sessions end.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -22,6 +22,17 @@
 //! | `operator.rs` | registrations through the API, and test notifications |
 //! | `records.rs` | what `althing why` shows of notifications and registrations |
 //! | `recent.rs`, `batches.rs` | keep the cost of a burst low |
+//!
+//! The commit of a message also records a pending notification, which the push service's response clears. Receipts and markers
+//! record nothing.
+//!
+//! - **Connected devices.** The change that stores a session's acknowledgement also clears its own registrations up to that
+//!   message. Acknowledgements of carbon copies are not stored, so for an account with several sessions the sender's node asks
+//!   their watches 5 s later, and clears the record with its next commit.
+//! - **Held alerts** stay pending. The record has one position for all conversations, so in a cluster an alert that was read is
+//!   cleared only after other nodes' holds have ended.
+//! - **Retries.** Each node scans its share of the accounts with pending notifications, and retries them after a node failure, or
+//!   after 70 s.
 
 pub(crate) mod batches;
 pub(crate) mod confirmation;

@@ -3,6 +3,9 @@
 //! A user refuses by blocking the requester or the room, or by having unsubscribed from the room. The account remembers the latter
 //! in a private row, which outlasts the membership and the room. Filters and the limits on strangers have been applied where the
 //! request entered the server (`subscription_requests.rs` of the engine).
+//!
+//! Where a request to subscribe another user enters the server, filters and the limits on strangers check an invitation in its
+//! place. The room reads the user's privacy list, and a private row that the user's own unsubscription has written.
 
 use tracing::warn;
 

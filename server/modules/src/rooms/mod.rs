@@ -1,4 +1,4 @@
-//! XEP-0045: Multi-User Chat, with the extensions that clients expect of a room. `docs/operators/rooms.md` explains how a room survives its node.
+//! XEP-0045: Multi-User Chat, with the extensions that clients expect of a room.
 //!
 //! | file | content |
 //! |---|---|
@@ -28,6 +28,29 @@
 //! | `purge.rs` | removes all messages of one user |
 //! | `erasure.rs` | removes one user from all rows of a room |
 //! | `export.rs` | PURE: the settings of a room for an export |
+//!
+//! # How a room works
+//!
+//! 1. **Placement.** The room's address selects its node by the cluster's placement, which prefers spares. Rooms therefore spread
+//!    to a new or restarted node automatically, and an unused room takes no memory.
+//! 2. **Requests.** The sender's node numbers the stanzas and retries until a node has handled them. The room stores the last
+//!    number from each node.
+//! 3. **Steps.** The room processes all queued requests in memory. A single commit then stores the changed settings,
+//!    affiliations, occupants and messages, together with the events for the occupants. A step that changes nothing needs no
+//!    commit, and `messages.durability` does not apply. A private message is an event too. The recipient's account stores it
+//!    before the commit, under the event's stanza id.
+//! 4. **Publication.** One task carries the events to each node with occupants. That node knows its own occupants, so the task
+//!    contains no address list. Stanzas for remote servers are written to their outboxes in the same commit, so they stay in
+//!    order and are not resent after a failover.
+//! 5. **Ordering.** Events are numbered, and each session remembers the last number it has applied. It ignores duplicates and
+//!    reads missing events from the store, which keeps them for 5 minutes, up to 8 MiB per room.
+//! 6. **Failover.** A commit succeeds only if the room still has the revision that it is based on. A node claims a room by
+//!    reading it and incrementing the revision, which fences off the previous node. It then republishes the last events and
+//!    removes the occupants that have no route.
+//!
+//! Occupants are stored even though they are short-lived, so each join or presence change is part of a commit. In return, a
+//! crash, a restart, a new node and a commit with an unknown outcome are all handled the same way, and roles and visibility
+//! survive each of them.
 
 mod actor;
 pub mod bot_access;

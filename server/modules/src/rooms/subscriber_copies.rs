@@ -1,6 +1,26 @@
 //! Commits a step of a room together with the copies for its subscribers, and delivers them. `room/fan_out.rs` chooses them.
 //!
 //! After the commit a copy is an ordinary message of its account, so sessions keep it in order and find it after a failure.
+//!
+//! The id of each copy is derived from the room's secret, the message and the user. A copy names only the room as its sender, so
+//! neither a block list nor an archive query reveals an author.
+//!
+//! A queue behind the commit would keep commits smaller, but would need its own progress row, takeover and rules for members who
+//! are removed in between. With one commit, a subscriber has exactly the messages that the room has, and a failover has nothing
+//! to repeat. The price is that a commit grows with the room, and in PostgreSQL locks every recipient's account. So
+//! `rooms.subscribers` caps the copies, those of one message may have 32 MiB together, and a step takes no further request after
+//! 512 copies.
+//!
+//! - **Full inboxes.** The copies for an absent account have their own quota (`CommitRoomWithEventQuota`), and beyond it are only
+//!   archived.
+//! - **Notices.** Events about the room itself are queued in memory, and become copies as steps have space for them, before the
+//!   next request. The event of a destroyed room is committed with the deletion of each subscription.
+//! - **Push.** An event alerts as its message would in a chat. A subscriber is a follower only while it is an occupant, and gets
+//!   no mention alerts, so nothing alerts twice. The author's own copy has `<silent xmlns='urn:althing:push:0'/>`, and so has the
+//!   copy for a disconnected occupant who is alerted as a follower.
+//! - **Retraction.** The room derives the ids again, and replaces the copies of its current subscribers in the commit of the
+//!   tombstone. An erasure finds copies by their occupant id.
+//! - **Private messages** are not wrapped. They are stored as for an occupant, and addressed to the account.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -1,5 +1,9 @@
 //! MucSub, ejabberd's protocol by which a user gets the messages of a room without joining it: the stored subscription, and
 //! the list of a user's. `room/subscribers.rs` decides who can subscribe, and `subscriber_copies.rs` delivers.
+//!
+//! A subscription is the tail of a local member's affiliation row, and its nickname is the member's reserved one. Bans, account
+//! deletion, erasure and backups therefore need no code of their own. A user without a membership gets one that ends with the
+//! subscription.
 
 use std::sync::Arc;
 

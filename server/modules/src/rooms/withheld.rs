@@ -4,6 +4,9 @@
 //! which sessions of its subscribers are connected. A connection can also be dead without anybody knowing yet. So the room
 //! *withholds* the event for a connected subscriber until one of its clients has acknowledged the message (XEP-0198), and releases
 //! the event if all of them disconnect first.
+//!
+//! Storing every copy instead would survive a failover, but would put the messages that an app has seen live into its own archive
+//! too.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;

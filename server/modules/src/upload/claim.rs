@@ -3,6 +3,9 @@
 //! A file without a record has expired, or belongs to a deleted account. But the directory can outlive its store, and a new or restored
 //! store lacks the records of files that are still wanted. So a store that finds the directory of another lists such files in the
 //! claim, and leaves them to the operator.
+//!
+//! The claim names the store by a hash of its stream secret, which no backup contains, and of whether it was restored. So it
+//! needs no row of its own.
 
 use std::collections::BTreeSet;
 use std::io;

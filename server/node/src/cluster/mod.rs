@@ -1,4 +1,33 @@
 //! Connects the crate `cluster` to the node's store, sessions, metrics and admin socket.
+//!
+//! # Balancing
+//!
+//! `balance` applies these thresholds to each class of sessions. A node with more than its target starts when one of these
+//! conditions has held for 10 s. It stops at a narrower bound, so balancing comes to rest.
+//!
+//! | condition | starts, in % of the target | stops |
+//! |---|---|---|
+//! | the node is *crowded* | above 120 | at 110 |
+//! | another node is *underused* | below 65; sleeping sessions: 90 | at 80; sleeping sessions: 90 |
+//!
+//! A deviation starts nothing unless it exceeds five sessions, 5 % of the mean, and three times the square root of the target,
+//! which chance explains. In a cluster with at most 200 sessions, each node keeps 100. Nothing moves while a node drains.
+//!
+//! The cluster moves at most about 300 sleeping sessions per second. For each of the other classes, a node closes 0.5 % of its
+//! sessions per second, or five connections if that is more. Before a handover, the target confirms that it is serving, reaches
+//! the store and has memory for the sessions.
+//!
+//! **A used session** moves at a quiet moment: no stanza is on its way, no request is pending, and no call has begun within two
+//! minutes. It carries the time of that move to its next nodes, for three rules:
+//!
+//! - While its client is in use, it is not moved again for an hour.
+//! - It counts as used for a day. Otherwise a client that pauses would be sent back to a replica as an idle one.
+//! - It follows its client, except to a node with a smaller share of the work. If the load balancer chooses a replica, that
+//!   replica only relays the connection.
+//!
+//! **A node backs off unless the nodes that need sessions gain them.** It pauses a class if they get less than a quarter of the
+//! clients that a fair load balancer would send them, or if most clients do not resume within 30 s. Pauses double from a minute
+//! to an hour, and end when a node is added, but not when one restarts. The log says when balancing starts, rests and is blocked.
 
 pub(crate) mod balance;
 pub mod events;

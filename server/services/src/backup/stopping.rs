@@ -2,6 +2,15 @@
 //!
 //! The members of a cluster lose their quorum while they stop. So before a planned move, the operator drains all of them, and then
 //! requests a backup.
+//!
+//! A stopping server cancels its writer together with its other jobs. If it has the only replica, a new writer takes over once
+//! the sessions have ended, writes one piece and copies its files. It has 15 s, and never begins a base.
+//!
+//! Drained nodes still vote. Once no node is up, the store's leader runs a writer for each requested backup. Neither of these
+//! writers expires chains.
+//!
+//! Drained nodes cannot fetch uploaded files from each other. A draining leader therefore hands the store over only to a node
+//! that is still up, which leaves it with a replica that has served until the end.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Writes a backup, reads it back, and rotates older ones. The command and the schedule share this code, and all of it blocks.
+//!
+//! A backup is verified after encryption, so one pass checks the content, the encryption and the stored bytes. The server has no
+//! recipient's private key, so it also encrypts each backup to a one-time key that it keeps only in memory.
 
 use std::fs::File;
 use std::io::{BufWriter, ErrorKind, Read, Seek as _, Write};

@@ -9,6 +9,10 @@
 //! | `job`       | refresh requests, suspensions, outages             |
 //! | `notices`   | messages to users                                  |
 //! | `unlinked`  | the accounts that the provider cannot reach        |
+//!
+//! A *binding* ties an account to a person (issuer and id), and a *grant* holds their refresh token and groups. Streams never
+//! call the provider: only the job does, with deadlines that follow the expiry clock. Suspension is not a `LifeCycle` change and
+//! raises no generation, so one login revives all devices.
 
 mod admission;
 mod claims;

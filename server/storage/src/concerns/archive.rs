@@ -1,4 +1,11 @@
 //! Archive queries and preferences (XEP-0313, XEP-0441).
+//!
+//! There is no index by a contact's resource. A query for one resource scans up to 5,000 messages with that contact per page,
+//! even if none match.
+//!
+//! A retraction waits for the sender's earlier messages to be stored, and replaces the message in all archives before the
+//! retraction is delivered. The `id` index finds the original. Corrections have no index, so the server scans the conversation
+//! around it.
 
 use std::collections::BTreeSet;
 

@@ -6,6 +6,16 @@
 //!
 //! Each owner numbers its messages (`seq`) in the order in which they are committed. Archive and inbox are sorted by
 //! these numbers, so a client that has read up to a number has missed no message before it.
+//!
+//! - The text is stored once. A copy per owner would save one of a chat message's seven rows, but duplicate the text.
+//! - The text row lists the owners, so lookups and deduplication by stanza-id need no separate index.
+//! - Keying only by account and number would need fewer rows. However, existing stanza-ids must stay valid and replicas of
+//!   different releases exchange snapshots, so the store would have to support both layouts.
+//! - Totals are updated with each message, so no change has to count or scan rows.
+//! - The inbox row of a delivery receipt or chat marker has size 0. One more row per account counts these rows, for their
+//!   separate quota. The events for an offline subscriber of a room work alike, with the highest bit of the size as their mark.
+//! - An inbox row lists the sessions that the message is being delivered to. Reading the inbox also returns messages that were in
+//!   transit to sessions that have ended, so a session needs no cleanup when it ends.
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};

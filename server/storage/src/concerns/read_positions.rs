@@ -1,6 +1,10 @@
 //! How far each user has read each conversation. A position only moves forward.
 //!
 //! A chat's position is deleted when its message expires, and a room's when the membership ends. So the rows need no limit.
+//!
+//! Replies, and most markers of online clients, need no row: they stay in the archive as long as the messages before them, and
+//! counting stops there. Positions from before 0.5.0 or from an import exist only as XEP-0490 items, until their conversation is
+//! next marked.
 
 use althing_cluster::routes::BindIndex;
 use althing_proto::stanza_id::StanzaId;

@@ -1,5 +1,8 @@
 //! Rosters (RFC 6121 §2). The last changes of each roster are stored too, so that a client gets only those it has
 //! missed (§2.6).
+//!
+//! Changes are stored as pairs of version and contact. Versions in the items would not work, because a removed contact has no
+//! item. If a version is missing, the client gets the full roster.
 
 use std::collections::HashMap;
 

@@ -2,6 +2,8 @@
 //!
 //! A device has at most two: the one that it uses, and a newer one that it may not have received yet (§5,
 //! "Implementation notes").
+//!
+//! Tokens are not hashed, because XEP-0484 needs the original.
 
 mod devices;
 

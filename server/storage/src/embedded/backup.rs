@@ -6,6 +6,9 @@
 //!
 //! [`RestoreRows`] commands give the same rows in any order, and however often they are repeated. So a retry may overtake the
 //! attempt that it replaces.
+//!
+//! Stream records and other session state are skipped. Rosters get new version numbers, because clients may have cached versions
+//! that are newer than the backup.
 
 pub mod changes;
 pub mod selection;

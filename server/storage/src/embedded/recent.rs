@@ -3,6 +3,8 @@
 //!
 //! It also has lists: all rows with a prefix, as one value. A user has at most one cached list of each kind of rows, and any write of
 //! that kind for the user removes it.
+//!
+//! The cache cannot be stale: the writer holds its lock while it writes a batch, and readers bypass it during that time.
 
 use std::hash::BuildHasher as _;
 

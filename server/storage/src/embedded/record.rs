@@ -11,6 +11,9 @@
 //!
 //! The offset is the size of all earlier values. The revision is the head's after the batch. So the rows from revision N on name every
 //! change after the swap to N, and possibly some earlier ones. That does no harm, because values are read from frozen rows.
+//!
+//! A leader whose record does not reach back to the last piece begins a new chain. Writes never wait for the destination: a
+//! record that exceeds 512 MiB is given up, which costs a new base.
 
 use althing_cluster::wire;
 use bytes::Bytes;

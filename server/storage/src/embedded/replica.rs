@@ -1,4 +1,8 @@
 //! A replica of the store in a cluster: an embedded store that applies the log of the store's Raft group.
+//!
+//! Raft requires a snapshot before it truncates the log. At that point the node only flushes its rows, and defers reading them
+//! until another node needs the snapshot. The rows may be newer by then, which is harmless, and this avoids a second copy of the
+//! store.
 
 use std::io;
 use std::sync::Arc;

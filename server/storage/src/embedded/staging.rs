@@ -1,5 +1,19 @@
 //! Receives a snapshot beside the current rows, which keep serving. A thread of its own checks the chunks, and writes them straight into
 //! the tables of a new generation (`lsm/generations.rs`).
+//!
+//! | step | effect | rows after a crash |
+//! |---|---|---|
+//! | ingest | a separate thread checks key order and free space, and writes tables without the journal | old |
+//! | prepare | the tables are synced and moved to the last level, without being rewritten | old |
+//! | switch | the writer raises the format, adds a table with the log position, and replaces the file `generation` | old or new |
+//! | clean up | the upkeep thread deletes the old generation | new |
+//!
+//! - A damaged chunk or a lack of space discards the new generation without failing the store. Ingestion stops before it reaches
+//!   the disk's reserve.
+//! - A full disk delays the switch, which is retried while the old rows stay readable.
+//! - The switch closes open snapshots, so a backup that is running on the receiver fails. It also discards the receiver's record
+//!   of changes.
+//! - A new generation gets the running release's options. Ingested tables use the compression, block size and filters of level 1.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;

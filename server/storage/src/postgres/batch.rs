@@ -3,6 +3,11 @@
 //! A result counts only if the transaction holds the slots of all rows and ranges that the change has used, and has fetched them
 //! after it got these slots. A change of which another node holds a slot is deferred to a later transaction. So is each later change
 //! that shares a slot with it, which keeps the order of one account's changes.
+//!
+//! - The writer blocks on locks only if no change could run, or if the oldest has been deferred six times. Always blocking would
+//!   serialize the nodes.
+//! - Ranges that span scopes, and store metadata, lock all writer rows instead. This is how a restore locks the store.
+//! - More slots would reduce false conflicts, but would take longer to create and make each checkpoint write more pages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

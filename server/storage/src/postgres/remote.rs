@@ -3,6 +3,21 @@
 //! Changes and queries are ordinary functions that read one row after the other. A round trip for each row would be too slow. So a
 //! row that was not fetched yet reads as missing, and is recorded. The result of such a run is discarded, all recorded rows of all
 //! requests are fetched at once, and the requests run again. The first run that misses nothing counts.
+//!
+//! Prefetch hints only save runs and round trips. One round trip fetches about 8 MiB of values by key, and leaves the rest for
+//! the next.
+//!
+//! | request | round trips |
+//! |---|---|
+//! | up to 512 messages | 2, including the commit |
+//! | their acknowledgements | 3, including the commit |
+//! | the data of a new session | 1; 2 with a block list |
+//! | the last items of up to 250 contacts | 5; 6 if one of them has a block list |
+//! | an OMEMO bundle | 3: block list, node with the reader's permissions, item. One more if requested by id, and two more if the owner has a block list |
+//! | an archive page | 3; 4 if filtered by contact. A start time adds one per binary search step. The commit follows the response |
+//!
+//! Up to 32 queries share a read-only snapshot on the primary, which must include the node's last commit. There is no cache, and
+//! no response mixes two snapshots.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};

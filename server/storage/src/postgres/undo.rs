@@ -6,6 +6,9 @@
 //!
 //! Release 0.3.0 saves nothing, and can reach the database before its cluster refuses it. But each release counts its transactions in
 //! `althing_writers`. So `althing_undo` has a copy of each count, which follows only the steps that save. The backup fails if they differ.
+//!
+//! The marker expires 3 minutes after its last renewal. The backup fails if the marker or the copies disappear, as in a database
+//! crash, failover, repair or takeover.
 
 use std::time::{Duration, Instant};
 

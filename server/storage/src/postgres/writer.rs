@@ -1,5 +1,17 @@
 //! The writer thread. It commits the waiting changes in batches, checks the database each second, and attaches again after a
 //! failure. No failure ends it: changes wait until their deadlines.
+//!
+//! | event | what the node does |
+//! |---|---|
+//! | the connection breaks during a commit | Reconnects and locks its row in `althing_writers`, which waits for the old transaction. The counter shows whether it committed; if not, the changes are retried. Callers see an unknown outcome only if they time out first |
+//! | its counter is too low | The database has lost commits. The node fences the others, repairs the data in steps of 500 accounts, and continues. The `database-position` file preserves the counter across restarts |
+//! | its counter is too high | Stops writing, because another process is using its node ID |
+//! | the database refuses a reader connection | Shares the open ones. If the writer's connection is refused, it closes the readers |
+//! | no response for 10 s, or the host is read-only | Tries the hosts in the URL, starting with the last one that worked. Requests wait for 10 s. The failover gate (`server/engine/src/routing/failover.rs`) holds new messages, and suspends the 30 s deadline of queued ones |
+//! | another node stalls in a transaction | Waits for its slots, 1 s at a time. The database aborts the transaction after 5 s |
+//! | another node fails | Sets the *fence* in that node's row before announcing the failure. This waits for its open transaction and prevents new ones |
+//! | the database rejects a statement's data | Bisects the batch to isolate the failing change |
+//! | the database's disk is full | Rejects new data for 3 s, then retries. Changes that free space are still sent |
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;

@@ -13,6 +13,17 @@
 //! A component is attached as the full JID `domain/RANDOM` in the route table, so every node finds all connections of a domain
 //! with one look-up. `server/engine/src/routing/components/to_component.rs` routes stanzas to components. A connection over the network (XEP-0114)
 //! is `server/net/src/component.rs`. It implements [`Component`], as components inside the process do.
+//!
+//! # Adding a component
+//!
+//! `tests.rs` has a small component, and `server/modules/src/upload/service.rs` a real one.
+//!
+//! 1. `receive` takes stanzas from a queue and returns effects. It may wait, since it delays only its own domain. Stanzas that it
+//!    leaves in the queue are passed to the next call.
+//! 2. `description` and `items` answer service discovery. Only `receive` is required.
+//! 3. Start it on each node with `components::host::start(node, domain, component)`, in a task that
+//!    `server/node/src/background.rs` starts. `run` in `server/modules/src/upload/mod.rs` is a good example. If several nodes
+//!    serve the domain, each user is served by one of them.
 
 pub mod attach;
 pub mod balance;

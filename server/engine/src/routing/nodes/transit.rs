@@ -2,6 +2,14 @@
 //!
 //! The first attempt needs no task of the runtime. If it fails, the stanza waits in [`AddressQueues`] and follows the address to
 //! its next owner. If there is none, the router chooses other receivers or answers the sender.
+//!
+//! After a lost connection or node, a stanza may therefore arrive twice. A node that has lost its lease does not retry: its
+//! clients learn from another node which stanzas were handled.
+//!
+//! - While a stanza is awaiting a retry or is in transit to an earlier session, later stanzas to the same full JID queue behind
+//!   it.
+//! - A stanza can arrive after the route exists but before the session has started. It waits up to 5 s, blocking only stanzas to
+//!   that session. Rejecting it would let later stanzas overtake it.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;

@@ -3,6 +3,10 @@
 //! This node has a queue for each room that it has requests for. It sends one batch at a time, and repeats it until a node has
 //! handled it. The requests are numbered, and the room stores the last number, so it handles each once and in order even if it
 //! moves meanwhile.
+//!
+//! A client's stanzas to other addresses wait behind its requests for up to 2 s. Messages on a resumable stream wait up to
+//! `cluster.down_ms` plus 10 s: if they were stored earlier, they would not count as handled, and the client could send them
+//! twice.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};

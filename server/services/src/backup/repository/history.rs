@@ -2,6 +2,17 @@
 //!
 //! A restore takes a point from the whole repository only if its history continues all others. Otherwise it could be the point of an
 //! empty server, or of a test copy. The writer asks the same question, so that health warns before anyone needs that restore.
+//!
+//! A store that takes a new server number names its first one as `predecessor` in the start of every later chain, so the link
+//! outlives the expiry of any chain, and further rollbacks. The field only guides a restore and health. It never permits a
+//! deletion, because the earlier number may still belong to a running server.
+//!
+//! A clone names the same predecessor as a rolled-back store, so the name alone proves nothing. One history *continues* another
+//! if both of these hold:
+//!
+//! - The other's last point is older than this history's oldest chain.
+//! - This store was restored, or both have the same first server number. A restored store cannot name its source, which may have
+//!   been a single file.
 
 use std::collections::BTreeSet;
 

@@ -2,6 +2,9 @@
 //!
 //! Entries form a tree, because a writer may fail, or be replaced, before the store has made its entries the head. Such a side branch has
 //! at most one point, which is as true as any other. A longer one means that two stores have extended the chain.
+//!
+//! The listing reports such a fork, and a writer that finds it takes a new server number. So does a writer that finds a chain
+//! with its number that is not older than the last one that its store has begun, and is not that chain.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,8 @@
 //! The objects of a repository. Each is small enough for memory, and for a single request.
+//!
+//! Some buckets refuse to replace an object, and so reject the retry after a lost response. After a refused write, the writer
+//! therefore reads the object. An entry counts as written if its bytes are equal. Encryption changes a part's bytes in each
+//! attempt, so a part counts if it is undamaged as far as the server can tell without the private key.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};

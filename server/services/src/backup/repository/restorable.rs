@@ -1,5 +1,9 @@
 //! Presents a point as a single-file backup, so that every kind of restore reads both forms alike. The changes of all pieces are sorted
 //! once. Each pass then merges them with the base, and adds the uploaded files that the resulting rows describe.
+//!
+//! Replaying the pieces instead would need a store command for deletions, and would load rows only to overwrite them. Restored
+//! rows are also converted, and some are derived from others, so a deletion would have to undo that. The price of the merge is a
+//! temporary file for the sorted changes, and that an interrupted restore starts over.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, Cursor, Read, Seek, SeekFrom};

@@ -1,4 +1,15 @@
 //! The progress of the writer. It is part of the store's [`BackupHead`], so that another node can continue, and every node can report it.
+//!
+//! The store has one row with the backups' *head*: a revision, the revision from which replicas must keep their records, and the
+//! writer's state, including the last entry of the current chain. The revision is a position that all replicas understand, so
+//! they label their records with it.
+//!
+//! Replicas trim their records only after the head has moved past a piece, so no change can be skipped.
+//!
+//! Nodes of different releases share the writer's state. They ignore its unknown fields, and drop them when they write, so the
+//! loss of a newer field must be harmless.
+//!
+//! A restore leaves the head out. The restored store takes a new `SERVER`, and so never extends or expires the original's chains.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,8 @@
 //! The identity of an account, and the check that every credential has to pass.
+//!
+//! An account has an immutable id and a credential generation, which each revocation raises. Streams, console sessions and login
+//! tokens record both. Accounts and credentials from before 0.5.0 have id and generation 0. Device tokens have no generation,
+//! because they survive disabling; other revocations delete them.
 
 use althing_proto::sasl::PasswordStamp;
 

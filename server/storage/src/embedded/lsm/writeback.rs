@@ -5,6 +5,8 @@
 //!
 //! The thread that writes a table also syncs it, so it cannot outrun the disk. A compaction does that in a filter. fjall's flush has no
 //! such hook, so a background thread flushes each memory table before fjall would.
+//!
+//! Memory tables are flushed at a random size, so that replicas do not flush together.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

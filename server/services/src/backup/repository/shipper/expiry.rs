@@ -5,6 +5,14 @@
 //!
 //! An operator may delete a chain to make room, which leaves its files behind. A listing can be incomplete, so they are deleted only after
 //! a direct request for the chain's start has confirmed that it is gone.
+//!
+//! A file is listed as `needed` before it is written, and is deleted only when no remaining chain lists it, or none has its
+//! recipients. Some S3 servers end a listing early, so an expiry stops if two listings of a chain contradict each other. The head
+//! names the starts of the 16 oldest chains for the direct requests. The writer also makes them after a failed write, so a full
+//! destination recovers without a restart.
+//!
+//! A chain lets older ones expire only after the files that its first point lists as `missing` are copied, deleted or lost. Later
+//! uploads do not count, or a full destination would keep the chains whose expiry makes room for them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,6 +1,8 @@
 //! Writes uploaded files. Each is stored once for all chains, in parts that fit into one request.
 //!
 //! A step writes a batch with one part each of several files. A file that fails is set aside until the next piece, so it delays no other.
+//!
+//! After six consecutive batches without a success, the whole queue is set aside, so that a base can end without those files.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

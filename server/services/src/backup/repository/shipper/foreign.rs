@@ -1,5 +1,10 @@
 //! Looks for the chains of other servers in the destination. They are never deleted, but health reports them, and an unused server waits
 //! for their restore.
+//!
+//! A server that is reinstalled on empty disks has the newest point, but no data. So before a store begins its first chain in a
+//! destination, the writer looks for points of another history with one of its domains. If there are any, it waits while the
+//! store was never restored, and a restore would accept it as unused. A requested backup ends the wait, and so does the first
+//! use, because that data needs a backup too.
 
 use std::time::Duration;
 

@@ -104,7 +104,8 @@ export interface Chat {
   /**
    * Searches the server's archives for messages that contain all words of `text`, newest first. Without `conversation`,
    * it covers all chats and groups, including bookmarked ones. `before` is a page's `next`, and `limit` defaults to 20.
-   * A page can be short or empty although `next` is set. Results are not added to `messages`, and can lack reactions.
+   * A page can be short or empty although `next` is set. Results are not added to `messages`, and can lack reactions
+   * and much later edits.
    */
   search(text: string, options?: { conversation?: string; before?: string | null; limit?: number }): Promise<SearchPage>;
   /**
@@ -157,7 +158,8 @@ export interface Chat {
   /**
    * Subscribes this browser to Web Push, which the server uses while the chat is not connected. The service worker gets a
    * `PushPayload`. Ask for the notification permission first, and call this after each `connect()`. Rejects with
-   * `not-allowed` if the permission is missing, or the server does not accept the browser's push service.
+   * `not-allowed` if the permission is missing, or the server does not accept the browser's push service. It replaces
+   * the service worker's existing subscription.
    */
   enablePush(registration: ServiceWorkerRegistration): Promise<void>;
   /** Undoes `enablePush`. It works offline too. */
@@ -182,7 +184,7 @@ export interface CommandField {
   readonly options: readonly { readonly label: string; readonly value: string }[];
 }
 
-/** An immutable snapshot: a change replaces the object. */
+/** An immutable snapshot: a change replaces the object. Names are not unique. Profiles of non-contacts are cached for five minutes. */
 export interface Person {
   readonly id: string;
   /** The first that exists: the name in the user's contacts, the profile's name, a group nickname, the address before `@`. */
@@ -228,7 +230,7 @@ export interface Conversation {
   readonly notify: Notify;
   readonly unread: number;
   readonly lastMessage: Message | null;
-  /** The loaded messages, oldest first, followed by unsent ones. A change replaces the array. */
+  /** The loaded messages, oldest first, followed by unsent ones. It keeps about 5,000 new ones. A change replaces the array. */
   readonly messages: readonly Message[];
   /** The names of the people who are typing. A group reports them after `enter()`. */
   readonly typing: readonly string[];
@@ -257,6 +259,7 @@ export interface Conversation {
   /**
    * Sends a message that an earlier page had queued, unless the archive has it. One that is older than a day fails with
    * `timeout`. With `error`, the message is only shown as `failed`. Call this in one tab, in the original order.
+   * An unarchived message, such as a slash command, can be sent twice.
    */
   resume(message: QueuedMessage, options?: { error?: string | null }): Promise<void>;
   edit(message: MessageRef, body: string): Promise<void>;

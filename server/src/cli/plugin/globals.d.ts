@@ -138,7 +138,7 @@ declare global {
     static json(value: unknown, init?: ResponseInit): Response;
     readonly status: number; readonly statusText: string; readonly ok: boolean; readonly redirected: boolean;
   }
-  /** Reaches only the origins of the manifest. It has no timeout of its own: pass `signal: AbortSignal.timeout(milliseconds)`. */
+  /** Reaches only the origins of the manifest. It follows 5 redirects, and may resend a request once if the connection closes. It has no timeout of its own: pass `signal: AbortSignal.timeout(milliseconds)`. */
   function fetch(input: string | URL | Request, init?: RequestInit): Promise<Response>;
 
   // TypeScript always declares Intl. These overloads make its results unusable.

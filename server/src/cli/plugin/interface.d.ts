@@ -17,7 +17,7 @@ export interface Manifest {
   http?: string[];
   /** What happens to a stanza or an action whose hook has failed. The default is "refuse". */
   outage?: "pass" | "refuse";
-  /** A setting without a default is required. With `http`, it is a URL whose origin `fetch` may reach. */
+  /** A setting without a default is required; without `settings`, any is accepted. With `http`, it is a URL whose origin `fetch` may reach. */
   settings?: Record<string, { description?: string; default?: string; secret?: boolean; http?: boolean }>;
 }
 
@@ -28,7 +28,7 @@ type Prefix<Type> = Type extends `${infer First}.${string}` ? First : never;
 type EventName = keyof Events | Prefix<keyof Events>;
 type EventOf<Name extends string> = { [Type in keyof Events]: Type extends Name | `${Name}.${string}` ? Event<Type> : never }[keyof Events];
 
-/** The argument of the default export. Register all handlers while it runs; use `api`, `store` and `fetch` only in handlers. */
+/** The argument of the default export. Register the same handlers each time it runs; use `api`, `store` and `fetch` only in handlers. */
 export interface Plugin {
   readonly name: string;
   readonly settings: Readonly<Record<string, string>>;
@@ -37,18 +37,18 @@ export interface Plugin {
   /** Passes, rewrites, refuses or drops a stanza where it enters the server, or vetoes an action. */
   before<Name extends keyof Hooks>(name: Name, handler: Handler<Hooks[Name], Verdict>): void;
   before<Name extends keyof Hooks>(name: Name, options: Name extends keyof StanzaTypes ? Interest<Name> : Record<string, never>, handler: Handler<Hooks[Name], Verdict>): void;
-  /** Responds to IQ requests for the server or an account. With `anyone`, also to those of other servers' users. */
+  /** Responds to IQ requests for the server or an account. With `anyone`, also to those from outside the plug-in's domains. The namespace must not belong to the server or another plug-in. */
   handle(name: "iq", options: Interest<"iq"> & { namespace: string; anyone?: boolean }, handler: Handler<Stanza, Element | Verdict>): void;
   /** Handles committed events of a type or a prefix such as "room": in order, at least once, and on one node. */
   on<Name extends EventName>(type: Name, handler: (event: EventOf<Name>) => unknown): void;
   /** Creates the account `user`, and handles its messages and mentions: at least once, and each conversation in order. An error with `error.retry = false` is not retried, and appears in health. */
   bot(options: { user: string; name?: string }, handler: (message: BotMessage, chat: Chat) => void | Promise<void>): void;
-  /** Handles "/name text" in local rooms, at most once. A refusal is a private reply. */
+  /** Handles "/name text" in local rooms, at most once. A name has up to 32 lower-case letters, digits, "-" and "_". A refusal is a private reply. */
   command(name: string, handler: Handler<Command, Verdict>): void;
   command(name: string, options: { description?: string }, handler: Handler<Command, Verdict>): void;
   /** Runs a job on one node, at an interval such as "30s", "5m", "1h" or "7d". */
   every(interval: string, handler: () => unknown): void;
-  /** Serves a path such as "/notes/:id" below /plugins/NAME. It is public unless it names a scope. */
+  /** Serves a path such as "/notes/:id" below /plugins/NAME. It is public unless it names a scope. Returning nothing is status 204, and a refusal 403. Cookies pass in neither direction. */
   route(method: Method, path: string, handler: Handler<RouteRequest, RouteResponse | Verdict>): void;
   route(method: Method, path: string, options: { scope?: string }, handler: Handler<RouteRequest, RouteResponse | Verdict>): void;
   /** Delivers the notifications of the devices that register for the service `name`. Throw for a retry, optionally with `error.retryAfter` (a rate limit) or `error.backoff` in seconds. */
@@ -64,7 +64,7 @@ export interface Plugin {
   /** A failed call throws an `Error` whose property `type` names the error type of the API, and whose `temporary` is true if a retry may succeed. */
   readonly api: Api;
   readonly store: Store;
-  /** Sends a request to an origin of the manifest, and buffers the response. With a `signal`, it streams like the global `fetch`. */
+  /** Sends a request to an origin of the manifest, and buffers up to 1 MiB of the response. `timeout` defaults to 4000 ms. With a `signal`, it streams like the global `fetch`. */
   fetch(url: string, options: FetchOptions & { timeout?: number; signal: AbortSignal }): Promise<Response>;
   fetch(url: string, options?: FetchOptions & { timeout?: number }): Promise<FetchResponse>;
   /** What an address is on this server, whether or not it exists. `rooms` is the room service of its `domain`. */
@@ -91,7 +91,7 @@ export interface BotMessage {
 export interface Chat {
   /** Up to 100 messages, by default 20. The oldest is first, and the current one is last. Bodies keep their quotations. Only the current one if the room would refuse its archive to the bot or the sender. */
   history(count?: number): Promise<{ sender: string; nick?: string; body: string }[]>;
-  /** Sends a message, or streams one from its pieces. */
+  /** Sends a message, or streams one as corrections; remote users and open rooms get only the final text. A handler can send 100, and text over 16,000 characters is split. */
   reply(text: string | AsyncIterable<string>): Promise<void>;
   /** Aborted by an update, a failover or the time limit. */
   readonly signal: AbortSignal;
@@ -142,7 +142,7 @@ export interface StanzaTypes {
   iq: "get" | "set";
 }
 
-/** The stanzas that a handler wants. `element` and `namespace` describe a child of the stanza. */
+/** The stanzas that a handler wants. `element` and `namespace` describe a child of the stanza. `type` defaults to all except "unavailable". */
 export interface Interest<Name extends keyof StanzaTypes> {
   type?: StanzaTypes[Name] | StanzaTypes[Name][];
   element?: string;
@@ -154,9 +154,12 @@ export interface Hooks {
   message: Stanza;
   presence: Stanza;
   iq: Stanza;
+  /** In-band registration and invitations. */
   register: { user: string; address: string; invited: boolean };
+  /** Resource binding, but not resumption. The text of a refusal reaches only the log. */
   login: { user: string; resource: string; address: string | null };
   "room.create": { user: string; room: string; local: boolean };
+  /** Also archive queries, registration and MucSub subscriptions, but not nickname changes. */
   "room.join": { user: string; room: string; local: boolean; nick: string | null; purpose: "join" | "archive" | "register" };
   upload: { user: string; name: string; size: number; content_type: string | null };
 }
@@ -177,7 +180,7 @@ export interface Stanza {
   readonly local: boolean;
   /** All text that a recipient may see, for filters. */
   readonly text: string;
-  /** A hook can assign to the body of a message. */
+  /** Assigning to the body of a message removes its XHTML and translations. A stanza can grow by 64 KiB. */
   body: string | undefined;
   /** A hook can change its children, but not its attributes. */
   readonly element: Element;
@@ -187,6 +190,7 @@ export interface Stanza {
 
 export interface Element {
   name: string;
+  /** An attribute in a namespace is named "{namespace}name". */
   attrs: Record<string, string | undefined>;
   children: (Element | string)[];
   readonly namespace: string | undefined;
@@ -199,7 +203,7 @@ export interface Element {
   toString(): string;
 }
 
-/** JSON values that all nodes share. A missing value is `undefined`. */
+/** JSON values that all nodes share, under keys shorter than 2 KiB. A missing value is `undefined`. */
 export interface Store {
   /** The values of one user, which are deleted with the account. */
   user(address: string): Store;
@@ -247,6 +251,7 @@ export interface RouteResponse {
   headers?: Record<string, string>;
   json?: unknown;
   text?: string;
+  /** Runs under the content security policy "sandbox allow-forms allow-scripts". */
   html?: string;
 }
 

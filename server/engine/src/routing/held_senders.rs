@@ -3,6 +3,11 @@
 //! Such a client resends nothing, and may have taken the response to a ping as a confirmation. Its session therefore outlives its
 //! connection until the backlog is processed. If the session ends earlier, or a new login could overtake the backlog, the messages
 //! are refused. The errors go to the client's next session, because the old stream is gone.
+//!
+//! - If the client only disconnects, its messages are delivered after the outage.
+//! - If it logs in again, they are delivered first if that takes less than 3 s, and are refused otherwise.
+//! - If the server ends the session, or the node stops or withdraws, they are refused with `resource-constraint`.
+//! - If the node crashes, or is restarted while it is withdrawn, they are lost, and so are the errors that wait in memory.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,9 @@
 //!
 //! A subscription is directed presence to the room service, which the session already tracks, also across resumptions. So rooms
 //! keep no subscribers: they notify the absent sessions of their members, and each session decides whether its client gets that.
+//!
+//! Edits, reactions, the user's own read markers and newly listed rooms are reported too. A busy room combines its reports to about
+//! four per second, and fewer if it notifies more than 250 members.
 
 use althing_base::rules::privacy_rules::Decision;
 use althing_engine::core::context::NodeContext;

@@ -7,6 +7,9 @@
 //!
 //! Storing every copy instead would survive a failover, but would put the messages that an app has seen live into its own archive
 //! too.
+//!
+//! Withheld events are kept in memory. If the room moves or its node fails before it releases them, their messages are only in the
+//! room's archive.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! Writes `message.undelivered`: for a message that is still in its inbox, and for the members of a room that it has not reached.
+//!
+//! A member counts as not reached if it is absent, has only a sleeping session in the room, or has not acknowledged the message. A
+//! client without XEP-0198 counts as reached. If a node fails while it writes the events for a large room, some of them can be
+//! written again with new ids.
 
 use std::collections::{BTreeMap, HashMap};
 use std::mem::take;

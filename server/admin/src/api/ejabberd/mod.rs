@@ -1,4 +1,11 @@
 //! ejabberd's `/api/COMMAND`: translates its commands to operations, and their results to its answers.
+//!
+//! A path segment `vN`, in any position, selects the format of the responses:
+//!
+//! - Version 0 wraps a single number or text in an object. `get_roster` returns one item for each group.
+//! - Since version 1, a single value is returned bare, and `get_roster` returns `pending` and `groups`.
+//! - Since version 2, `kick_user` returns a string.
+//! - Since version 3, `get_room_affiliations` returns `jid`, unless the request uses the argument `name`.
 
 mod arguments;
 mod contacts;

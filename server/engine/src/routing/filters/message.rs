@@ -2,6 +2,9 @@
 //!
 //! The sender chooses the form of a message, and must not get around a rule by that. So all parts count as text except those that
 //! are known to have none, and a message counts for each receiver that this server passes it on to.
+//!
+//! A room on a remote server or component sends one copy for each occupant, and each is filtered. A refused copy is dropped
+//! silently, because an error would make that room remove the occupant.
 
 use std::collections::HashSet;
 

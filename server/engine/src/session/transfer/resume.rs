@@ -1,4 +1,11 @@
 //! Resumption of a stream (XEP-0198 §5): finds the session to attach the new connection to, or moves the session to it.
+//!
+//! If several connections resume one stream, the latest wins, and the others are closed with `conflict`. An attempt that the client
+//! has abandoned can arrive late. So while the stream has an open connection, a `<resume/>` from an older connection, or with a
+//! lower `h` than the client has acknowledged since, is closed with `resource-constraint`.
+//!
+//! After a node failure, the stream is closed if the store does not respond, because `<failed/>` without `h` would make the client
+//! resend everything.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! PURE: numbers the stanzas of a client, and counts those that are handled.
+//!
+//! The recorded count is never too high. It can be too low for one more commit after the store rejects a message and accepts later
+//! ones, and while a request that messages have overtaken is outstanding. If the node fails then, the client resends messages that
+//! are already stored.
 
 use std::collections::VecDeque;
 

@@ -1,10 +1,10 @@
-//! Each row of `docs/contributors/behaviours.md` and each promise of `docs/contributors/promises.md` has a test.
+//! Each row of `tests/lint/behaviours.txt` has a test. `test_promises.py` checks the same for the promises.
 #![cfg(test)]
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use althing_tests::rows::{self, PAGE, promises};
+use althing_tests::rows::{self, PAGE};
 use althing_tests::tidy::Tree;
 
 fn tree() -> Tree {
@@ -30,10 +30,4 @@ fn each_cited_id_has_exactly_one_row() {
     let mut unknown = rows::named(&tree);
     unknown.retain(|id, _| !ids.contains(id.as_str()));
     assert!(unknown.is_empty(), "tests cite ids that are not in {PAGE}: {unknown:?}");
-}
-
-#[test]
-fn each_promise_names_tests_that_exist() {
-    let problems = promises::problems(&tree());
-    assert!(problems.is_empty(), "update {}:\n{}", promises::PAGE, problems.join("\n"));
 }

@@ -91,6 +91,7 @@ seeds! {
     a_replica_that_differs_after_an_old_disk_stops: Fork 1..=6;
 }
 
+/// Promise 36.
 #[test]
 fn without_the_comparison_an_old_disk_leaves_replicas_that_differ() {
     let fails =

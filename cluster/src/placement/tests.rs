@@ -71,6 +71,7 @@ fn replicas_give_way_to_three_spares() {
     assert_eq!(Model::new(1, 3, 6).shares(4), [0.0, 0.0, 0.0, 3.0]);
 }
 
+/// Promise 33.
 #[test]
 fn replicas_take_the_work_back_from_spares_that_drain_retire_or_fail() {
     let mut model = Model::new(1, 3, 3);
@@ -115,6 +116,7 @@ mod properties {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
+        /// Promise 33.
         #[test]
         fn keys_buckets_and_handovers_follow_the_shares(seed: u64, replicas in 1..=5_u64, spares in 0..7_u64) {
             let placement = Model::new(seed, replicas, spares).placement();

@@ -1,5 +1,7 @@
 //! Fuzzes the reader of the server's own XML. Arbitrary bytes must not make it panic, and whatever a stream accepts
 //! must be read again unchanged from each form in which the server keeps it.
+//!
+//! Promise 8.
 #![no_main]
 
 use althing_proto::ns;

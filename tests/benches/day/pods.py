@@ -1,5 +1,7 @@
 """Adds pods to a cluster during a day of phones, and reports the work of each pod. Needs root."""
 
+# Promise 16.
+#
 # This runs a day of phones on three pods, and grows the cluster to six and then nine (`PODS`) while the load continues.
 # The pods are processes on one machine, and the first three are the replicas. Each new connection goes to the next
 # ready pod, as behind a round-robin load balancer. When balancing closes a connection, the phone resumes its stream

@@ -3,6 +3,8 @@
 `make test-kubernetes` runs it. The comment at the top of this script explains the checks and the variables.
 """
 
+# Promise 9.
+#
 # The test installs the chart with `singleNode=true` on the cluster that `kubectl` points to, in a new namespace that it
 # deletes at the end. Without a cluster it is skipped, and `make test-all` runs it only if `ALTHING_K8S_IMAGE` is set.
 # It takes about half an hour. This machine must reach the Service, and for Prometheus also the pods.

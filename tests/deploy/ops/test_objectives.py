@@ -94,6 +94,7 @@ def check(tmp_path, history: History, alerts: list[str], cases: list[dict] | Non
     run("promtool", "test", "rules", tmp_path / "test.yml")
 
 
+# Promise 32.
 @pytest.mark.parametrize("stage", ["filters", "plugins", "commit"], ids=["filter", "plug-in", "database"])
 def test_slow_chats_alert_and_name_their_stage_and_node(tmp_path, rules, stage):
     def history(minute: int, name: str, node: Node) -> None:
@@ -111,6 +112,7 @@ def test_slow_chats_alert_and_name_their_stage_and_node(tmp_path, rules, stage):
     check(tmp_path, history, alerts, [case])
 
 
+# Promise 32.
 def test_stuck_chats_alert_although_none_finishes(tmp_path):
     def history(minute: int, name: str, node: Node) -> None:
         if name == "b" and minute in INCIDENT:
@@ -121,6 +123,7 @@ def test_stuck_chats_alert_although_none_finishes(tmp_path):
     check(tmp_path, history, ['alertname="AlthingChatsStuck",instance="b",stage="commit"'])
 
 
+# Promise 32.
 def test_a_slow_disk_alerts_while_the_quorum_hides_it(tmp_path):
     def history(minute: int, name: str, node: Node) -> None:
         is_slow = name == "c" and minute in INCIDENT

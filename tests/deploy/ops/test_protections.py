@@ -31,6 +31,7 @@ def observe(folder, text):
     return json.loads(run(*NAMESPACE, *script, env=os.environ | {"PYTHONPATH": str(ROOT / "tests/support")}))
 
 
+# Promise 35.
 def test_a_minimal_file_has_all_protections_and_answers_a_load_balancer(tmp_path):
     assert observe(tmp_path, f'xmpp.domains = ["{DOMAIN}"]') == {"protections": ALL, "public probe": 200}
 
@@ -43,6 +44,7 @@ def test_a_file_from_init_has_the_same(tmp_path):
     assert observe(tmp_path, node.config_file.read_text())["protections"] == ALL
 
 
+# Promise 35.
 def test_the_chart_has_the_same_but_offers_metrics_to_the_pod_network(tmp_path):
     text = to_toml(configuration(render({"domain": DOMAIN, "remoteAdmin": False})))
 

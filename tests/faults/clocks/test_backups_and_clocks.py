@@ -14,6 +14,7 @@ from harness.wait import until
 DAY = 86400
 
 
+# Promise 34.
 @pytest.mark.parametrize("is_continuous", [True, False], ids=["chains", "single files"])
 def test_one_boot_with_a_wrong_clock_deletes_no_backup(tmp_path, is_continuous):
     folder = tmp_path / "backups"

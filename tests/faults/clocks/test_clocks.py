@@ -110,6 +110,7 @@ def date(offset_s=0):
     return datetime.date.fromtimestamp(time.time() + offset_s)
 
 
+# Promise 17.
 def test_a_cluster_outvotes_one_clock_and_follows_a_majority(tmp_path, config):
     cluster = Cluster(tmp_path, config)
     clocks = [give_clock(node) for node in cluster.nodes]
@@ -182,6 +183,7 @@ def test_a_node_that_starts_before_time_synchronization_joins_afterwards(tmp_pat
         until_problems(api)
 
 
+# Promise 17.
 def test_a_single_server_expires_nothing_until_the_time_is_confirmed(single):
     node, clock, api = single
     before = stored(api)

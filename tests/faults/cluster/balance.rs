@@ -80,6 +80,7 @@ async fn disconnected_sessions_move_without_their_clients() {
     }
 }
 
+/// Promise 33.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn busy_clients_of_a_crowded_node_resume_elsewhere_and_get_each_message_once() {
     let cluster = TestCluster::start(3, "").await.unwrap();
@@ -119,6 +120,7 @@ async fn busy_clients_of_a_crowded_node_resume_elsewhere_and_get_each_message_on
     try_join_all(others.chain([&mut sender, &mut caller]).map(Client::ping)).await.unwrap();
 }
 
+/// Promise 33.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drained_sessions_go_to_the_emptiest_node_and_do_not_follow_their_clients_to_a_full_one() {
     let cluster = TestCluster::start(3, "").await.unwrap();

@@ -182,6 +182,7 @@ async fn race(
 }
 
 /// `ALTHING_TEST_RACES` is the number of races.
+/// Promise 1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_two_that_bind_one_address_at_once_exactly_one_stays() {
     let cluster = TestCluster::start(3, "").await.unwrap();

@@ -97,6 +97,7 @@ async fn applied(cluster: &TestCluster, node: usize) -> u64 {
 }
 
 /// P12, C13: the sessions of a failed node. `ALTHING_TEST_SESSIONS=5000` runs the test with more of them.
+/// Promise 5.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_each_session_of_a_lost_node_each_contact_hears_once_and_soon() {
     let count = number("ALTHING_TEST_SESSIONS", 200) / WATCHERS;

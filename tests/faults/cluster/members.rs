@@ -61,6 +61,7 @@ async fn until_waiting(cluster: &mut TestCluster, node: usize, what: &str) {
 }
 
 /// C1, C4: seven nodes have three replicas, and a node beyond `cluster.max_members` is refused.
+/// Promise 9.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_were_scaled_away_are_forgotten_and_may_return() {
     let mut cluster = founded(8, "remove_after_s = 4\nmax_members = 7").await;
@@ -131,6 +132,7 @@ async fn a_node_with_a_new_disk_does_everything_when_it_is_ready() {
     mailbox.check_at(&cluster, 2).await;
 }
 
+/// Promise 9.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drain_waits_for_the_majority_and_the_status_tells_the_truth() {
     let mut cluster = founded(3, "").await;

@@ -201,6 +201,7 @@ async fn play(lab: Lab) -> Result<()> {
     Ok(())
 }
 
+/// Promise 5.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_partition_breaks_a_promise_and_all_heal_by_themselves() {
     if let Some(lab) = Lab::inside() {

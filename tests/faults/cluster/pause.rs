@@ -25,6 +25,7 @@ async fn until_end(client: &mut Client) -> Vec<Element> {
     }
 }
 
+/// Promise 1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_paused_for_too_long_delivers_and_answers_nothing_stale() {
     let mut cluster = TestCluster::start(3, SHORT_TIMES).await.unwrap();

@@ -265,11 +265,13 @@ fn run_inside(test: &str, nodes: usize) {
     in_mount_namespace(test, cut_the_power_of(nodes));
 }
 
+/// Promise 2.
 #[test]
 fn a_node_has_all_that_it_answered_before_a_power_cut() {
     run_inside("a_node_has_all_that_it_answered_before_a_power_cut", 1);
 }
 
+/// Promise 2.
 #[test]
 fn three_nodes_have_all_that_they_answered_before_a_power_cut() {
     run_inside("three_nodes_have_all_that_they_answered_before_a_power_cut", 3);

@@ -51,6 +51,7 @@ async fn wait_until_all_talk(crowd: &Crowd) {
 
 /// `ALTHING_TEST_OCCUPANTS` clients are spread over `ALTHING_TEST_ROOMS` rooms. Together they send
 /// `ALTHING_TEST_ROOM_RATE` messages a second.
+/// Promise 6.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn occupants_notice_nothing_of_a_rolling_restart() {
     let (room_count, occupants) = (number("ALTHING_TEST_ROOMS", 4), number("ALTHING_TEST_OCCUPANTS", 12));

@@ -35,6 +35,7 @@ async fn sleeping_phones(endpoint: &Endpoint) -> Result<Vec<Resumable>> {
 }
 
 /// The first node is drained, and the others only get SIGTERM. `ALTHING_TEST_SLEEPERS` is the number of phones.
+/// Promise 6.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_ends_no_sleeping_session() {
     let mut cluster = TestCluster::start(3, OVERLAY).await.unwrap();

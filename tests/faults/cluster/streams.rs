@@ -36,6 +36,7 @@ fn message(to: &str, id: &str) -> String {
 
 /// A node is stopped. All its streams are transferred to the other nodes and can be resumed there. Messages that are sent
 /// meanwhile arrive once and in order, and contacts notice nothing. `ALTHING_TEST_STREAMS` is the number of streams.
+/// Promise 6.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_of_a_node_that_stops_go_on_elsewhere() {
     let mut cluster = TestCluster::start(3, OVERLAY).await.unwrap();

@@ -26,6 +26,7 @@ async fn die_and_return(cluster: &mut TestCluster, victim: usize) -> Result<()> 
 }
 
 /// `ALTHING_TEST_MESSAGES=10000` runs a longer conversation.
+/// Promise 4.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_conversation_across_nodes_loses_nothing_while_the_third_node_dies_and_returns() {
     let messages = number("ALTHING_TEST_MESSAGES", 2_000);

@@ -274,6 +274,7 @@ async fn the_sender_is_killed_at_each_stage() -> Result<()> {
     scene.finish().await
 }
 
+/// Promise 27.
 #[test]
 fn the_receiver_loses_power_at_each_stage() {
     in_mount_namespace("the_receiver_loses_power_at_each_stage", async {

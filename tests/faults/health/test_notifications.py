@@ -164,6 +164,7 @@ def test_a_cluster_notifies_once_while_its_nodes_restart(tmp_path, pager):
         assert tenant.get("/v1/events")["items"] == [], "notifications can name other domains"
 
 
+# Promise 18.
 def test_nodes_without_quorum_notify_once_and_retry(tmp_path, pager):
     with Cluster(tmp_path, settings(pager), size=4) as cluster:
         pager.answer = lambda _: 204 if len(pager.requests) > 2 else 503

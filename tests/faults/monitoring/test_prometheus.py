@@ -125,6 +125,7 @@ def assert_slow_chats_are_named(monitor, users, stage):
     assert monitor.panel("Chats within a second")[0][0] < 0.97
 
 
+# Promise 32.
 def test_the_slow_disk_of_one_replica_is_named(tmp_path):
     cluster = Cluster(tmp_path)
     prepare_disks(cluster.nodes, tmp_path)
@@ -140,6 +141,7 @@ def test_the_slow_disk_of_one_replica_is_named(tmp_path):
         assert monitor.objective_alerts() == [], "the quorum hides the disk from users"
 
 
+# Promise 32.
 def test_a_slow_plugin_is_named(tmp_path):
     with Node(tmp_path, API) as node, Monitor(tmp_path, [node]) as monitor:
         install_slow_plugin(node, DELAY_S)
@@ -202,6 +204,7 @@ def test_an_idle_server_raises_no_alert(tmp_path):
         monitor.assert_quiet(lambda: None)
 
 
+# Promise 32.
 def test_a_rolling_restart_raises_no_alert(tmp_path):
     with Cluster(tmp_path) as cluster, Monitor(tmp_path, cluster.nodes) as monitor:
         for restarted, serving in zip(cluster.nodes, cluster.nodes[1:] + cluster.nodes[:1]):

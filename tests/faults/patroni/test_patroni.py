@@ -218,6 +218,7 @@ def flood(client: Client) -> None:
             client.send(stanza)
 
 
+# Promise 25.
 def test_a_long_outage_beside_a_flood(patroni: Patroni, cluster: Cluster, conversation: Conversation) -> None:
     flooders = [Client(node).open().log_in(node.add_user()) for node in cluster.nodes]
     memory = lambda: [node.metric("process_resident_memory_bytes") for node in cluster.nodes]

@@ -80,6 +80,7 @@ def has_compacted(node):
     return any(not pathlib.Path(path).exists() for path in tables)
 
 
+# Promise 21.
 @pytest.mark.parametrize("size", [1, 3])
 def test_flushes_and_compaction_delay_no_chat_by_more_than_a_few_small_syncs(folder, slow_disk, size):
     server = Node(folder) if size == 1 else Cluster(folder)
@@ -124,6 +125,7 @@ def frozen(node):
         node.process.send_signal(signal.SIGCONT)
 
 
+# Promise 21.
 def test_a_frozen_follower_delays_chats_once_and_briefly(tmp_path):
     with Cluster(tmp_path) as cluster:
         (leader,) = (node for node in cluster.nodes if node.metric('althing_raft_is_leader{group="store"}'))

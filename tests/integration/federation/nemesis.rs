@@ -154,6 +154,7 @@ async fn run(servers: &mut [Server; 2], seed: u64, time: Duration) -> Result<()>
     Ok(())
 }
 
+/// Promise 10.
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_two_clusters_keep_their_promises_while_nodes_fail() {
     let seed = number("ALTHING_NEMESIS_SEED", 1) as u64;

@@ -118,6 +118,7 @@ async fn stored_and_other_stanzas_keep_their_order_from_every_node() {
     north.until_metric("althing_s2s_connection_attempts_total", |n| n == 1.0).await.unwrap();
 }
 
+/// Promise 10.
 #[tokio::test]
 async fn acknowledged_messages_wait_for_the_other_server_across_a_crash() {
     let network = Network::new(&[(NORTH, 1), (SOUTH, 1)]).unwrap();

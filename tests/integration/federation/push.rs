@@ -221,6 +221,7 @@ async fn other_rooms_alert_a_sleeping_occupant_by_its_setting() {
     expect_alerts(&mut service, "last", &["muted"]).await;
 }
 
+/// Promise 11.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_alert_is_repeated_after_an_error_and_after_a_crash() {
     let network = Network::new(&[(NORTH, 1)]).unwrap();

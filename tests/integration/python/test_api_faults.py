@@ -95,6 +95,7 @@ def check_events(api, endpoints, archives):
         assert len(endpoint.unique()) == SENDS, name
 
 
+# Promise 12. Promise 13.
 @pytest.mark.slow
 def test_each_repeated_send_is_archived_and_delivered_once_and_has_one_event(cluster, endpoints, request):
     api = Api(cluster.nodes[0])

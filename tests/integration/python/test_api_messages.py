@@ -228,6 +228,7 @@ def test_a_key_for_one_domain_does_not_reach_another(cluster, ann):
     send(api, DOMAIN, ann, body="hi")
 
 
+# Promise 12.
 @pytest.mark.parametrize("is_for_room", [False, True])
 def test_simultaneous_repetitions_on_all_nodes_send_once(cluster, apis, ann, ben, is_for_room):
     client, room = online(cluster.nodes[1], ben), create_room(cluster.nodes[0], ann) if is_for_room else None

@@ -186,6 +186,7 @@ def groupchat(room, text):
     return f"<message to='{room}' type='groupchat'><body>{text}</body></message>"
 
 
+# Promise 26.
 def test_a_waiting_conversation_keeps_its_order_and_delays_no_other(server, key):
     ann, ben = User(server.node), User(server.node)
     ann.say(f"wait {key}", "echo second", "history 9", "echo later")
@@ -553,6 +554,7 @@ def test_a_streamed_reply_alerts_once(tmp_path, key):
         assert len(device.attempts) == 2
 
 
+# Promise 26.
 @pytest.mark.slow
 def test_conversations_beyond_the_maximum_wait_and_health_says_so(tmp_path, key):
     with Node(tmp_path, API) as node:
@@ -570,6 +572,7 @@ def test_conversations_beyond_the_maximum_wait_and_health_says_so(tmp_path, key)
         assert "1 of its conversations" in until_condition(node, "plugin", "warning")["summary"]
 
 
+# Promise 26.
 @pytest.mark.slow
 @pytest.mark.parametrize("store", both_stores())
 def test_a_hundred_users_get_each_slow_reply_once_despite_a_killed_node_and_an_update(tmp_path, store):

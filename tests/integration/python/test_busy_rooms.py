@@ -167,6 +167,7 @@ def test_a_burst_of_a_bridge_arrives_in_order_and_before_its_sender_leaves(nodes
     bridge.close()
 
 
+# Promise 7.
 def test_a_flooding_puppet_fills_a_bounded_buffer_and_delays_no_other(own_node):
     owner, bridge = log_in(own_node), attach(own_node)
     room = create_room(owner)

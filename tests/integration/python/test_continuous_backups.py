@@ -76,6 +76,7 @@ def contents(folder):
     return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
+# Promise 28.
 @pytest.mark.parametrize(
     ("place", "encryption", "size"),
     [
@@ -204,6 +205,7 @@ def test_a_restart_continues_the_chain(tmp_path, folder, sign):
         assert len(chains(folder)) == 1 and accounts(node, folder) == 2
 
 
+# Promise 28.
 @pytest.mark.slow
 def test_the_next_leader_continues_the_chain(tmp_path, folder):
     with Cluster(tmp_path, UPLOADS + continuous(folder)) as cluster:

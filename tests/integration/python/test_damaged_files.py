@@ -44,6 +44,7 @@ def upload_to(node):
     return upload(session(node, node.add_user(), bind2()), CONTENT)
 
 
+# Promise 36.
 def test_a_single_server_sets_a_damaged_file_aside_and_names_it(tmp_path):
     with Node(tmp_path / "node", UPLOADS) as node:
         url = upload_to(node)
@@ -87,6 +88,7 @@ def test_damaged_checksums_cost_no_file(tmp_path):
         assert fetch(url) == CONTENT
 
 
+# Promise 36.
 def test_a_cluster_repairs_a_copy_whether_or_not_it_has_checksums(tmp_path):
     with Cluster(tmp_path, UPLOADS) as cluster:
         node = cluster.nodes[1]

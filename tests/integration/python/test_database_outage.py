@@ -110,6 +110,7 @@ class Party:
         assert self.bodies[sender] == texts, sender
 
 
+# Promise 25.
 def test_held_messages_keep_their_order_and_their_sender_stays_connected(database, node):
     ann, ben, bot = Party.log_in(node), Party.log_in(node), Party.attach(node)
     leaver = Party.log_in(node, managed=False)
@@ -145,6 +146,7 @@ def test_a_client_that_keeps_asking_gets_one_acknowledgement_per_second(database
     ann.read_until(lambda element: element.get("h") == "3")
 
 
+# Promise 25.
 def test_held_chats_survive_a_new_login_in_order_or_are_refused(database, node):
     account, ben = node.add_user(), Party.log_in(node)
     old, new = Client(node).open().log_in(account, resource="r"), Client(node).open().authenticate(account)
@@ -174,6 +176,7 @@ def test_the_held_chats_of_a_kicked_session_are_refused_at_the_next_login(databa
     assert_refused(Client(node).open().log_in(account), texts)
 
 
+# Promise 25.
 def test_a_node_that_alone_has_lost_the_database_withdraws_and_returns(database, tmp_path):
     cluster = Cluster(tmp_path, store(database, "withdrawing"))
     lone, healthy, _ = cluster.nodes
@@ -333,6 +336,7 @@ def resident_mib(node):
     return int(status.partition("VmRSS:")[2].split()[0]) / 1024
 
 
+# Promise 25.
 @pytest.mark.slow
 def test_all_conversations_outlast_150_seconds_beside_a_flood(database, tmp_path):
     federation = f"""[federation]

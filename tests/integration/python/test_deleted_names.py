@@ -96,6 +96,7 @@ def token(jid: str, lead_s: int | None = 0) -> str:
     return f"{text}.{encode(hmac.digest(SECRET.encode(), text.encode(), 'sha256'))}"
 
 
+# Promise 15.
 def test_nobody_chooses_the_name_of_a_deleted_account(node):
     deleted, erased, left = delete(node, node.add_user()), node.add_user(), node.add_user()
     node.run("user", "erase", erased.jid, "--yes")

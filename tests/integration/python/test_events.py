@@ -137,6 +137,7 @@ def test_the_life_of_an_account_is_in_order_and_names_the_key(cluster, api):
     assert last["specversion"] == "1.0" and last["id"] and last["source"] and last["time"].endswith("Z")
 
 
+# Promise 13.
 def test_each_message_has_one_event_in_the_order_of_each_archive(cluster, api):
     reader, users = Reader(api, kinds="message.stored", limit=37), [new_user(api) for _ in cluster.nodes]
     start, clients = reader.after, [session(node, user, bind2()) for node, user in zip(cluster.nodes, users)]

@@ -29,6 +29,7 @@ def node(tmp_path_factory):
         yield started
 
 
+# Promise 18.
 def test_all_front_ends_show_a_failed_reload_without_quoting_the_file(node):
     api = Api(node)
     node.configure("health.notify_url = 'ftp://localhost/secret-token'")
@@ -166,6 +167,7 @@ def test_lost_replicas_and_another_nodes_problem(cluster):
     until_condition(first, "node", None)
 
 
+# Promise 18.
 @pytest.mark.slow
 def test_an_administrator_is_notified_while_the_store_rejects_writes(tmp_path):
     if shutil.disk_usage(tmp_path).free >> 20 >= MAX_RESERVE_MIB:

@@ -184,6 +184,7 @@ def test_prosody_is_read_without_running_it(tmp_path):
     assert {key: config[key] for key in expected} == expected
 
 
+# Promise 30.
 @pytest.mark.parametrize(
     ("name", "text", "closed"),
     [
@@ -353,6 +354,7 @@ CASES = {
 }
 
 
+# Promise 30.
 @pytest.mark.parametrize(("text", "expected", "note"), CASES.values(), ids=CASES)
 def test_nothing_opens_expires_or_is_dropped_without_a_note(tmp_path, text, expected, note):
     config, printed = translated(tmp_path, "a.lua" if "VirtualHost" in text else "a.yml", text)

@@ -63,6 +63,7 @@ def running(node, text):
     return node
 
 
+# Promise 30.
 def test_the_output_begins_with_the_rules_of_each_domain(tmp_path):
     text = """modules_enabled = { "mam", "register" }
         VirtualHost "a.test"
@@ -157,6 +158,7 @@ MARKED = {
 }
 
 
+# Promise 30.
 @pytest.mark.parametrize(("text", "row"), MARKED.values(), ids=MARKED)
 def test_each_looser_or_unknown_rule_is_marked(tmp_path, text, row):
     _, printed = translated(tmp_path, "a.lua" if "VirtualHost" in text else "a.yml", text)
@@ -270,6 +272,7 @@ def test_apps_that_cannot_switch_are_named_first(tmp_path, text, obstacle):
     assert obstacle in warnings if obstacle else not warnings
 
 
+# Promise 30.
 def test_blocked_users_and_strangers_stay_out(tmp_path):
     text = """hosts: [localhost]
 acl: {blocked: {user: [Bob, ann@remote.test], user_regexp: '^spam'}, desk: {user: help}}

@@ -72,6 +72,7 @@ def attachment(url):
     return f"<x xmlns='jabber:x:oob'><url>{url}</url></x>"
 
 
+# Promise 35.
 def test_an_empty_room_stays_only_if_it_has_history_or_members(node, api):
     ann = App(node, node.add_user())
     with_history, with_member, unused = (new_room(ann) for _ in range(3))
@@ -85,6 +86,7 @@ def test_an_empty_room_stays_only_if_it_has_history_or_members(node, api):
     assert posts(api, with_history) == ["the plan"]
 
 
+# Promise 35.
 def test_markers_displace_no_posts(node, api):
     ann = App(node, node.add_user())
     room = new_room(ann)
@@ -98,6 +100,7 @@ def test_markers_displace_no_posts(node, api):
     assert [it["messages"] for it in node.rows("room", "list") if it["room"] == room] == [2 + POSTS]
 
 
+# Promise 35.
 def test_a_file_lasts_as_long_as_the_archive(node):
     ann = App(node, node.add_user())
     upload(ann.client, b"photo")

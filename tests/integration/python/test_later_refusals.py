@@ -176,6 +176,7 @@ def test_a_rollback_undoes_the_mistake_and_no_refusal(node):
     assert result["reopened_accounts"]["disabled"] == [site.ben.jid] and not result["kept_refusals"]
 
 
+# Promise 35.
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["init", "cluster", "postgres"])
 def test_every_restore_keeps_the_refusals(tmp_path, node, folder, way):

@@ -577,6 +577,7 @@ def test_the_manual_has_every_change_and_column():
     assert list(read_manual("change with single sign-on")) == list(SSO_CHANGES)
 
 
+# Promise 15.
 @pytest.mark.parametrize("change", SELECTED)
 def test_a_change_has_the_documented_effects(server, stack, change):
     user = User(server, change, stack)

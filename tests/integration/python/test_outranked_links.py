@@ -85,6 +85,7 @@ def notes_of(node: Node, *words: str) -> str:
     return subprocess.run(node.command(*words), capture_output=True, text=True, check=True).stderr
 
 
+# Promise 35.
 @pytest.mark.gate
 def test_a_removed_member_returns_neither_by_her_name_nor_by_another(node: Node) -> None:
     team = Team(node)

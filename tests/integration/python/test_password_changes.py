@@ -115,6 +115,7 @@ def setters(node, api, rest):
     return Setters(node, api, rest)
 
 
+# Promise 35.
 @pytest.mark.parametrize("way", ["command", "native", "ejabberd", "openfire"])
 def test_only_a_different_password_ends_sessions(node, api, setters, way):
     account = create(api)

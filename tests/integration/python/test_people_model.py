@@ -189,6 +189,7 @@ WEIGHTS = {
 }
 
 
+# Promise 29.
 @pytest.mark.parametrize(
     "seed",
     [

@@ -85,6 +85,7 @@ def until_hosted_once(nodes, is_expected=any):
     )
 
 
+# Promise 33.
 def test_rooms_leave_the_replicas_when_spares_join_and_return_when_they_go(tmp_path):
     cluster = new_cluster(tmp_path)
     replicas = cluster.nodes[:3]
@@ -104,6 +105,7 @@ def test_rooms_leave_the_replicas_when_spares_join_and_return_when_they_go(tmp_p
             until_hosted_once(replicas)
 
 
+# Promise 33.
 def test_a_drained_node_hands_its_sessions_over_by_share_and_at_last_to_replicas(tmp_path):
     with new_cluster(tmp_path) as cluster:
         replicas = cluster.nodes[:3]

@@ -414,6 +414,7 @@ CARELESS = {
 }
 
 
+# Promise 20.
 @pytest.mark.parametrize("mistake", CARELESS)
 @pytest.mark.slow
 def test_a_careless_plugin_affects_only_what_it_hooks(own_server, mistake):

@@ -80,6 +80,7 @@ def publish_vcard4(client: Client) -> None:
     request(client, f"<pubsub xmlns='{PUBSUB}'><publish node='{VCARD4}'>{item}</publish></pubsub>")
 
 
+# Promise 35.
 @pytest.mark.gate
 def test_only_colleagues_and_contacts_read_what_the_api_has_written(node: Node) -> None:
     ann, own = managed_user(node)

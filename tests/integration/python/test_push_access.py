@@ -105,6 +105,7 @@ def test_a_registration_ends_with_its_device(team):
     team.assert_alerted()
 
 
+# Promise 15.
 def test_a_device_cannot_register_during_its_revocation(team):
     phone = team.phone("lost", has_token=True)
     phone.send(*[iq("set", enable("lost"))] * 200)

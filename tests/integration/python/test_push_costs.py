@@ -124,6 +124,7 @@ def test_receipts_share_commits_and_keep_their_order(cluster, api):
     assert [phone.message().get("id") for _ in range(5)] == ["receipt", "state", "receipt", None, "receipt"]
 
 
+# Promise 16.
 def test_a_notification_for_a_sleeper_takes_one_read(cluster, api, service):
     (_, sender), (user, phone) = (new_phone(api, node) for node in cluster.nodes[:2])
     phone.send("<presence/>")

@@ -92,6 +92,7 @@ def wakes(gateway, node):
     return push.findtext(".//{*}field[@var='last-message-body']/{*}value")
 
 
+# Promise 23.
 @pytest.mark.quick
 def test_a_locked_phone_is_alerted_of_chats_copies_and_groups(server):
     ann, (ben, cleo, dora, eve) = server.user("Ann"), (server.user() for _ in range(4))
@@ -135,6 +136,7 @@ def test_a_phone_that_acknowledges_is_not_alerted_even_if_it_leaves(server):
     assert device.next()["body"] == "later"
 
 
+# Promise 23.
 def test_a_phone_rings_only_for_what_is_not_read_at_the_desk(server, gateway):
     ann, ben, cleo = server.user(), server.user(), server.user()
     browser, phone, app = server.closed_browser(ann), server.app(ann, "apns"), Client(server.node).open().log_in(ann)
@@ -259,6 +261,7 @@ def test_a_new_phone_replaces_the_oldest_abandoned_one(server):
     assert outcome(visitor.ask("set", enable(service="webpush", **fields))) == "resource-constraint"
 
 
+# Promise 11.
 @pytest.mark.slow
 @pytest.mark.parametrize("store", both_stores())
 def test_held_alerts_survive_a_killed_node(tmp_path, services, store):

@@ -70,6 +70,7 @@ def without_settings(backup, path):
     return path
 
 
+# Promise 30.
 def test_init_keeps_the_restrictions_and_names_what_it_lacks(backup, tmp_path):
     assert b"hush" not in backup.read_bytes() and SECRET.encode() not in backup.read_bytes()
     node, printed = recover(tmp_path, backup)
@@ -91,6 +92,7 @@ def test_init_keeps_the_restrictions_and_names_what_it_lacks(backup, tmp_path):
         assert ann.ask("get", "<query xmlns='jabber:iq:search'/>", DOMAIN).get("type") == "error"
 
 
+# Promise 30.
 def test_init_closes_what_an_older_backup_does_not_describe(backup, tmp_path):
     node, printed = recover(tmp_path / "new", without_settings(backup, tmp_path / "older"))
     config = tomllib.loads(node.config_file.read_text())
@@ -101,6 +103,7 @@ def test_init_closes_what_an_older_backup_does_not_describe(backup, tmp_path):
     assert config["events"]["audit_retention_days"] == 36500
 
 
+# Promise 30.
 def test_a_domain_with_an_account_source_stays_closed_without_its_secrets(tmp_path):
     secret, backup = tmp_path / "source.secret", tmp_path / "backup"
     secret.write_text("the token of the source")
@@ -134,6 +137,7 @@ def test_a_domain_with_an_account_source_stays_closed_without_its_secrets(tmp_pa
             Client(node, "tls").open().log_in(ANN)
 
 
+# Promise 30.
 @pytest.mark.parametrize("target", ["stopped", "running"])
 def test_a_restore_first_names_the_settings_that_differ(backup, tmp_path, target):
     node = Node(tmp_path, RESTRICTED)

@@ -93,6 +93,7 @@ def restart_without_space(node):
     node.spawn()
 
 
+# Promise 27.
 @pytest.mark.parametrize("is_wiped", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_a_transfer_shows_its_progress_and_delays_a_rollout(tmp_path, is_wiped):
     with Cluster(tmp_path, API, kind=ShortLogNode) as cluster:

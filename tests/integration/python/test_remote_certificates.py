@@ -67,6 +67,7 @@ def why(node: Node, subject: str) -> list[str]:
     return [record["detail"] for record in node.rows("why", subject)[0]["records"]]
 
 
+# Promise 35.
 @pytest.mark.gate
 def test_a_refusal_names_the_line_that_admits_the_server_until_it_is_removed(untrusted):
     near, far = untrusted

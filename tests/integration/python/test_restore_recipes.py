@@ -134,6 +134,7 @@ def test_a_copied_server_has_every_message(tmp_path, bucket):
         assert_nothing_is_lost(new, texts, url)
 
 
+# Promise 28.
 def test_a_server_that_moves_through_its_backups_has_every_message(tmp_path, bucket):
     _, back_up = blocks("Move a single server")
     (recover,) = blocks("With your old configuration")
@@ -173,6 +174,7 @@ def await_restore(cluster):
         node.until_ready()
 
 
+# Promise 28.
 @pytest.mark.gate
 def test_a_moved_cluster_has_every_message(tmp_path, bucket):
     *_, restore = blocks("Move a cluster")

@@ -67,6 +67,7 @@ def until_staff(scim, people, expected):
     eventually(observe, lambda found: found == expected, f"the roster group has {expected}")
 
 
+# Promise 24.
 @pytest.mark.quick
 def test_a_person_joins_leaves_and_returns(node, provider, scim, browser):
     ann = provider.add()

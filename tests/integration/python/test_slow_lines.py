@@ -275,6 +275,7 @@ def occupants(join):
     return others + presence(join.get("to"), "<status code='110'/>")
 
 
+# Promise 14.
 @pytest.mark.parametrize(
     ("template", "respond", "stanzas"),
     [
@@ -292,6 +293,7 @@ def test_a_client_can_request_more_than_all_buffers_hold(tmp_path, template, res
         assert "error" not in {it.get("type") for it in got}
 
 
+# Promise 14.
 @pytest.mark.parametrize("transport", ["tls", "bosh"])
 def test_acknowledgements_behind_very_many_requests_do_not_freeze_the_stream(single, transport):
     with attached(single) as gateway:

@@ -71,6 +71,7 @@ def service():
         yield started
 
 
+# Promise 32.
 def test_a_slow_filter_is_named_until_it_recovers(tmp_path, service):
     answer_after(service, lambda: time.sleep(DELAY_S))
     with Node(tmp_path, rules(service)) as node:
@@ -84,6 +85,7 @@ def test_a_slow_filter_is_named_until_it_recovers(tmp_path, service):
         users.chat_until([])
 
 
+# Promise 32.
 def test_a_stuck_chat_is_named_before_any_histogram_has_it(tmp_path, service):
     released, oldest = threading.Event(), 'althing_chat_oldest_seconds{stage="filters"}'
     answer_after(service, lambda: released.wait(TIMEOUT_S))
@@ -102,6 +104,7 @@ def test_a_stuck_chat_is_named_before_any_histogram_has_it(tmp_path, service):
         node.until_metric(oldest, lambda age: age == 0)
 
 
+# Promise 32.
 def test_a_slow_plugin_is_named_also_in_a_room(tmp_path):
     with Node(tmp_path, API) as node:
         install_slow_plugin(node, DELAY_S)
@@ -117,6 +120,7 @@ def test_a_slow_plugin_is_named_also_in_a_room(tmp_path):
         until_all_slow(node, 5)
 
 
+# Promise 32.
 @pytest.mark.skipif(not is_installed(), reason="PostgreSQL is not installed: apt install postgresql")
 def test_a_slow_database_is_named(tmp_path):
     with Postgres(free_address(), "fsync = off") as database:
@@ -130,6 +134,7 @@ def test_a_slow_database_is_named(tmp_path):
             until_all_slow(node, 5)
 
 
+# Promise 32.
 def test_the_slow_disk_of_a_replica_is_named_while_the_quorum_hides_it(tmp_path):
     cluster = Cluster(tmp_path)
     prepare_disks(cluster.nodes, tmp_path)
@@ -149,6 +154,7 @@ def test_the_slow_disk_of_a_replica_is_named_while_the_quorum_hides_it(tmp_path)
         leader.until_metric(lag, lambda entries: entries == 0)
 
 
+# Promise 32.
 def test_a_throttled_flood_is_not_slowness(tmp_path, service):
     # A sender gets one request at a time, so each chat of a burst waits for all earlier ones.
     answer_after(service, lambda: time.sleep(0.015))

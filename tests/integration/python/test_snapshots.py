@@ -151,6 +151,7 @@ def test_an_earlier_release_refuses_a_streamed_store_and_leaves_it_intact(prepar
     assert node.log.count(STREAMED) == received
 
 
+# Promise 27.
 @pytest.mark.slow
 def test_a_stale_replica_without_room_for_two_copies_rejoins_as_a_new_member(prepare):
     # The store has 86 MiB. A replica counts its memory table of up to 60 MiB as half, and flushes it at a random size.

@@ -131,6 +131,7 @@ def any_site(request, tmp_path):
         yield started
 
 
+# Promise 24.
 def test_an_account_follows_its_person_and_not_its_name(site):
     ann, phone = site.join()
     ann.claims |= {"email": f"married@{DOMAIN}", "preferred_username": "married"}
@@ -171,6 +172,7 @@ def test_a_login_never_undoes_a_disabling(site):
     assert not site.works(phone)
 
 
+# Promise 24.
 def test_a_refusal_suspends_every_device_and_one_login_revives_them(any_site):
     """Providers send no logout for a disabled person, and `invalid_grant` can also mean an idle session."""
     site = any_site
@@ -386,6 +388,7 @@ def test_an_outage_suspends_after_three_days(tmp_path):
         until(lambda: not any(map(site.works, phones)), "both accounts are suspended")
 
 
+# Promise 24.
 @pytest.mark.slow
 def test_the_periodic_login_ends_access_that_the_provider_never_refuses(tmp_path):
     with Site(tmp_path, has_clock=True, login_days=3) as site:

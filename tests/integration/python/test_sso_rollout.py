@@ -56,6 +56,7 @@ def members(*paths):
     return [{"value": path.split("/")[-1]} for path in paths]
 
 
+# Promise 29.
 @pytest.mark.quick
 def test_a_leaver_who_never_used_single_sign_on_loses_access(local):
     ann, account = old_account(local)
@@ -122,6 +123,7 @@ def test_an_id_gets_a_used_account_only_with_its_password_or_an_operators_link(l
     assert local.scim.request("DELETE", group).status == 204
 
 
+# Promise 29.
 @pytest.mark.quick
 def test_a_provisioned_account_goes_to_its_id_and_not_to_a_namesake(local):
     ann = local.provider.add()

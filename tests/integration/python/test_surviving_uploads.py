@@ -11,6 +11,7 @@ from harness.node import Node
 from harness.sources import available
 
 
+# Promise 34.
 @pytest.mark.gate
 def test_files_that_the_store_has_never_known_are_listed_and_reported(tmp_path):
     directory = tmp_path / "uploads"

@@ -110,6 +110,7 @@ def others_chatting(nodes):
         chatting.result()
 
 
+# Promise 22.
 def test_a_deleted_user_comes_back_while_others_chat(nodes, api, backup):
     first, second, third = nodes
     ben, ann, blocker, remover, replaced = map(first.add_user, ["ben", "ann", "blocker", "remover", "replaced"])
@@ -163,6 +164,7 @@ def test_a_deleted_user_comes_back_while_others_chat(nodes, api, backup):
     assert ben.jid not in members(api, team)
 
 
+# Promise 22.
 @pytest.mark.quick
 def test_a_destroyed_room_comes_back_without_an_erased_member(nodes, api, backup):
     first, second, third = nodes

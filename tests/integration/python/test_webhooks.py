@@ -349,6 +349,7 @@ def test_https_needs_a_certificate_that_the_system_trusts(tmp_path, monkeypatch)
     assert trusted.requests and not unknown.requests
 
 
+# Promise 13.
 def test_a_gap_by_retention_is_told_to_the_endpoint_and_the_operator(tmp_path):
     with Node(tmp_path, "events.max_bytes = 4096\n" + API) as node:
         chat, texts = Chat(node), [f"text {number}" for number in range(100)]

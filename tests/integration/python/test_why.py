@@ -191,6 +191,7 @@ def test_a_chat_at_another_device_is_explained(node):
     until(lambda: "nothing_pending" in findings(why(node, ben.jid, "--with", ann.jid)), "the chat is acknowledged")
 
 
+# Promise 31.
 def test_any_node_shows_the_records_of_all_and_names_the_one_that_is_down(tmp_path):
     with Cluster(tmp_path, CONFIG) as cluster:
         first, second, third = cluster.nodes
@@ -278,6 +279,7 @@ def test_each_use_is_logged_and_audited(node):
     until(lambda: any(it["operation"] == "explain" and ann.jid in it["targets"] for it in audited()), "the record")
 
 
+# Promise 31.
 def test_a_domain_cannot_probe_for_the_blocks_of_another(node):
     ann, ben, cy = add_user(node, "ann"), add_user(node, "ben", OTHER), add_user(node, "cy", OTHER)
     sender, blocker = connect(node, ann), connect(node, ben)
@@ -334,6 +336,7 @@ def test_the_text_of_a_refusal_does_not_name_a_hidden_user(node):
     assert guest.user not in json.dumps(key_for(node, SCOPES, "--domain", DOMAIN).get("/v1/why", subject=room))
 
 
+# Promise 31.
 @pytest.mark.parametrize("verb", ["delete", "erase"])
 def test_the_next_owner_of_a_name_sees_nothing(node, verb):
     ann, ben = add_user(node, "ann"), add_user(node, "ben")
@@ -362,6 +365,7 @@ def test_an_account_that_deletes_itself_leaves_no_record(node):
     until(lambda: reasons(why(node, ann.jid)) == [], "the end of its session is forgotten too")
 
 
+# Promise 31.
 def test_no_secret_is_in_any_output(node):
     secret = f"s3cret{secrets.token_hex(4)}"
     ann, ben, cy = (add_user(node, name) for name in ("ann", "ben", "cy"))

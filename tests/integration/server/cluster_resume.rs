@@ -11,6 +11,7 @@ use althing_tests::resumable::{Resumable, SM};
 
 const RESUMPTIONS: usize = 30;
 
+/// Promise 16.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resumptions_commit_nothing_and_carry_the_whole_stream() {
     let cluster = TestCluster::start(3, "").await.unwrap();

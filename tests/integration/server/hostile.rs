@@ -209,6 +209,7 @@ fn large_message(jid: &str, number: usize) -> String {
 
 /// A client receives messages but never reads. It is disconnected after `outbox_stall_s`. Until then it needs little
 /// memory, and its sender is not blocked for longer.
+/// Promise 7.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_never_reads_costs_little() {
     const FLOOD: usize = 64 << 20;

@@ -268,6 +268,7 @@ async fn failures(case: &Case) -> Vec<String> {
     join_all(places.map(run)).await.into_iter().flatten().collect()
 }
 
+/// Promise 8.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn accepted_xml_comes_back_unchanged_from_every_place() {
     let overlay = format!("[limits]\ndepth = {}\n{}", Limits::MAX_DEPTH, rooms::UNLIMITED);

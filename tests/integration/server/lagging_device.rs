@@ -129,6 +129,7 @@ async fn expect_timestamp_behind(backlog: usize) {
     assert!(chat.has_child("delay", ns::DELAY), "{chat:?}");
 }
 
+/// Promise 19.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_copy_arrives_after_the_recipient_has_moved_to_another_node() {
     let mut cluster = TestCluster::start(3, &format!("{LIMITS}{LONG_LEASES}")).await.unwrap();

@@ -32,6 +32,7 @@ async fn ids_after(client: &mut Client, after: Option<String>) -> (Vec<String>, 
 
 /// Three clients on three nodes send as fast as the server answers. One of the receiver's devices disconnects and
 /// reconnects all the time.
+/// Promise 3.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_that_reconnects_among_busy_senders_misses_nothing_and_sees_one_order() {
     let reconnects = std::env::var("ALTHING_RECONNECTS").map_or(12, |count| count.parse().unwrap());

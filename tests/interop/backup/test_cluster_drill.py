@@ -23,6 +23,7 @@ CHAT_INTERVAL_S = 0.2
 DISASTER_AGE_S = 57
 
 
+# Promise 28.
 def test_a_lost_cluster_loses_at_most_the_last_ninety_seconds(tmp_path, tmp_path_factory, monkeypatch):
     film = os.urandom(9 << 20)
     # The time at which each text was delivered.

@@ -1,4 +1,6 @@
 //! An acknowledged write was applied, nothing takes its place, and all replicas have it in the end.
+//!
+//! Promise 2.
 
 use std::cell::{Cell, RefCell};
 

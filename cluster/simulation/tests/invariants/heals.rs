@@ -1,4 +1,6 @@
 //! After the last fault, all members serve in bounded time, and the lowest names have the replicas.
+//!
+//! Promise 5.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! A full JID has one owner: all nodes name the same one at each index, it is up, and only one bind displaces it.
+//!
+//! Promise 1.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};

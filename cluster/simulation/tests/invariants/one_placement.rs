@@ -1,4 +1,6 @@
 //! All nodes divide the shared work in the same way at each index, only among nodes that are up, and they notice each change.
+//!
+//! Promise 33.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

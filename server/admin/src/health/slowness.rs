@@ -217,6 +217,7 @@ mod tests {
         history.problem()
     }
 
+    /// Promise 32.
     #[test]
     fn a_stall_a_few_outliers_or_too_few_chats_are_no_problem() {
         assert_eq!(run(&mut History::default(), 3, 10_000, 10_000), None);

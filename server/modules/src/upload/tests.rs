@@ -392,6 +392,7 @@ fn stray_file(site: &Site, byte: u8) -> std::path::PathBuf {
     path
 }
 
+/// Promise 34.
 #[tokio::test]
 async fn a_restored_store_keeps_unknown_files_and_still_expires_its_own() {
     let site = Site::new(|_| ()).await;

@@ -110,6 +110,7 @@ const CASES: &[Case] = cases! {
     "upload_expiry", upload::run, UploadedFile;
 };
 
+/// Promise 34.
 #[test]
 fn each_deleting_job_has_a_case() {
     let mut jobs = Vec::from_iter(CASES.iter().map(|case| case.job));
@@ -117,6 +118,7 @@ fn each_deleting_job_has_a_case() {
     assert_eq!(jobs, DELETING_JOBS);
 }
 
+/// Promise 34.
 #[actix_rt::test]
 async fn no_job_deletes_on_a_doubt() {
     use Situation::{EmptyStore, JumpedClock, NoDoubt, WaitingRestore};

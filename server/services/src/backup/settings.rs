@@ -231,6 +231,7 @@ mod tests {
 
     use super::*;
 
+    /// Promise 30.
     #[test]
     fn each_key_is_kept_or_belongs_to_the_machine_or_is_a_secret() {
         for section in SECTIONS {

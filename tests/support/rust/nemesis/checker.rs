@@ -14,6 +14,8 @@
 //!   them. So a device that asks for everything after its last message gets all of it.
 //! - **Number of handled stanzas**: on one stream, the number that the server reports never decreases, on whichever
 //!   node, is never higher than the number of sent stanzas, and is never forgotten after it was reported.
+//!
+//! Promise 4.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -11,6 +11,8 @@
 //! - An original can follow its copy if the session no longer remembers that copy.
 //!
 //! An original needs a `<delay/>` if it was routed to another device (XEP-0198 §4), or is older than the stream (XEP-0160 §3).
+//!
+//! Promise 19.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

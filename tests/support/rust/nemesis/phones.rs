@@ -2,6 +2,8 @@
 //!
 //! A phone gets its next text only after the alert for the previous one, so no later alert can hide a lost one. The service refuses
 //! some notifications, so that there are always some to repeat when a node fails.
+//!
+//! Promise 11.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;

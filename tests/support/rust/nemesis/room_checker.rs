@@ -5,6 +5,8 @@
 //!   last stream it reaches the end of the archive.
 //! - **Occupancy**: a client stays in the room as long as its stream exists, and gets no errors. Each leave is announced once.
 //! - **Occupant lists**: at the end, the room and all its occupants list exactly the clients that have entered.
+//!
+//! Promise 3.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

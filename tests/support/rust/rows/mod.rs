@@ -1,13 +1,11 @@
-//! Assigns tests to the required behaviours in `docs/contributors/behaviours.md`, which also explains how a test cites them.
-
-pub mod promises;
+//! Assigns tests to the required behaviours in `tests/lint/behaviours.txt`, which also explains how a test cites them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::tidy::Tree;
 
-/// The page that defines the required behaviours.
-pub const PAGE: &str = "docs/contributors/behaviours.md";
+/// The file that defines the required behaviours.
+pub const PAGE: &str = "tests/lint/behaviours.txt";
 
 /// A required behaviour.
 #[derive(Debug, Clone, Copy)]

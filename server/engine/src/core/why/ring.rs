@@ -211,6 +211,7 @@ mod tests {
         assert_eq!(incomplete_until, None);
     }
 
+    /// Promise 31.
     #[test]
     fn floods_displace_only_their_own_records_and_the_gap_is_reported() {
         let ring = Ring::default();

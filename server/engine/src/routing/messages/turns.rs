@@ -233,6 +233,7 @@ mod tests {
         std::iter::from_fn(|| turns.take(sender, 100).ok()).take(10_000).collect()
     }
 
+    /// Promise 7.
     #[test]
     fn a_quiet_sender_does_not_wait_for_busy_ones() {
         let turns = Arc::<Turns>::default();

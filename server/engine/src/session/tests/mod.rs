@@ -58,6 +58,7 @@ fn seeds() -> Range<u64> {
     first..first + count
 }
 
+/// Promise 4. Promise 19.
 #[test]
 fn promises_hold_in_every_order() {
     if let Some(report) = find_violation(seeds()) {
@@ -65,6 +66,7 @@ fn promises_hold_in_every_order() {
     }
 }
 
+/// Promise 23.
 #[tokio::test(start_paused = true)]
 async fn promises_about_alerts_hold_in_every_order() {
     let Range { start, end } = seeds();

@@ -172,6 +172,7 @@ fn damages(bytes: &Bytes, other: &Bytes) -> [Option<Bytes>; 4] {
     [None, Some(bytes.slice(..bytes.len() - 1)), Some(flipped.into()), Some(other.clone())]
 }
 
+/// Promise 28.
 #[test]
 fn every_damaged_object_is_named() {
     let (world, _) = backed_up(config());

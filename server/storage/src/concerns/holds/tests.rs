@@ -1,4 +1,6 @@
 //! Tests of holds.
+//!
+//! Promise 29.
 
 use super::Hold::{Directory, Operator, Scim};
 use super::*;

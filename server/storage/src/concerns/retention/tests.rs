@@ -1,4 +1,6 @@
 //! Tests of what a sweep of a mailbox deletes, and what it spares.
+//!
+//! Promise 35.
 
 use althing_proto::stanza_id::StanzaId;
 

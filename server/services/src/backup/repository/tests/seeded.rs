@@ -315,6 +315,7 @@ impl Run {
     }
 }
 
+/// Promise 28.
 #[test]
 fn every_listed_point_equals_the_store() {
     let first: u64 = std::env::var("ALTHING_SEED").map_or(1, |seed| seed.parse().unwrap());

@@ -90,6 +90,25 @@ def test_the_declared_globals_are_those_that_exist(tmp_path):
     plugin(tmp_path, "test", "notes.js")
 
 
+def test_the_manuals_handlers_work(tmp_path):
+    page = (ROOT / "docs/developers/plugins.md").read_text().replace("example.org", "localhost")
+    handlers = "".join(re.findall(r"```js\n(plugin\..*?)```", page, re.DOTALL))
+    (tmp_path / "manual.js").write_text(f"""export const manifest = {{ api: 1, scopes: ["messages:send"] }};
+        export default function (plugin) {{ {handlers} }}""")
+    (tmp_path / "manual.test.js").write_text("""export default (test) => test("examples", async (t) => {
+        const ann = await t.user("ann");
+        const room = await ann.join("lobby@conference.localhost");
+        await ann.next(`New room: ${room}`);
+        await ann.message(room, "My casino");
+        t.equal((await ann.next("No advertising")).type, "error");
+        await ann.message(room, "Oh darn");
+        await ann.next("Oh d**n");
+        t.ok((await ann.iq("get", "<motd xmlns='urn:example:motd'/>", "localhost")).xml.includes("Lunch is at noon"));
+        t.equal((await t.fetch("/created/ann@localhost")).status, 401);
+    });""")
+    assert "1 passed, 0 failed" in plugin(tmp_path, "test", "manual.js")
+
+
 def test_the_manuals_bot_and_command_pass_their_test(tmp_path):
     for block in re.findall(r"```js\n(.*?)```", (ROOT / "docs/developers/bots.md").read_text(), re.DOTALL):
         (tmp_path / block.splitlines()[0].removeprefix("// ")).write_text(block)

@@ -5,6 +5,10 @@ REFERENCES := config:docs/reference/config.md metrics:docs/reference/metrics.md 
               reasons:docs/reference/reasons.md api:docs/reference/api.md openapi:docs/reference/openapi.json \
               queues:docs/reference/queues.md single:deploy/config/single.toml cluster:deploy/config/cluster.toml
 
+# Pages that deploy/reference makes from `--help`, Rust tables and TypeScript declarations.
+SCRIPTED := docs/reference/commands.md docs/reference/health.md docs/reference/translations.md \
+            docs/reference/plugin-interface.md docs/reference/web-library.md
+
 # Tables between marks in pages that are written by hand.
 TABLES := xeps:docs/developers/specifications.md
 
@@ -12,6 +16,7 @@ references: $(ALTHING) $(VENV)/.installed
 	@for pair in $(REFERENCES); do \
 		$(ALTHING) reference $${pair%%:*} > $${pair#*:}.new && mv $${pair#*:}.new $${pair#*:} || exit 1; \
 	done
+	@$(PYTHON) -B deploy/reference/reference_pages.py $(ALTHING) $(SCRIPTED)
 	@$(PYTHON) tests/integration/python/test_api_promises.py
 	@for pair in $(TABLES); do \
 		$(ALTHING) reference $${pair%%:*} > $${pair#*:}.table && \

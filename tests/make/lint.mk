@@ -39,9 +39,10 @@ lint-dependencies:
 lint-scripts: $(VENV)/.lint ## check Python and shell scripts with ruff, mypy and shellcheck
 	$(VENV)/bin/ruff check tests
 	$(VENV)/bin/ruff format --check tests
-	$(VENV)/bin/ruff check --config tests/pyproject.toml deploy/book deploy/grafana
-	$(VENV)/bin/ruff format --check --config tests/pyproject.toml deploy/book deploy/grafana
+	$(VENV)/bin/ruff check --config tests/pyproject.toml deploy/book deploy/grafana deploy/reference
+	$(VENV)/bin/ruff format --check --config tests/pyproject.toml deploy/book deploy/grafana deploy/reference
 	$(MYPY) --strict deploy/grafana
+	$(MYPY) --strict deploy/reference
 	$(MYPY) --disallow-untyped-defs tests/support/harness
 	$(MYPY) $(TOOLS)
 	$(MYPY) tests/interop/servers

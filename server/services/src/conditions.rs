@@ -26,7 +26,7 @@ const MAX_TEXT_CHARS: usize = 600;
 
 macro_rules! topics {
     ($($topic:ident = $name:literal,)*) => {
-        /// The part of the server that a condition concerns. docs/operators/health.md describes each.
+        /// The part of the server that a condition concerns. docs/reference/health.md describes each.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Topic {
             $(#[doc = concat!("`", $name, "`.")] $topic,)*
@@ -44,35 +44,102 @@ macro_rules! topics {
     };
 }
 
+// `make references` turns these comments into the table in docs/reference/health.md.
 topics! {
+    // Critical: no quorum, no leader, or too few current copies to write.
+    // See docs/operators/cluster.md.
     Quorum = "quorum",
+    // Warning: a replica has no current copy, two have the same `ALTHING_MACHINE`, one zone holds a quorum, or the store is too
+    // large for the pods' copy timeout.
+    // Notice: too few replicas to survive a failure, all nodes are in one zone, or a replica is moving to another node.
+    // See docs/operators/cluster.md.
     Replicas = "replicas",
+    // Critical: the only node is drained.
+    // Warning: a node is drained, unreachable or not serving, while others serve.
+    // Notice: a non-voting node is down.
     Node = "node",
+    // Critical: new data is rejected.
+    // Warning: less than twice `storage.reserve_mib` is free, a disk or table will be full in 30 days, or inodes or a separate
+    // upload disk are running out.
+    // See docs/operators/disk.md.
     Disk = "disk",
+    // Critical: PostgreSQL is unavailable, or was full in the last minute.
+    // Warning: commits are not durable, or were lost in the last hour.
+    // See docs/operators/postgresql.md.
     Database = "database",
+    // Critical: a restore is awaited (`restore.wait`), running or was interrupted.
+    // See docs/operators/restore.md.
     Restore = "restore",
+    // Critical: a domain's certificate has expired, or no domain has one.
+    // Warning: a name has none, or one has less than 14 days and less than a quarter of its lifetime left.
+    // See docs/operators/certificates.md.
     Certificate = "certificate",
+    // Warning: a cluster certificate expires soon or has expired.
     NodeCertificate = "node_certificate",
+    // Warning: the last backup failed, lacks data, could not rotate older ones, or is more than two days old; continuous backups
+    // cannot be written, their newest point is more than five minutes old, or another server has written to their destination.
+    // Notice: there is none, it is on the data disk, or an earlier server's chains remain.
+    // See docs/operators/backup.md.
     Backup = "backup",
+    // Warning: the last reload failed.
     Reload = "reload",
+    // Warning: since the node started, the ejabberd API has created a room that ignores stricter defaults.
+    // Notice: a setting has no effect or needs a restart, or an administrator or report reader has no account.
     Configuration = "configuration",
+    // Warning: a node's clock is wrong or needs confirmation.
+    // See docs/operators/clocks.md.
     Clock = "clock",
+    // Warning: an event has been pending for a minute.
     Webhook = "webhook",
+    // Warning: the last synchronization failed.
+    // See docs/operators/directories.md.
     Directory = "directory",
+    // Warning: a periodic job keeps failing.
     Job = "job",
+    // Warning: a URL in `[health]` is failing.
+    // Notice: there is no `notify_url`, and no administrator has an enabled account.
     Notification = "notification",
+    // Critical: a plug-in is not working or lacks its secrets, so everything that it hooks is refused.
+    // Warning: one is failing, throttled or behind, has missed events or lacks its secrets.
+    // See docs/operators/plugins.md.
     Plugin = "plugin",
+    // Critical: a node's embedded store has failed.
     Store = "store",
+    // Warning: accounts or rooms are at an address that is not served.
+    // Notice: a removed domain's data is kept, or there are rooms while `rooms.service` is off.
+    // See docs/operators/domains.md.
     Domain = "domain",
+    // Warning: other background work has failed.
     Task = "task",
+    // Warning: the log cannot be written, has stalled for 10 s, or is dropping lines.
+    // Notice: lines were dropped in the last hour.
     Log = "log",
+    // Warning: the provider is unreachable, rejects the client secret, or has refused unusually many people.
+    // See docs/operators/single-sign-on.md.
     Sso = "sso",
+    // Warning: the provider cannot end the access of some unlinked accounts, or its groups cannot be applied.
+    // Notice: accounts are unlinked.
+    // See docs/operators/single-sign-on.md.
     People = "people",
+    // Notice: a key or plug-in can provision only because it is older than the scope `users:provision`.
     ApiKey = "api_key",
+    // Warning: the upload directory has files that the store has never known, so a restore may be missing.
+    // Notice: there are such files after a restore.
+    // See docs/operators/upload.md.
     Uploads = "uploads",
+    // Warning: chats on a node are slow or stuck in one stage, or its disk is slow.
     Slowness = "slowness",
+    // Warning: a node has reached 80% of its connection limit, or most nodes report slow commits.
+    // See docs/operators/sizing.md.
     Capacity = "capacity",
+    // Warning: the embedded store is heading for a size that calls for PostgreSQL.
+    // Notice: it will outgrow a node's disk.
+    // See docs/operators/sizing.md.
     StoreSize = "store_size",
+    // Warning: `federation.dialback = true` accepts any certificate, or stanzas cannot reach a partner in `federation.allow` or
+    // `hosts` because its certificate is refused.
+    // Notice: another server's certificate was refused in the last hour; each node names up to five.
+    // See docs/operators/federation.md.
     Federation = "federation",
 }
 

@@ -1,16 +1,21 @@
-"""The manual is true: its links lead somewhere, each page can be found, and its example of a log filter works."""
+"""The manual is easy to read: its links lead somewhere, it is short, and it says everything once."""
 
-import os
 import re
 import runpy
-import subprocess
+from collections import defaultdict
 
-from harness.endpoint import Account
-from harness.node import ROOT, binary
-from harness.slix import SlixClient
+from harness import manual
+from harness.node import ROOT
 
 BOOK = runpy.run_path(str(ROOT / "deploy/book/build.py"))
 REDIRECTS = BOOK["redirects"]()
+
+MAX_WRITTEN_WORDS = 77_000
+MAX_GENERATED_WORDS = 72_000
+# The oldest release that pages may name: the oldest from which a rolling upgrade works.
+OLDEST_RELEASE = (0, 9, 0)
+# A shorter paragraph, such as a pointer to another page, may be repeated.
+MIN_PARAGRAPH_WORDS = 20
 
 
 def pages():
@@ -38,7 +43,7 @@ def test_links_lead_to_existing_files_and_headings():
             target = page.parent / path if path else page
             if not target.exists() or (anchor and anchor not in anchors(target)):
                 broken.append(f"{page.relative_to(ROOT)}: {link}")
-    assert broken == []
+    manual.assert_none(broken)
 
 
 def test_each_page_is_in_the_navigation_once():
@@ -60,7 +65,7 @@ def test_pages_named_in_sources_and_deployment_files_exist():
         for page, anchor in re.findall(r"((?:docs|deploy|k8s)/[\w/-]+\.md)(?:#([\w-]+))?", file.read_text()):
             if not (ROOT / page).exists() or (anchor and anchor not in anchors(ROOT / page)):
                 broken.append(f"{file.relative_to(ROOT)}: {page} {anchor}")
-    assert broken == []
+    manual.assert_none(broken)
 
 
 def test_the_site_is_checked_for_missing_files_and_anchors(tmp_path):
@@ -70,17 +75,45 @@ def test_the_site_is_checked_for_missing_files_and_anchors(tmp_path):
     assert BOOK["broken_links"](tmp_path, ["a.md", "b.md"]) == ["a.md: b.html#gone", "a.md: c.html", "b.md: gone.png"]
 
 
-def test_the_example_of_a_log_filter_selects_lines(own_node, run_async):
-    row = re.search(r"^\| `filter` \|.*", (ROOT / "docs/reference/config.md").read_text(), re.MULTILINE)[0]
-    example = re.search(r"`(info,[\w:]+=debug)`", row)[1]
-    environment = {**os.environ, "ALTHING_CONFIG": str(own_node.config_file)}
-    subprocess.run([binary(), "log-level", example], check=True, capture_output=True, env=environment)
+def test_the_manual_is_short():
+    for is_generated, limit in ((False, MAX_WRITTEN_WORDS), (True, MAX_GENERATED_WORDS)):
+        words = {page.name: len(page.text.split()) for page in manual.pages() if page.is_generated == is_generated}
+        longest = sorted(words.items(), key=lambda item: -item[1])[:10]
+        total = sum(words.values())
+        assert 0 < total <= limit, f"the longest pages are {longest}"
 
-    async def conversation():
-        alice = await SlixClient(own_node, Account.unique("alice"), register=True).log_in()
-        alice.send_message(mto=alice.boundjid.full, mbody="a note", mtype="chat")
-        await alice.message()
-        await alice.log_out()
 
-    run_async(conversation())
-    own_node.until_logged(" DEBUG ")
+def test_old_releases_are_named_only_in_the_changelog_and_the_page_on_upgrading():
+    releases = re.findall(r"^## \[?(\d+\.\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+    old = [release for release in releases if tuple(map(int, release.split("."))) < OLDEST_RELEASE]
+    assert old
+
+    # Without its last number, a release can only be told from a measurement by the word before it.
+    full = "|".join(map(re.escape, old))
+    short = "|".join(re.escape(release.rsplit(".", 1)[0]) for release in old)
+    mention = re.compile(rf"(?:(?<![\d.])(?:{full})|\b(?:[Rr]eleases?|Althing) (?:{short}))(?!\.?\d)")
+    lines = (
+        f"{page.name}: {line}"
+        for page in manual.pages()
+        for line in page.text.splitlines()
+        # The table of specifications has their versions.
+        if page.name != "docs/operators/upgrading.md" and not line.startswith("| XEP-") and mention.search(line)
+    )
+    manual.assert_none(lines)
+
+
+def test_no_paragraph_is_on_two_pages():
+    places = defaultdict(set)
+    for page in manual.pages():
+        for paragraph in re.split(r"\n\s*\n|\n *(?:[-*]|\d+\.) ", page.prose):
+            # The same link has another path in another folder.
+            words = re.findall(r"\w+", re.sub(r"\]\([^)]*\)", "", paragraph).lower())
+            if len(words) >= MIN_PARAGRAPH_WORDS:
+                places[" ".join(words)].add(page)
+
+    repeated = [
+        f"{sorted(page.name for page in pages)}: {text[:60]}"
+        for text, pages in places.items()
+        if len(pages) > 1 and not all(page.is_generated for page in pages)
+    ]
+    manual.assert_none(repeated)

@@ -1,4 +1,10 @@
 //! Bind 2 (XEP-0386): binds a resource and enables features of the session as a part of a login by SASL2.
+//!
+//! A device gets the same resource at every login, so its new session replaces the old one. A client without a user agent id gets a
+//! random suffix, because all installations of a client share one tag.
+//!
+//! XEP-0386 says to discard the offline messages of such a session. The server delivers them anyway, because some messages are not
+//! archived, and some clients never query the archive. Clients can deduplicate them by stanza id (XEP-0359).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

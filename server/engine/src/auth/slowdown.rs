@@ -12,6 +12,8 @@
 //! - The other addresses share another one. A guesser soon belongs to them.
 //!
 //! Nothing here depends on whether an account exists. The counts are in the memory of each node.
+//!
+//! An attacker who shares an address with a user can infer from the delays that the account has logged in from there.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};

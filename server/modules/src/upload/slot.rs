@@ -1,4 +1,7 @@
 //! PURE: upload slots. The server signs what a client may upload, so each node can accept the file without a table of slots.
+//!
+//! The permission is both in the PUT URL and in the `Authorization` header, because some apps ignore the header. A reverse proxy may
+//! log the URL's query, so it does not reveal the user, expires after five minutes, and cannot overwrite a stored file.
 
 use std::time::Duration;
 

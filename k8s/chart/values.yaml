@@ -218,7 +218,7 @@ console:
 components:
   enabled: false
 
-# The file transfer proxy: docs/operators/proxy.md. The first pod relays, behind the Service RELEASE-althing-proxy65.
+# The file transfer proxy: docs/operators/upload.md. The first pod relays, behind the Service RELEASE-althing-proxy65.
 proxy65:
   # The DNS name that you point to that Service. Empty: no proxy.
   host: ""

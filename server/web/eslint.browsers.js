@@ -1,4 +1,4 @@
-// Checks all pages for the oldest browsers that docs/operators/browsers.md names. Paths start at the repository's root.
+// Checks all pages for the oldest browsers that docs/operators/web-chat.md names. Paths start at the repository's root.
 //
 // These browsers have everything in Baseline 2022 (https://web.dev/baseline). Before allowing a later feature, look up its
 // versions on MDN. tsc limits the built-ins to ES2023 too.

@@ -1,4 +1,4 @@
-// <althing-chat>: the whole messenger as a custom element. docs/operators/web-chat.md describes its interface.
+// <althing-chat>: the whole messenger as a custom element. docs/reference/web-library.md describes its interface.
 
 import { attention } from "./attention.js";
 import { Composer } from "./composer.js";

@@ -1,4 +1,4 @@
-"""A spam wave from another server is found, blocked and removed with the first commands of docs/operators/spam.md."""
+"""A spam wave from another server is found, blocked and removed with the commands of docs/operators/moderation.md."""
 
 import asyncio
 import re
@@ -6,7 +6,8 @@ import subprocess
 
 from checks import PING, archive, create_room, enter
 from harness.lab import Lab, Server
-from harness.node import ROOT, binary
+from harness.machine import recipe
+from harness.node import binary
 from harness.wait import TIMEOUT_S
 from user import Clients
 
@@ -41,8 +42,8 @@ async def spam_drill(lab: Lab, clients: Clients, ours: Server, theirs: Server) -
     present.send_message(room, "agenda", kind="groupchat")
     await present.expect_message(f"{room}/bob", "agenda")
 
-    page = (ROOT / "docs/operators/spam.md").read_text().partition("\n## ")[0].replace("spam.example", theirs.domain)
-    commands = [line.split() for line in re.findall(r"^    althing (.*)", page, re.MULTILINE)]
+    block = recipe("moderation.md", "althing spam sources").replace("spam.example", theirs.domain)
+    commands = [line.split() for line in re.findall(r"^althing (.*)", block, re.MULTILINE)]
     found, _, removed = [await operate(lab, ours, number, words) for number, words in enumerate(commands)]
     assert found.splitlines()[1].split()[0] == theirs.domain, found
     # The purge also counts what earlier checks have sent from this domain.

@@ -10,7 +10,7 @@ use super::{Config, ExternalService, StorageEngine};
 const CALL_SERVICES: [&str; 4] = ["stun", "stuns", "turn", "turns"];
 
 /// The effect of an offer for logins that is weaker than before.
-const DOWNGRADE: &str = "clients that have used it will suspect a downgrade attack and stop logging in (docs/operators/logins.md)";
+const DOWNGRADE: &str = "clients that have used it will suspect a downgrade attack and stop logging in (docs/operators/accounts.md)";
 
 impl Config {
     /// The settings that have no effect, or that clients cannot use. They do not stop a node: a part of the service is better

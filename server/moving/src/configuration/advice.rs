@@ -74,7 +74,7 @@ const BY_WORD: &[(&str, &str)] = &[
     ("regist", "See [registration] and [invitations]."),
     (
         "firewall spam antispam filter rtbl",
-        "See docs/operators/spam.md, [filters] and moderation.block_lists.",
+        "See docs/operators/moderation.md, [filters] and moderation.block_lists.",
     ),
     ("delegation", "Althing has no namespace delegation."),
     ("privilege", "Grant the component `privileges` in components.external."),

@@ -43,7 +43,7 @@ pub(crate) async fn find_condition(
     }
     let is_unbounded = !unreachable.is_empty() && source.passwords_until.is_none();
     let severity = if is_unbounded { Severity::Warning } else { Severity::Notice };
-    let fix = "`althing user list --unlinked` lists them. Link them as in docs/operators/sso-rollout.md, and disable \
+    let fix = "`althing user list --unlinked` lists them. Link them as in docs/operators/single-sign-on.md, and disable \
                those that belong to nobody. List service accounts in sources.local_accounts.";
     Ok(Some(Condition::new(Topic::People, severity, summary, fix).about(format!("{domain}/unlinked"))))
 }

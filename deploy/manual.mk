@@ -17,6 +17,7 @@ references: $(ALTHING) $(VENV)/.installed
 		$(ALTHING) reference $${pair%%:*} > $${pair#*:}.new && mv $${pair#*:}.new $${pair#*:} || exit 1; \
 	done
 	@$(PYTHON) -B deploy/reference/reference_pages.py $(ALTHING) $(SCRIPTED)
+	@$(PYTHON) -B deploy/reference/sizing_table.py
 	@$(PYTHON) tests/integration/python/test_api_promises.py
 	@for pair in $(TABLES); do \
 		$(ALTHING) reference $${pair%%:*} > $${pair#*:}.table && \

@@ -638,7 +638,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is at {{ $value | humanizePercentage }} of its connection limit"
-          description: "At the limit, the node refuses clients. More nodes would help: add one, or raise limits.connections if memory allows. See docs/operators/growing.md."
+          description: "At the limit, the node refuses clients. More nodes would help: add one, or raise limits.connections if memory allows. See docs/operators/sizing.md."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingconnectionsnearlimit
       - alert: AlthingConnectionsRejected
         expr: >-
@@ -833,7 +833,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Chats on most nodes of {{ $labels.job }} are waiting for the store"
-          description: "More nodes do not make commits faster. Give the store or the database faster disks or more CPU. Run althing health, and see docs/operators/growing.md."
+          description: "More nodes do not make commits faster. Give the store or the database faster disks or more CPU. Run althing health, and see docs/operators/sizing.md."
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstoreisthelimit
       - alert: AlthingBackupOld
         # A server that has never had `althing backup` may be saved in another way.

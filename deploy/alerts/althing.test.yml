@@ -1053,7 +1053,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a is at 85% of its connection limit"
-              description: "At the limit, the node refuses clients. More nodes would help: add one, or raise limits.connections if memory allows. See docs/operators/growing.md."
+              description: "At the limit, the node refuses clients. More nodes would help: add one, or raise limits.connections if memory allows. See docs/operators/sizing.md."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingconnectionsnearlimit
 
   - name: "AlthingStoreIsTheLimit: two nodes of three wait for commits, not one"
@@ -1073,7 +1073,7 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "Chats on most nodes of althing are waiting for the store"
-              description: "More nodes do not make commits faster. Give the store or the database faster disks or more CPU. Run althing health, and see docs/operators/growing.md."
+              description: "More nodes do not make commits faster. Give the store or the database faster disks or more CPU. Run althing health, and see docs/operators/sizing.md."
               runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstoreisthelimit
 
   - name: "AlthingFileDescriptorsNearLimit: nine in ten descriptors are open"

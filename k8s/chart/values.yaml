@@ -100,7 +100,7 @@ postgresql:
 
 # Each pod's data volume. Kubernetes does not allow changing these values later.
 persistence:
-  # Users x messages per user per day x archive.retention_days x 0.7 KB, plus uploads, plus 5Gi. 20Gi holds a year for 3,000 users
+  # Users x messages per user per day x archive.retention_days x 0.5 KB, plus uploads, plus 7Gi. 20Gi holds a year for 3,000 users
   # who send 20 messages a day. With PostgreSQL, the database needs 1.6 KB per message instead: set config.health.database_gib.
   size: 20Gi
   # Empty: the default class.
@@ -144,7 +144,7 @@ autoscaling:
   # At least the replica count, which is 3 unless you raise it with `althing cluster replicas`.
   minPods: 3
   maxPods: 9
-  # Target utilization, as a percentage of the CPU request. It is the average of all pods: see "The autoscaler" in k8s/README.md.
+  # Target utilization, as a percentage of the CPU request. It is the average of all pods: see "Autoscaling" in k8s/README.md.
   cpuPercent: 70
   # Also add pods when they average this percentage of their connection limit; 60 is a good value. It needs a custom metrics
   # adapter, such as prometheus-adapter. 0: ignore connections.

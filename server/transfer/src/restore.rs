@@ -1,5 +1,5 @@
 //! `althing restore --user` and `--room`: unpacks a backup into a temporary store, exports each account or room from it, and imports
-//! that into the running server. `docs/operators/undelete.md` is the manual.
+//! that into the running server. `docs/operators/restore.md` is the manual.
 
 use std::collections::HashMap;
 use std::fs::{File, Permissions};

@@ -2,7 +2,6 @@
 
 import concurrent.futures
 import contextlib
-import re
 import secrets
 import threading
 
@@ -13,13 +12,13 @@ from harness.api import API, Api
 from harness.backups import UPLOADS, fetch, upload
 from harness.client import Client
 from harness.endpoint import DOMAIN, Account
-from harness.node import ROOT, Cluster, Node
+from harness.node import Cluster, Node
+from harness.restore_page import blocks
 from harness.xmpp import name, outcome
 
 pytestmark = pytest.mark.gate
 
-PAGE = (ROOT / "docs/operators/undelete.md").read_text()
-RESTORE_USER, RESTORE_ROOM = re.findall(r"^```sh\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+RESTORE_USER, RESTORE_ROOM = blocks("From a single-file backup")
 MUC, PUBSUB = "http://jabber.org/protocol/muc", "http://jabber.org/protocol/pubsub"
 BUNDLE = "eu.siacs.conversations.axolotl.bundles:7"
 

@@ -63,7 +63,7 @@ def test_continuous_backups_need_only_that_key(
 def test_deleted_backups_are_rescued_from_their_versions(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Follows "Rescue deleted versions" in docs/operators/backup-reference.md."""
+    """Follows "Rescue deleted versions" in docs/operators/backup.md."""
     prefix, rescued = "s3://backups/chat", tmp_path / "rescued"
     with s3.minio(tmp_path) as variables:
         for name, value in variables.items():

@@ -74,7 +74,7 @@ impl ConnectionUsage {
             self.open,
             self.limit()
         );
-        let fix = format!("More nodes would help. Add one, or {alternative}. See docs/operators/growing.md.");
+        let fix = format!("More nodes would help. Add one, or {alternative}. See docs/operators/sizing.md.");
         Some(Condition::new(Topic::Capacity, Severity::Warning, summary, fix).on(node).about("connections"))
     }
 }
@@ -130,7 +130,7 @@ pub(super) fn store_condition(nodes: &[NodeHealth], store: Store) -> Option<Cond
         "The store is the limit: chats are waiting for commits on {waiting} of {} nodes.",
         serving.len()
     );
-    let fix = format!("{advice} See docs/operators/growing.md.");
+    let fix = format!("{advice} See docs/operators/sizing.md.");
     Some(Condition::new(Topic::Capacity, Severity::Warning, summary, fix).about("store"))
 }
 

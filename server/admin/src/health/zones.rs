@@ -43,7 +43,7 @@ fn of_replicas(replicas: &[&str], zones: &Zones) -> Option<Condition> {
     );
     let fix = "Spread the replicas over three zones: replace one of these nodes at a time with a node of the same name in \
                another zone. Adding nodes does not help, because the names that sort first are the replicas. \
-               See \"Zones\" in docs/operators/health.md, and docs/operators/growing.md.";
+               See \"Zones\" in docs/operators/health.md.";
     Some(Condition::new(Topic::Replicas, severity, summary, fix).about(SUBJECT))
 }
 

@@ -49,7 +49,7 @@ async fn show(visit: Visit) -> Answer {
          backup also needs `--identity KEY_FILE`. See docs/operators/restore.md in the manual."
     };
     let undelete = "To bring back one deleted user or room while the server runs, use `althing restore --user USER \
-                    LOCATION` or `althing restore --room ROOM LOCATION`. See docs/operators/undelete.md.";
+                    LOCATION` or `althing restore --room ROOM LOCATION`. See docs/operators/restore.md.";
     let earlier = "LOCATION is the destination above. Both commands take the newest point; add `--at TIME` for an \
                    earlier one. For the Helm chart, see k8s/README.md.";
 

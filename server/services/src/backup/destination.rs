@@ -45,7 +45,7 @@ pub fn versions_hint(location: &Path) -> &'static str {
         return "";
     }
     ". If the bucket has versioning or Object Lock, deleted objects may still exist behind delete markers: see \"Rescue deleted \
-     versions\" in docs/operators/backup-reference.md"
+     versions\" in docs/operators/backup.md"
 }
 
 /// Whether the environment has a key or a role for buckets.

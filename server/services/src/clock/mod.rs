@@ -1,4 +1,15 @@
 //! Keeps the time of a node right when its system clock is not. docs/operators/clocks.md describes the rules.
+//!
+//! A node compares its system clock with those of the voters at startup, after a jump, and periodically. The subject of its `clock`
+//! condition names the case:
+//!
+//! | subject    | case                                                      | effect                                            |
+//! |------------|-----------------------------------------------------------|---------------------------------------------------|
+//! | `outvoted` | the clock differs from the cluster's time                 | the node uses the cluster's time                  |
+//! | `disputed` | no majority agrees after a restart of all nodes           | nodes use their own clocks, and expiry is paused  |
+//! | `ahead`    | a single clock is far ahead of the saved time             | stamps follow the clock, and expiry the uptime    |
+//! | `behind`   | a single clock is far behind the saved time               | stamps and expiry continue from the saved time    |
+//! | `archives` | archives end in the future, and no jump ahead explains it | nothing changes until the operator has confirmed  |
 
 pub mod repair;
 mod saved;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::conditions::{Condition, Severity, Topic};
 
-/// The speed at which a replica is filled: 100 GB per hour, as in `docs/operators/performance.md`.
+/// The speed at which a replica is filled: 100 GB per hour, as in `docs/operators/sizing.md`.
 const BYTES_PER_SECOND: u64 = 100_000_000_000 / 3_600;
 const HOUR_S: u64 = 3_600;
 

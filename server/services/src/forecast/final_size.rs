@@ -9,7 +9,7 @@ use super::trend::Growth;
 use crate::conditions::{Condition, Severity, Topic};
 
 const GB: u64 = 1_000_000_000;
-/// The largest embedded store that `docs/operators/performance.md` recommends.
+/// The largest embedded store that `docs/operators/sizing.md` recommends.
 const RECOMMENDED_BYTES: u64 = 300 * GB;
 /// The warning ends only below this forecast, so that it does not flap.
 const CLEAR_BYTES: u64 = 270 * GB;
@@ -88,7 +88,7 @@ impl FinalSize {
         );
         let fix = "Move to PostgreSQL soon, because the downtime of the move grows with the store: run `althing backup`, \
                    then `althing restore` on a server with PostgreSQL. Or shorten archive.retention_days. More nodes do not \
-                   help, since each replica holds the whole store. See docs/operators/growing.md.";
+                   help, since each replica holds the whole store. See docs/operators/sizing.md.";
         Some(Condition::new(Topic::StoreSize, Severity::Warning, summary, fix))
     }
 
@@ -100,7 +100,7 @@ impl FinalSize {
         }
 
         let summary = format!("{} The disk of {node} has room for {}.", self.describe(), in_gb(room_bytes));
-        let fix = "Plan a larger disk, or shorten archive.retention_days. See docs/operators/growing.md.";
+        let fix = "Plan a larger disk, or shorten archive.retention_days. See docs/operators/sizing.md.";
         Some(Condition::new(Topic::StoreSize, Severity::Notice, summary, fix).on(node).about("disk"))
     }
 

@@ -7,15 +7,15 @@ import subprocess
 from typing import NamedTuple
 
 import pytest
+
+import command_line
+import reference_pages
 from harness import manual
 from harness.compat import tomllib
 from harness.endpoint import Account
 from harness.manual import Page
 from harness.node import ROOT, binary
 from harness.slix import SlixClient
-
-import command_line
-import reference_pages
 
 
 def read(path):

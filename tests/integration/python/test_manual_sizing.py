@@ -2,9 +2,8 @@
 
 import re
 
-from harness.node import ROOT
-
 import sizing_table
+from harness.node import ROOT
 
 PAGE = sizing_table.PAGE.read_text()
 INPUTS = sizing_table.inputs(PAGE)

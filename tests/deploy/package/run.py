@@ -1,7 +1,7 @@
 """Follows docs/operators/install.md on a fresh Debian, then upgrades, removes and purges the package. Needs root.
 
 The commands and the DNS records are read from the page. With ALTHING_TARBALL, that file of `make dist` is installed
-afterwards as docs/operators/running.md says. ALTHING_DEBIAN names another release than bookworm.
+afterwards as docs/operators/install.md says. ALTHING_DEBIAN names another release than bookworm.
 """
 
 import asyncio
@@ -131,7 +131,7 @@ def upgrade_remove_and_purge(machine: Machine, picture: str) -> None:
 def install_tarball(machine: Machine, file: pathlib.Path) -> None:
     machine.do("rm -r /var/lib/althing && userdel althing")
     machine.put(f"srv/{file.name}", file.read_bytes())
-    for text in (section("running.md", "Packages"), section("install.md", "2. "), section("install.md", "5. ")):
+    for text in (section("install.md", "Packages"), section("install.md", "2. "), section("install.md", "5. ")):
         follow(machine, text)
     asyncio.run(log_in(ADMIN, PASSWORD))
 

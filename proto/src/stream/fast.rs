@@ -76,7 +76,9 @@ impl StreamMachine {
                 "a token needs <user-agent/> with an id",
             ));
         };
-        let attempt = TokenAttempt { user: user.clone(), agent, proof: message.proof, fast: sasl2.fast };
+        let previd = sasl2.previd().map(str::to_owned);
+        let attempt =
+            TokenAttempt { user: user.clone(), agent, proof: message.proof, fast: sasl2.fast, previd };
         out.push(Action::CheckToken(Box::new(attempt)));
         self.state = State::Token { user };
         Ok(())

@@ -37,6 +37,8 @@ pub struct TokenAttempt {
     pub proof: TokenProof,
     /// The other attributes that the client has sent with its token.
     pub fast: FastRequest,
+    /// The SM-ID of the stream that the same request resumes (XEP-0198 §9.2). If the token is valid, that is the next resumption.
+    pub previd: Option<String>,
 }
 
 /// The content of `<fast/>` and `<request-token/>` in `<authenticate/>`.

@@ -37,6 +37,16 @@ pub(super) struct Sasl2 {
     pub(super) results: Vec<Element>,
 }
 
+impl Sasl2 {
+    /// The SM-ID of the stream that the client wants to resume.
+    pub(super) fn previd(&self) -> Option<&str> {
+        match &self.resume {
+            Some(Ok(Request::Resume { previd, .. })) => Some(previd),
+            _ => None,
+        }
+    }
+}
+
 /// Writes the stream feature (§2.1).
 pub(super) fn write_feature(tags: &mut Tags<'_>, mechanisms: &[Mechanism], tokens: &[TokenMechanism]) {
     tags.parent("authentication", ns::SASL2, |tags| {

@@ -600,7 +600,8 @@ impl Connection {
 
     /// Resumes a stream (XEP-0198 §5): attaches the connection to its session, or else moves the session here.
     async fn resume(&mut self, user: &BareJid, claim: (&str, Count)) -> Result<Resumption, ResumeError> {
-        let attached = self.watch_client(self.attach(user, claim)).await;
+        let checked = self.token.resumption_checked.take();
+        let attached = self.watch_client(self.attach(user, claim, checked)).await;
         if let Some((destination, resumption)) = attached {
             self.destination = Some(destination);
             self.kept = self.machine.take_unread();

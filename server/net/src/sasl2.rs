@@ -4,12 +4,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use althing_engine::auth::tokens;
 use althing_engine::auth::tokens::{TokenAccepted, TokenLogin};
 use althing_engine::core::context::NodeContext;
 use althing_engine::session::bind;
 use althing_engine::session::handle::{ClientConnection, SessionHandle};
 use althing_engine::session::outbox::Outbox;
+use althing_engine::session::stream::records;
+use althing_engine::session::transfer::handover;
 use althing_modules as modules;
 use althing_proto::jid::{BareJid, ResourcePart};
 use althing_proto::sasl::token::{IssuedToken, TokenMechanism};
@@ -31,12 +35,15 @@ pub(super) struct ConnectionToken {
     pub(super) device: Option<DeviceId>,
     /// The state of the account at the last authentication attempt.
     pub(super) grant: Option<AccessGrant>,
+    /// See [`tokens::TokenCheck::resumption_checked`]. The inline resumption takes it.
+    pub(super) resumption_checked: Option<Instant>,
 }
 
 impl ConnectionToken {
     /// The state after the check of a password or a ticket.
     pub(super) fn new(stamp: Option<PasswordStamp>, grant: Option<AccessGrant>) -> Self {
-        ConnectionToken { stamp, device: stamp.and_then(|stamp| TokenBasis::of(stamp).device()), grant }
+        let device = stamp.and_then(|stamp| TokenBasis::of(stamp).device());
+        ConnectionToken { stamp, device, grant, resumption_checked: None }
     }
 
     /// Records that a SCRAM proof has matched a device password, and not the account's own.
@@ -51,10 +58,17 @@ impl ConnectionToken {
         node: &Arc<NodeContext>,
         attempt: TokenAttempt,
     ) -> (LoginUser, Result<TokenGrant, SaslCondition>) {
-        let TokenAttempt { user, agent, proof, fast: FastRequest { count, invalidate, request } } = attempt;
-        let login = TokenLogin { user: user.clone(), agent, proof, count, invalidate, request };
+        let TokenAttempt { user, agent, proof, fast: FastRequest { count, invalidate, request }, previd } =
+            attempt;
+        let stream = previd.and_then(|previd| {
+            let jid = handover::session_of(&previd, &user)?;
+            Some(records::key(&jid, handover::hash(&previd, &jid)))
+        });
+        let login = TokenLogin { user: user.clone(), agent, proof, count, invalidate, request, stream };
+
         let (check, device) = tokens::check(node, login).await;
         self.grant = check.grant;
+        self.resumption_checked = check.resumption_checked;
         self.device = check.verdict.is_ok().then_some(device);
         let verdict = check.verdict.map(|TokenAccepted { responder, token }| TokenGrant { responder, token });
         (LoginUser::new(user, check.is_known), verdict)

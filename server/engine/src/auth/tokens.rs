@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tracing::warn;
 
 use althing_base::config::Config;
@@ -15,8 +16,8 @@ use althing_proto::sasl::token::{IssuedToken, TokenMechanism, TokenProof};
 use althing_proto::sasl::{DeviceId, PasswordStamp, SaslCondition, UserAgent};
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    Access, AccessGrant, DeviceStatus, GetAccess, GetTokenDevice, GrantToken, PushSelection,
-    RecordTokenLogin, Token, TokenBasis, TokenDevice,
+    Access, AccessGrant, DeviceStatus, GetAccess, GetTokenDevice, GrantToken, IsStreamClosed, PushSelection,
+    RecordTokenLogin, StreamKey, Token, TokenBasis, TokenDevice,
 };
 
 use super::{sign_on, source_grant, sources};
@@ -56,6 +57,8 @@ pub struct TokenLogin {
     pub invalidate: bool,
     /// The mechanism of `<request-token/>`.
     pub request: Option<TokenMechanism>,
+    /// The stream that the same request resumes.
+    pub stream: Option<StreamKey>,
 }
 
 /// The answer after a login with a valid token.
@@ -76,6 +79,9 @@ pub struct TokenCheck {
     pub is_known: bool,
     /// The state of the account at the check.
     pub grant: Option<AccessGrant>,
+    /// When the check began, if it has also confirmed all that the resumption of [`TokenLogin::stream`] would read: the device keeps its
+    /// access, and the stream's record is not closed. The request had arrived by then, so no earlier revocation is missed.
+    pub resumption_checked: Option<Instant>,
 }
 
 /// Gives a token to a device that has logged in with the password that has `stamp`. Returns `None` if it gets none, for example
@@ -106,12 +112,21 @@ pub async fn issue(
 /// Also returns the device that the session belongs to, which is the device password if the token stands in for one.
 pub async fn check(node: &NodeContext, login: TokenLogin) -> (TokenCheck, DeviceId) {
     let agent = login.agent.id;
-    let unknown = |condition| (TokenCheck { verdict: Err(condition), is_known: false, grant: None }, agent);
+    let unknown = |condition| {
+        (
+            TokenCheck { verdict: Err(condition), is_known: false, grant: None, resumption_checked: None },
+            agent,
+        )
+    };
     let Some(lifetime) = lifetime(node, &login.user) else { return unknown(REFUSED) };
 
+    let began = Instant::now();
+    let access = GetAccess { user: login.user.clone() };
     let device = GetTokenDevice { user: login.user.clone(), device: login.agent.id };
-    match node.storage.ask((GetAccess { user: login.user.clone() }, device)).await {
-        Ok((Some(access), Some(status))) => {
+    let stream = Vec::from_iter(login.stream.clone().map(|key| IsStreamClosed { key }));
+    match node.storage.ask(((access, device), stream)).await {
+        Ok(((Some(access), Some(status)), closed)) => {
+            let is_logout = login.invalidate;
             let verdict = Box::pin(admit(node, login, &access, &status, lifetime)).await;
             let basis = status.device.as_ref().map(|device| TokenBasis::of(device.record.stamp));
             let grant = match basis {
@@ -121,10 +136,12 @@ pub async fn check(node: &NodeContext, login: TokenLogin) -> (TokenCheck, Device
                 Some(TokenBasis::Directory(_)) => source_grant(access.grant(), basis),
                 _ => access.grant(),
             };
-            (
-                TokenCheck { verdict, is_known: true, grant: Some(grant) },
-                basis.and_then(TokenBasis::device).unwrap_or(agent),
-            )
+
+            // A logout removes the device that was read, and a device password has a row of its own.
+            let device = basis.and_then(TokenBasis::device).unwrap_or(agent);
+            let may_resume = verdict.is_ok() && closed == [false] && !is_logout && device == agent;
+            let resumption_checked = may_resume.then_some(began);
+            (TokenCheck { verdict, is_known: true, grant: Some(grant), resumption_checked }, device)
         }
         Ok(_) => unknown(REFUSED),
         Err(error) => {
@@ -290,8 +307,12 @@ impl Plan {
 
 #[cfg(test)]
 mod tests {
-    use althing_proto::sasl::token;
-    use althing_storage::{DeviceRecord, Tokens};
+    use althing_cluster::routes::BindIndex;
+    use althing_proto::sasl::{Credentials, token};
+    use althing_proto::stream::management::Count;
+    use althing_storage::{
+        Account, ChangeStreams, CreateAccount, DeviceRecord, StreamChange, StreamRecord, Tokens,
+    };
 
     use super::*;
 
@@ -315,8 +336,45 @@ mod tests {
         let record = DeviceRecord { agent: agent.clone(), stamp, first_login: at(0), last_login: at(30) };
         let device = TokenDevice { record, tokens: Tokens { new, current: Some(issued_at(20)) } };
         let user = BareJid::new("j@d").unwrap();
-        let login = TokenLogin { user, agent, proof, count: None, invalidate: false, request: None };
+        let login =
+            TokenLogin { user, agent, proof, count: None, invalidate: false, request: None, stream: None };
         Plan::new(&login, &device, LIFETIME, at(hour))
+    }
+
+    #[tokio::test]
+    async fn a_check_also_counts_for_a_resumption_unless_that_must_be_refused() {
+        let node = crate::testing::context();
+        let user = BareJid::new("j@localhost").unwrap();
+        let credentials = Credentials::derive("secret", 4_096, [1; 16]).unwrap();
+        let stamp = credentials.stamp().unwrap();
+        let account = Account { credentials, created: node.now() };
+        node.storage.run(CreateAccount { user: user.clone(), account }).await.unwrap();
+        let agent = UserAgent::new("a", "", "").unwrap();
+        let issued = issue(&node, &user, &agent, TokenMechanism::Unbound, stamp, LIFETIME).await.unwrap();
+
+        let jid = user.with_resource_str("phone").unwrap();
+        let key = StreamKey { jid, hash: [1; 32] };
+        let record = StreamRecord { key: key.clone(), bind: BindIndex(1), handled: Count(0), seconds: 60 };
+        let apply = async |change| node.storage.run(ChangeStreams { changes: vec![change] }).await.unwrap();
+
+        let message = token::write("j", issued.token.expose(), &[]);
+        let proof = token::parse(TokenMechanism::Unbound, None, &message).unwrap().proof;
+        let login =
+            TokenLogin { user, agent, proof, count: None, invalidate: false, request: None, stream: None };
+        let is_checked = async |stream: Option<&StreamKey>, invalidate| {
+            let login = TokenLogin { stream: stream.cloned(), invalidate, ..login.clone() };
+            let (check, _) = check(&node, login).await;
+            assert!(check.verdict.is_ok());
+            check.resumption_checked.is_some()
+        };
+
+        apply(StreamChange::Began(record.clone())).await;
+        assert!(is_checked(Some(&key), false).await);
+        assert!(!is_checked(None, false).await);
+        apply(StreamChange::Closed(key.clone())).await;
+        assert!(!is_checked(Some(&key), false).await, "the stream is closed");
+        apply(StreamChange::Began(record)).await;
+        assert!(!is_checked(Some(&key), true).await, "the device has logged out");
     }
 
     #[test]

@@ -51,17 +51,18 @@ pub(super) struct MovedSocket {
 }
 
 impl Connection {
-    /// Returns `None` if the session has to be moved instead.
+    /// Returns `None` if the session has to be moved instead. For `checked`, see [`resume::locate`].
     pub(super) async fn attach(
         &self,
         user: &BareJid,
         claim: (&str, Count),
+        checked: Option<tokio::time::Instant>,
     ) -> Option<(Destination, Resumption)> {
         let node = &self.node;
         let connection = self.describe();
         let stream = self.machine.continuation()?;
         let Claimed { jid, route, claim } =
-            resume::locate(node, user, claim, &self.outbox, connection).await?;
+            resume::locate(node, user, claim, &self.outbox, connection, checked).await?;
 
         let request = AttachRequest { claim, connection, stream };
         let opened = self.outbox.opened();

@@ -43,6 +43,10 @@ const CONCURRENT_RESUME_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a waiting resumption checks whether the session's node can still be reached.
 const LINK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How long the check of a token also counts for the resumption in the same request. A login that has waited longer, for example
+/// because its account is throttled, is checked again.
+const MAX_CHECK_AGE: Duration = Duration::from_secs(1);
+
 /// How often the session is looked up if other connections resume it at the same time.
 const ATTEMPTS: u32 = 4;
 
@@ -68,12 +72,15 @@ pub struct Claimed {
 }
 
 /// Finds the session of the stream `previd`, and confirms that the login was not revoked. After `None`, [`resume`] decides.
+///
+/// `checked` is the time at which the login with a token has confirmed this, if it was part of the same request. That saves a read.
 pub async fn locate(
     node: &Arc<NodeContext>,
     user: &BareJid,
     (previd, handled): (&str, Count),
     outbox: &Outbox,
     connection: ClientConnection,
+    checked: Option<Instant>,
 ) -> Option<Claimed> {
     if node.config().limits.resume_s == 0 || !node.lease.holds() || *node.stopping.borrow() {
         return None;
@@ -86,7 +93,10 @@ pub async fn locate(
     let claim = Claim { hash: hash(previd, &jid), handled };
     // A node that could not reach the session may have closed the record. Only a move opens it again.
     let stream = records::key(&jid, claim.hash);
-    if recheck::is_revoked_or_closed(node, user, Some(connection), Some(stream)).await != Ok(false) {
+    let is_checked = checked.is_some_and(|checked| checked.elapsed() < MAX_CHECK_AGE);
+    if !is_checked
+        && recheck::is_revoked_or_closed(node, user, Some(connection), Some(stream)).await != Ok(false)
+    {
         return None;
     }
     Some(Claimed { route: node.routes.locate(&jid)?, claim, jid })

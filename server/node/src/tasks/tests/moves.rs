@@ -143,7 +143,7 @@ async fn no_connection_attaches_to_a_stream_with_a_closed_record() {
     let connection = connection();
     let (user, claim) = (jid.to_bare(), (id.as_str(), Count(0)));
     node.records.flush(node).await.unwrap();
-    assert!(resume::locate(node, &user, claim, &alice.outbox, connection).await.is_some());
+    assert!(resume::locate(node, &user, claim, &alice.outbox, connection, None).await.is_some());
     records::close(node, &jid, &handover::hash(&id, &jid)).await.unwrap();
-    assert!(resume::locate(node, &user, claim, &alice.outbox, connection).await.is_none());
+    assert!(resume::locate(node, &user, claim, &alice.outbox, connection, None).await.is_none());
 }

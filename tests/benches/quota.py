@@ -1,15 +1,17 @@
-"""Limits the CPU time or memory of a process with a cgroup, as Kubernetes does for `resources.limits`. Needs root."""
+"""Limits the CPU time or memory of processes with a cgroup, as Kubernetes does for `resources.limits`. Needs root."""
 
 import contextlib
 import pathlib
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
-from usage import Process
+from usage import Process, with_descendants
 
 CGROUPS = pathlib.Path("/sys/fs/cgroup")
-# The default period of the kernel and of Kubernetes.
-PERIOD_US = 100_000
+# With the default of 100 ms, a throttled node would stall each hop of a message for most of the latency limit.
+PERIOD_US = 10_000
+# The kernel refuses a quota below 1 ms.
+MIN_PERCENT = 100 * 1000 // PERIOD_US
 
 
 def own_cgroup(controller: str = "cpu") -> pathlib.Path:
@@ -19,37 +21,52 @@ def own_cgroup(controller: str = "cpu") -> pathlib.Path:
     return CGROUPS / controller / paths[controller] if controller in paths else CGROUPS / paths[""]
 
 
+def is_version_2(group: pathlib.Path) -> bool:
+    return (group / "cgroup.controllers").exists()
+
+
 @contextlib.contextmanager
-def new_cgroup(controller: str, v1_setting: str, limit: int) -> Iterator[pathlib.Path]:
-    """An empty cgroup with a limit. Raises OSError if the system does not allow one."""
+def new_cgroup(controller: str) -> Iterator[pathlib.Path]:
+    """An empty cgroup. Raises OSError if the system does not allow one."""
     own = own_cgroup(controller)
-    is_v2 = (own / "cgroup.controllers").exists()
     # In version 2, only the root can have both processes and children with limits.
-    parent = own.parent if is_v2 and own != CGROUPS else own
+    parent = own.parent if is_version_2(own) and own != CGROUPS else own
     group = pathlib.Path(tempfile.mkdtemp(prefix="althing-bench-", dir=parent))
     try:
-        (group / f"{controller}.{'max' if is_v2 else v1_setting}").write_text(str(limit))
         yield group
     finally:
         group.rmdir()
 
 
-def limited_cgroup(percent: float) -> contextlib.AbstractContextManager[pathlib.Path]:
-    """A new cgroup that may use this percentage of a core."""
-    return new_cgroup("cpu", "cfs_quota_us", round(PERIOD_US * percent / 100))
-
-
-def memory_cgroup(mib: int) -> contextlib.AbstractContextManager[pathlib.Path]:
+@contextlib.contextmanager
+def memory_cgroup(mib: int) -> Iterator[pathlib.Path]:
     """A new cgroup that may use this much memory, including the page cache."""
-    return new_cgroup("memory", "limit_in_bytes", mib << 20)
+    with new_cgroup("memory") as group:
+        (group / ("memory.max" if is_version_2(group) else "memory.limit_in_bytes")).write_text(str(mib << 20))
+        yield group
+
+
+def move(pids: Iterable[int], group: pathlib.Path) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            (group / "cgroup.procs").write_text(str(pid))
 
 
 @contextlib.contextmanager
-def cpu_quota(process: Process, percent: float) -> Iterator[None]:
-    with limited_cgroup(percent) as group:
-        (group / "cgroup.procs").write_text(str(process.pid))
+def cpu_quota(processes: Iterable[Process], percent: float) -> Iterator[None]:
+    """Lets these processes and their descendants together use this percentage of a core."""
+    quota_us = round(PERIOD_US * percent / 100)
+    with new_cgroup("cpu") as group:
+        if is_version_2(group):
+            (group / "cpu.max").write_text(f"{quota_us} {PERIOD_US}")
+        else:
+            (group / "cpu.cfs_period_us").write_text(str(PERIOD_US))
+            (group / "cpu.cfs_quota_us").write_text(str(quota_us))
+
         try:
+            move((pid for process in processes for pid in with_descendants(process.pid)), group)
             yield
         finally:
-            with contextlib.suppress(ProcessLookupError):
-                (own_cgroup() / "cgroup.procs").write_text(str(process.pid))
+            # A process may fork while the others are moved out.
+            while pids := (group / "cgroup.procs").read_text().split():
+                move(map(int, pids), own_cgroup())

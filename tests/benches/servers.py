@@ -46,6 +46,10 @@ def report(progress: str) -> None:
     print(f"({progress})", file=sys.stderr, flush=True)
 
 
+def node_name(address: str) -> str:
+    return f"node-{address.rpartition('.')[2]}"
+
+
 def metric(server: Server, series: str) -> float:
     """The sum of a series over the nodes of Althing."""
     values = [value for endpoint in server.endpoints for value in endpoint.samples(f"{series} ")]
@@ -158,7 +162,7 @@ class BenchLab(Lab):
         domain, program = "althing.test", os.path.abspath(program or binary())
         keys = subprocess.run([program, "reference", "config"], check=True, capture_output=True, text=True).stdout
         hosts = itertools.islice(hosts, nodes + reserve)
-        addresses = {f"node-{address.rpartition('.')[2]}": address for address in hosts}
+        addresses = {node_name(address): address for address in hosts}
         peers = self.directory / f"peers-{next(iter(addresses))}"
         command = [program, "cert", "cluster", "--dir", str(peers), "--name", *addresses]
         subprocess.run(command, check=True, capture_output=True)

@@ -4,7 +4,7 @@ import contextlib
 import os
 import pathlib
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Protocol
 
 
@@ -38,6 +38,16 @@ def cpu_s(processes: Iterable[Process]) -> float:
     return sum(total(process.pid) for process in processes)
 
 
+def with_descendants(pid: int) -> Iterator[int]:
+    """A process, followed by its descendants."""
+    yield pid
+    # A thread or a descendant may end meanwhile.
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        for children in pathlib.Path(f"/proc/{pid}").glob("task/*/children"):
+            for child in children.read_text().split():
+                yield from with_descendants(int(child))
+
+
 def resident_bytes(process: Process) -> int:
     """The resident set size (RSS)."""
     return int(pathlib.Path(f"/proc/{process.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
@@ -51,11 +61,12 @@ def anonymous_bytes(process: Process) -> int:
 
 def proportional_bytes(pid: int) -> int:
     """The proportional set size (PSS) of a process and its descendants, in which shared memory counts once."""
-    total, folder = 0, pathlib.Path(f"/proc/{pid}")
-    # A descendant may end meanwhile.
-    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        total += int((folder / "smaps_rollup").read_text().partition("Pss:")[2].split()[0]) * 1024
-        total += sum(proportional_bytes(int(child)) for child in (folder / f"task/{pid}/children").read_text().split())
+    total = 0
+    for one in with_descendants(pid):
+        # A descendant may end meanwhile.
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            rollup = pathlib.Path(f"/proc/{one}/smaps_rollup").read_text()
+            total += int(rollup.partition("Pss:")[2].split()[0]) * 1024
     return total
 
 

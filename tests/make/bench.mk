@@ -64,10 +64,15 @@ bench-backups: bench-binary $(VENV)/.installed ## measure what continuous backup
 	$(BENCH_BIN) PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/benches/day/continuous.py $(call option,runs,RUNS) \
 		$(call option,seconds,SECONDS) $(call option,users,USERS) $(call option,cache,CACHE) $(OPTIONS)
 
-bench-pods: bench-binary $(VENV)/.installed ## measure the work per pod while a loaded cluster grows from 3 to 6 and 9 pods (root); PODS, STORES, PHONES, QUOTA, SECONDS, USERS, RUNS, CACHE, BASELINE
+bench-pods: bench-binary $(VENV)/.installed ## measure the work per pod while a loaded cluster grows from 3 to 6 and 9 pods (root); PODS, STORES, PHONES, SECONDS, USERS, RUNS, CACHE, BASELINE
 	$(BENCH_BIN) PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/benches/day/pods.py \
-		$(call option,pods,PODS) $(call option,stores,STORES) $(call option,phones,PHONES) $(call option,quota,QUOTA) $(call option,runs,RUNS) \
+		$(call option,pods,PODS) $(call option,stores,STORES) $(call option,phones,PHONES) $(call option,runs,RUNS) \
 		$(call option,seconds,SECONDS) $(call option,users,USERS) $(call option,cache,CACHE) $(call option,baseline,BASELINE) $(OPTIONS)
+
+bench-capacity: bench-binary $(VENV)/.installed ## find the most messages per second that clusters serve under a CPU quota (root); CLUSTERS, BALANCERS, QUOTAS, PHONES, RUNS, CACHE, BASELINE
+	$(BENCH_BIN) PYTHONPATH=tests/support:tests/benches $(VENV)/bin/python tests/benches/day/capacity.py \
+		$(call option,clusters,CLUSTERS) $(call option,balancers,BALANCERS) $(call option,quotas,QUOTAS) $(call option,phones,PHONES) \
+		$(call option,runs,RUNS) $(call option,cache,CACHE) $(call option,baseline,BASELINE) $(OPTIONS)
 
 bench-plugins: bench-binary $(VENV)/.installed ## compare the CPU time of a plug-in's start and of its hooks with BASELINE=FILE
 	$(BENCH_BIN) $(WITH_HARNESS) tests/benches/plugins.py $(call option,baseline,BASELINE) $(OPTIONS)

@@ -71,12 +71,17 @@ class Actions:
         if connection and connection is receiver.connection():
             self._ledger.record("message", due, arrived)
 
+    async def _type(self, began: float) -> float:
+        """Returns when the text is due. On a fast clock, the resumption may outlast the typing: it is timed apart."""
+        due = max(began + TYPING_S / self._ledger.speed, time.monotonic())
+        await sleep_until(due)
+        return due
+
     async def _chat(self, sender: Phone, receiver: Phone, due: float) -> None:
         id, to = next(self._ids), stanzas.jid(receiver.user)
         async with sender.awake():
-            sender.send(f"<message to='{to}' type='chat' id='{CHAT_STATE_ID}'>{stanzas.COMPOSING}</message>")
-        due += TYPING_S / self._ledger.speed
-        await sleep_until(due)
+            sender.send_message(f"<message to='{to}' type='chat' id='{CHAT_STATE_ID}'>{stanzas.COMPOSING}</message>")
+        due = await self._type(due)
         arrival = self._await_text(sender, receiver, id, due)
         await asyncio.gather(arrival, self._send(sender, receiver, id, stanzas.text(id)))
         await self._send(receiver, sender, f"{id}-receipt", stanzas.receipt(id))
@@ -86,8 +91,7 @@ class Actions:
     async def _chat_in_room(self, sender: Phone, reader: Phone, due: float) -> None:
         id = next(self._ids)
         await sender.wake()
-        due += TYPING_S / self._ledger.speed
-        await sleep_until(due)
+        due = await self._type(due)
         arrivals = [self._await_text(sender, self._phones[user], id, due) for user in room_members(sender.user)]
         await asyncio.gather(*arrivals, self._send(sender, None, id, stanzas.text(id)))
         await asyncio.sleep(READING_S / self._ledger.speed)

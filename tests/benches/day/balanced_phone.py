@@ -1,11 +1,11 @@
-"""A phone behind a round-robin load balancer. It resumes its stream when the server closes the connection."""
+"""A phone behind a load balancer. It resumes its stream when the server closes the connection."""
 
 import asyncio
-import itertools
 
 from day import stanzas
+from day.balancers import Balancer
 from day.ledger import Ledger
-from day.phone import Phone
+from day.phone import REQUEST_ACKNOWLEDGEMENT, Phone
 from day.stream import CLOSED_BY_SERVER
 from harness import xmpp
 from harness.endpoint import Endpoint
@@ -13,26 +13,15 @@ from harness.endpoint import Endpoint
 REST_RETRY_S = 0.1
 
 
-class RoundRobin:
-    """Chooses a pod for each connection, as a load balancer would. The list of endpoints may grow."""
-
-    def __init__(self, endpoints: list[Endpoint]) -> None:
-        self.endpoints = endpoints
-        self._connections = itertools.count()
-
-    def choose(self) -> Endpoint:
-        return self.endpoints[next(self._connections) % len(self.endpoints)]
-
-
 class BalancedPhone(Phone):
-    def __init__(self, user: int, balancer: RoundRobin, ledger: Ledger) -> None:
+    def __init__(self, user: int, balancer: Balancer, ledger: Ledger) -> None:
         super().__init__(user, balancer.endpoints, ledger)
         self._balancer = balancer
         self._is_resumable = False
         self._reconnection: asyncio.Task[None] | None = None
 
     def _choose_endpoint(self) -> Endpoint:
-        return self._balancer.choose()
+        return self._balancer.choose(self.user)
 
     async def _authenticate(self) -> None:
         self._is_resumable = False
@@ -80,4 +69,4 @@ class BalancedPhone(Phone):
         self._is_online = True
         self.write(stanzas.ACTIVE if self._is_active else stanzas.INACTIVE)
         if "a" in self._answers:
-            self.write(f"<r xmlns='{xmpp.SM}'/>")
+            self.write(REQUEST_ACKNOWLEDGEMENT)

@@ -21,6 +21,7 @@ PHONES_AT_ONCE = 50
 # Messages whose arrival is checked have ids with this prefix.
 TRACKED = "day-"
 CHAT_STATE_ID = "state"
+REQUEST_ACKNOWLEDGEMENT = f"<r xmlns='{xmpp.SM}'/>"
 NODE = re.compile(r"<items [^>]*node='([^']*)")
 
 
@@ -38,6 +39,8 @@ class Phone:
         # The number of stanzas sent with stream management, and the last of them, which the server may still lack.
         self._sent = 0
         self._unacknowledged: list[str] = []
+        # The count that ends `send_acknowledged`. A lower one responds to an earlier request.
+        self._awaited_count = 0
         # By the id of a request, or by the name of another element.
         self._answers: dict[str, asyncio.Future[str]] = {}
         self._results: list[str] = []
@@ -83,13 +86,31 @@ class Phone:
     async def ping(self) -> None:
         await self.ask("get", xmpp.PING, stanzas.DOMAIN)
 
-    async def send_acknowledged(self, stanza: str) -> None:
-        await self._exchange(f"{self._track(stanza)}<r xmlns='{xmpp.SM}'/>", "a")
+    def send_message(self, message: str) -> None:
+        """Requests an acknowledgement after it, as Conversations and Monal do."""
+        self.write(self._track(message) + REQUEST_ACKNOWLEDGEMENT)
+
+    async def send_acknowledged(self, message: str) -> None:
+        """As `send_message`, and waits for the acknowledgement."""
+        text = self._track(message) + REQUEST_ACKNOWLEDGEMENT
+        self._awaited_count = self._sent
+        await self._exchange(text, "a")
 
     async def read_archive(self, query: str, room: str | None = None) -> list[str]:
         """The ids that the senders have given to the messages."""
         self._results = []
         await self.ask("set", query, room)
+        return self._results
+
+    async def read_newest(self, count: int, owner: str) -> list[str]:
+        """As `read_archive`, for at least this many of the newest messages. A server limits the size of a page."""
+        self._results = []
+        before = ""
+        while len(self._results) < count:
+            query = stanzas.archive_query(f"<max>{count}</max><before>{before}</before>")
+            before = content(await self.ask("set", query, owner), "first")
+            if not before:
+                break
         return self._results
 
     def _choose_endpoint(self) -> Endpoint:
@@ -210,7 +231,8 @@ class Phone:
             if name == "resumed" and self._unacknowledged:
                 self._ledger.count("resends")
                 self.write("".join(self._unacknowledged))
-            self._answer(name, element)
+            if name != "a" or int(attribute(element, "h")) >= self._awaited_count:
+                self._answer(name, element)
 
     def _drop_acknowledged(self, handled: int) -> None:
         count = handled - (self._sent - len(self._unacknowledged))

@@ -4,76 +4,41 @@
 """
 
 import argparse
-import contextlib
 import gc
-import os
 import pathlib
-import signal
 import sys
 import traceback
 from collections.abc import Callable
-from unittest import mock
 
 from day.plan import Population
-from day.pods_cluster import Pods
+from day.pods_cluster import ARCHIVED, prepare_backup, restored_pods
 from day.pods_plot import plot
 from day.pods_report import STORES, Run, tables, to_json
 from day.pods_trial import PodTrial
 from day.progress import keep_outer_proc, phase
 from day.run import parse_with_load
-from day.stores import POSTGRES_SETTINGS, SINGLE, Store
 from day.subject import ADDRESSES
 from harness.node import binary
-from harness.postgres import Postgres
-from harness.wait import until
-from quota import limited_cgroup
-from servers import DATABASE_ADDRESS, DATABASE_PACKAGES, BenchLab, Database, administer, enter_lab, report, stop
-
-# Short archives, because every cluster restores them.
-ARCHIVED = 24
-START_TIMEOUT_S = 60
+from servers import DATABASE_PACKAGES, enter_lab, report
 
 
 def measure(run: Run, backup: pathlib.Path, options: argparse.Namespace, save: Callable[[], None]) -> None:
     """Restores the backup into a new cluster, and fills in the figures of the run."""
     program = options.baseline if run.is_baseline else pathlib.Path(binary())
-    with BenchLab.open("certs") as lab, contextlib.ExitStack() as cleanup:
-        lab.start_timeout_s = START_TIMEOUT_S
-        try:
-            database = None
-            with phase("starting the cluster"):
-                if run.store == "postgres":
-                    postgres = cleanup.enter_context(Postgres(DATABASE_ADDRESS, *POSTGRES_SETTINGS))
-                    database = Database("postgres", postgres).create_another("althing")
-                pods = Pods(lab, database, Population(options.users, ARCHIVED), run.sizes, program)
-                cleanup.callback(stop, pods.server)
-
-            with phase("restoring the backup"):
-                administer(pods.server, "restore", str(backup))
-                until(pods.server.is_serving, "all pods serve")
-                if database:
-                    database.sql("VACUUM ANALYZE; CHECKPOINT")
-
-            PodTrial(pods, options, run, save).run()
-        # The other runs still take place.
-        except Exception:
-            print(lab.log_ends(), traceback.format_exc(), sep="\n", file=sys.stderr)
-            run.has_failed = True
-
-
-def prepare_backup(options: argparse.Namespace) -> pathlib.Path:
-    """The baseline writes the backup if there is one, because it cannot read a newer format."""
     population = Population(options.users, ARCHIVED)
-    if not options.baseline:
-        return Store(options.cache.resolve(), SINGLE, population).prepare_backup()
-    with mock.patch.dict(os.environ, ALTHING_BIN=str(options.baseline)):
-        return Store(options.cache.resolve() / "baseline", SINGLE, population).prepare_backup()
+    try:
+        with restored_pods(program, backup, population, run.store, run.sizes) as pods:
+            PodTrial(pods, options, run, save).run()
+    # The other runs still take place.
+    except Exception:
+        traceback.print_exc()
+        run.has_failed = True
 
 
 def plan_runs(options: argparse.Namespace) -> list[Run]:
-    """One cluster grows through all sizes. A single server cannot grow, and neither can an overloaded cluster."""
+    """One cluster grows through all sizes. A single server cannot grow."""
     sizes = sorted(set(options.pods))
-    separate = [size for size in sizes if size == 1 or options.quota]
+    separate = [size for size in sizes if size == 1]
     growing = [size for size in sizes if size not in separate]
     compared = [size for size in sizes if size in (1, sizes[-1])] if options.baseline else []
 
@@ -104,7 +69,6 @@ def parse_options() -> argparse.Namespace:
     add("--pods", nargs="+", type=int, choices=sizes, default=[3, 6, 9], help="cluster sizes")
     add("--stores", nargs="+", choices=STORES, default=list(STORES), help="storage backends")
     add("--phones", type=int, default=10_000, help="the users cause the traffic of this many phones")
-    add("--quota", type=float, help="also find the highest load with this percentage of a core for each pod")
     add("--baseline", type=pathlib.Path, help="another build, which is measured at the largest size and at 1")
     add("--runs", type=int, default=1, help="runs of each cluster; the table has their medians")
     add("--rest-timeout", type=float, default=300, help="the longest wait for balancing to rest, in seconds")
@@ -116,14 +80,6 @@ def parse_options() -> argparse.Namespace:
         parser.error("there must be at least as many phones as users")
     if options.baseline and not options.baseline.is_file():
         parser.error(f"the baseline {options.baseline} is not a file")
-    if options.quota is not None:
-        if options.quota < 1:
-            parser.error("the quota must be at least 1")
-        try:
-            with limited_cgroup(options.quota):
-                pass
-        except OSError as error:
-            parser.error(f"a quota needs root and a writable cgroup with the CPU controller: {error}")
     return options
 
 
@@ -131,12 +87,10 @@ def main() -> None:
     options = parse_options()
     keep_outer_proc()
     enter_lab({"postgresql": DATABASE_PACKAGES["postgresql"]} if "postgres" in options.stores else {})
-    # The first process of a namespace would ignore the signal, and the cgroups must be removed.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     # A collection would count as latency.
     gc.disable()
 
-    backup = prepare_backup(options)
+    backup = prepare_backup(options.cache, Population(options.users, ARCHIVED), options.baseline)
     runs = plan_runs(options)
     for run in runs:
         gc.collect()

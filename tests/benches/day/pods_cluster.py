@@ -1,14 +1,29 @@
-"""The cluster of `pods.py`: it grows while it serves, and reports what each pod does."""
+"""The cluster of `pods.py` and `capacity.py`: it grows while it serves, and reports what each pod does."""
 
+import contextlib
+import json
+import os
 import pathlib
+import sys
 import time
+from collections.abc import Iterator
+from unittest import mock
 
 from day.althing import Althing, keys_of
 from day.plan import Population
 from day.pods_report import CPU, PerPod
+from day.progress import phase
+from day.stores import POSTGRES_SETTINGS, SINGLE, Store
 from day.subject import ADDRESSES
-from servers import BenchLab, Database, report
+from harness.postgres import Postgres
+from harness.wait import until
+from servers import DATABASE_ADDRESS, BenchLab, Database, administer, node_name, report, stop
 from usage import cpu_clock
+
+# Short archives, because every cluster restores them.
+ARCHIVED = 24
+START_TIMEOUT_S = 60
+REPLICAS = 3
 
 # Each figure is the sum of the series with this prefix.
 COUNTERS = {
@@ -43,8 +58,16 @@ class Pods(Althing):
     """Expires no messages: a round of expiry lasts longer than a measurement."""
 
     def __init__(
-        self, lab: BenchLab, database: Database | None, population: Population, sizes: list[int], program: pathlib.Path
+        self,
+        lab: BenchLab,
+        database: Database | None,
+        population: Population,
+        sizes: list[int],
+        program: pathlib.Path,
+        is_split: bool,
     ) -> None:
+        """A split cluster expects clients only at the pods without a replica."""
+        client_nodes = [node_name(address) for address in ADDRESSES[REPLICAS:]]
         self._lab = lab
         self.database = database
         self.population = population
@@ -52,6 +75,7 @@ class Pods(Althing):
             sizes[0],
             database,
             str(program),
+            variables={"ALTHING__CLUSTER__CLIENT_NODES": json.dumps(client_nodes)} if is_split else None,
             hosts=ADDRESSES,
             keys_of=keys_of,
             reserve=sizes[-1] - sizes[0],
@@ -101,3 +125,38 @@ class Pods(Althing):
 
         report(f"balancing has not come to rest in {timeout_s:g} s; {BALANCE_STATE}is {states}")
         return False
+
+
+def prepare_backup(cache: pathlib.Path, population: Population, baseline: pathlib.Path | None) -> pathlib.Path:
+    """The baseline writes the backup if there is one, because it cannot read a newer format."""
+    if not baseline:
+        return Store(cache.resolve(), SINGLE, population).prepare_backup()
+    with mock.patch.dict(os.environ, ALTHING_BIN=str(baseline)):
+        return Store(cache.resolve() / "baseline", SINGLE, population).prepare_backup()
+
+
+@contextlib.contextmanager
+def restored_pods(
+    program: pathlib.Path, backup: pathlib.Path, population: Population, kind: str, sizes: list[int]
+) -> Iterator[Pods]:
+    """A new cluster of the first size, with the content of the backup. Its kind is embedded, split or postgres."""
+    with BenchLab.open("certs") as lab, contextlib.ExitStack() as cleanup:
+        lab.start_timeout_s = START_TIMEOUT_S
+        database = None
+        with phase("starting the cluster"):
+            if kind == "postgres":
+                postgres = cleanup.enter_context(Postgres(DATABASE_ADDRESS, *POSTGRES_SETTINGS))
+                database = Database("postgres", postgres).create_another("althing")
+            pods = Pods(lab, database, population, sizes, program, is_split=kind == "split")
+            cleanup.callback(stop, pods.server)
+
+        try:
+            with phase("restoring the backup"):
+                administer(pods.server, "restore", str(backup))
+                until(pods.server.is_serving, "all pods serve")
+                if database:
+                    database.sql("VACUUM ANALYZE; CHECKPOINT")
+            yield pods
+        except Exception:
+            print(lab.log_ends(), file=sys.stderr)
+            raise

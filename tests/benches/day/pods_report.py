@@ -14,19 +14,6 @@ PerPod = dict[str, list[float]]
 
 
 @dataclasses.dataclass
-class Step:
-    """One load under the CPU quota."""
-
-    phones: int
-    is_sustained: bool
-    late_percent: float
-    # Of one core. If no pod is near its quota, the machine or the database was the limit.
-    pod_percents: list[float]
-    database_and_generator_percent: float
-    errors: list[str]
-
-
-@dataclasses.dataclass
 class Measurement:
     """One size of a cluster. Times count from the start of the load."""
 
@@ -37,17 +24,12 @@ class Measurement:
     has_rested: bool
     per_pod: PerPod
     overall: dict[str, float]
-    quota_percent: float | None = None
-    steps: list[Step] = dataclasses.field(default_factory=list)
 
     def busiest(self) -> float:
         return max(self.per_pod[CPU])
 
     def total_cpu(self) -> float:
         return sum(self.per_pod[CPU])
-
-    def capacity(self) -> int:
-        return max((step.phones for step in self.steps if step.is_sustained), default=0)
 
     def cells(self, smallest: "Measurement") -> dict[str, str]:
         waited = f"{self.start_s - self.grown_s:.0f}"
@@ -57,14 +39,6 @@ class Measurement:
         }
         cells |= {f"{name}: highest; all": f"{show(max(of))}; {show(sum(of))}" for name, of in self.per_pod.items()}
         cells |= {name: show(value) for name, value in self.overall.items()}
-
-        if self.steps:
-            last = self.steps[-1]
-            phones = f"{self.capacity():,}" if self.capacity() else f"under {last.phones:,}"
-            title = f"phones with {self.quota_percent:g} % of a core per pod"
-            cells[title] = f"at least {phones}" if last.is_sustained else phones
-            total = sum(last.pod_percents) + last.database_and_generator_percent
-            cells[f"last step, {CPU}: busiest pod; all processes"] = f"{show(max(last.pod_percents))}; {show(total)}"
         return cells
 
 

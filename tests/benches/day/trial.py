@@ -187,7 +187,6 @@ class Trial:
     async def _check_archives(self, phone: Phone) -> None:
         for owner in (stanzas.jid(phone.user), stanzas.room(phone.user)):
             if expected := self._actions.archived[owner]:
-                query = stanzas.archive_query(f"<max>{len(expected)}</max><before/>")
                 async with phone.awake():
-                    if missing := expected.difference(await phone.read_archive(query, owner)):
+                    if missing := expected.difference(await phone.read_newest(len(expected), owner)):
                         self._ledger.errors.append(f"the archive of {owner} lacks {missing}")

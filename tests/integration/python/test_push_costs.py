@@ -1,4 +1,4 @@
-"""Push notifications and receipts share commits and store requests."""
+"""Push notifications, receipts and acknowledgements share commits and store requests."""
 
 import time
 
@@ -122,6 +122,54 @@ def test_receipts_share_commits_and_keep_their_order(cluster, api):
     senders[0].send(receipt, state, receipt, chat(phone.jid, "hello"), receipt)
     senders[0].close()
     assert [phone.message().get("id") for _ in range(5)] == ["receipt", "state", "receipt", None, "receipt"]
+
+
+def test_requested_acknowledgements_share_commits_unless_the_client_waits_for_each(cluster, api):
+    _, peer = new_phone(api, cluster.nodes[1])
+    peer.send("<presence/>")
+    peer.next("presence")
+    _, busy = new_phone(api, cluster.nodes[0])
+    receipt = (
+        f"<message to='{peer.jid}' type='chat' id='receipt'><received xmlns='urn:xmpp:receipts' id='1'/></message>"
+    )
+    state = f"<message to='{peer.jid}' type='chat'><composing xmlns='http://jabber.org/protocol/chatstates'/></message>"
+
+    def managed_phone():
+        _, phone = new_phone(api, cluster.nodes[0])
+        phone.send(ENABLE)
+        phone.next("enabled")
+        return phone
+
+    def await_count(phone, count):
+        while int(phone.next("a").get("h")) < count:
+            pass
+
+    def cost():
+        phones = [managed_phone() for _ in range(8)]
+        # A node commits 20 such writes or receipts immediately, and then one per second.
+        busy.send(receipt * 20)
+        assert {peer.wait_for("{urn:xmpp:receipts}received").get("id") for _ in range(20)} == {"receipt"}
+        before = commits(cluster.nodes[:1])
+        for phone in phones:
+            phone.send(state, f"<r xmlns='{SM}'/>")
+            # Simultaneous requests would be batched anyway.
+            time.sleep(UNHURRIED_S / 10)
+        for phone in phones:
+            await_count(phone, 1)
+        return commits(cluster.nodes[:1]) - before
+
+    until(lambda: cost() <= 4, "a busy node commits the counts together")
+
+    def usual_round_trip():
+        phone, times = managed_phone(), []
+        for count in range(1, 41):
+            began = time.monotonic()
+            phone.send(state, f"<r xmlns='{SM}'/>")
+            await_count(phone, count)
+            times.append(time.monotonic() - began)
+        return sorted(times)[len(times) * 3 // 4]
+
+    until(lambda: usual_round_trip() < UNHURRIED_S / 2, "a client that waits for each response is not delayed")
 
 
 def test_a_notification_for_a_sleeper_takes_one_read(cluster, api, service):

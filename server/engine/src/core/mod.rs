@@ -22,6 +22,7 @@ pub mod pipeline;
 pub mod priority;
 pub mod rights;
 pub mod screening;
+pub(crate) mod shared_commits;
 pub mod shares;
 pub mod statistics;
 pub mod store_retry;

@@ -60,7 +60,8 @@ use crate::core::effect::{Effect, Later};
 use crate::core::own_requests::{Answer, NoAnswer};
 use crate::core::pipeline;
 use crate::core::pipeline::{Effects, View};
-use messages::{deferred_receipts, in_flight, inbox, inbox_acks, turns};
+use crate::core::shared_commits::DeferrableWrites;
+use messages::{in_flight, inbox, inbox_acks, turns};
 use nodes::{account_events, overflow, transit};
 use presence::{broadcast, probes};
 use router::Origin;
@@ -79,8 +80,8 @@ pub struct RoutingState {
     pub permits: in_flight::StorePermits,
     /// Messages that are being stored.
     pub in_flight: Arc<in_flight::InFlight>,
-    /// Decides whether receipts share commits.
-    receipts: deferred_receipts::ReceiptRate,
+    /// Decides whether receipts and the counts of streams share commits.
+    pub(crate) deferrable: DeferrableWrites,
     /// Acknowledgements of receiving clients that are not stored yet.
     pub acks: inbox_acks::InboxAcks,
     /// Limits the claims of pending messages.

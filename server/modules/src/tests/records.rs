@@ -27,11 +27,16 @@ struct Late {
     inner: Arc<dyn StorageBackend>,
     refuses: Arc<AtomicUsize>,
     held: Arc<Mutex<()>>,
+    /// Releases the unhurried changes, which wait for the next ordinary one however long that takes.
+    commits: Notify,
+    /// Notified when an unhurried change begins to wait.
+    deferred: Arc<Notify>,
 }
 
 #[async_trait]
 impl StorageBackend for Late {
     async fn run(&self, command: Command) -> Result<Reply, StorageError> {
+        self.commits.notify_waiters();
         if matches!(command, Command::ChangeStreams(_)) {
             let _held = self.held.lock().await;
             // The lock makes both steps atomic.
@@ -41,6 +46,13 @@ impl StorageBackend for Late {
             }
         }
         self.inner.run(command).await
+    }
+
+    async fn run_unhurried(&self, command: Command) -> Result<Reply, StorageError> {
+        let commit = self.commits.notified();
+        self.deferred.notify_one();
+        commit.await;
+        self.run(command).await
     }
 
     async fn ask(&self, query: Query) -> Result<Answer, StorageError> {
@@ -58,6 +70,8 @@ struct Stream {
     refuses: Arc<AtomicUsize>,
     /// While this is locked, the store executes no changes of streams.
     held: Arc<Mutex<()>>,
+    /// Notified when a change begins to wait for the next commit.
+    deferred: Arc<Notify>,
     /// Wakes the stream's writer.
     writer: Arc<Notify>,
 }
@@ -68,8 +82,14 @@ impl Stream {
         let mut node = crate::testing::context();
         let inner = Arc::clone(&node.storage.backend);
         let (refuses, held) = (Arc::new(AtomicUsize::new(refuses)), Arc::default());
-        node.storage.backend =
-            Arc::new(Late { inner, refuses: Arc::clone(&refuses), held: Arc::clone(&held) });
+        let deferred = Arc::default();
+        node.storage.backend = Arc::new(Late {
+            inner,
+            refuses: Arc::clone(&refuses),
+            held: Arc::clone(&held),
+            commits: Notify::new(),
+            deferred: Arc::clone(&deferred),
+        });
         let node = Arc::new(node);
         let jid = FullJid::new("a@localhost/r").unwrap();
         node.has_account(&jid.to_bare()).await;
@@ -77,7 +97,7 @@ impl Stream {
         let writer = Arc::default();
         let received = ReceivedStanzas::new(Count(0), Arc::clone(&writer));
         received.record(&node, records::key(&jid, HASH), bind, 60);
-        Stream { node, jid, bind, received, refuses, held, writer }
+        Stream { node, jid, bind, received, refuses, held, deferred, writer }
     }
 
     /// A stream with a record in the store.
@@ -85,6 +105,36 @@ impl Stream {
         let stream = Stream::recorded(0).await;
         timeout(TEST_TIMEOUT, stream.received.all_recorded()).await.expect("the record is made");
         stream
+    }
+
+    /// A stream on a busy node, whose client has asked for the acknowledgement of its first stanza. The write is waiting.
+    async fn deferring() -> Self {
+        let mut stream = Stream::known().await;
+        // A quiet node writes immediately, so new streams ask until it is busy.
+        loop {
+            drop(stream.received.begin());
+            assert_eq!(stream.received.answer_request(), Count(0));
+            tokio::select! {
+                () = stream.deferred.notified() => return stream,
+                () = stream.writer.notified() => {}
+            }
+
+            stream.writer = Arc::default();
+            stream.received = ReceivedStanzas::new(Count(0), Arc::clone(&stream.writer));
+            let key = records::key(&stream.jid, stream.node.random().unwrap());
+            stream.received.record(&stream.node, key, stream.bind, 60);
+        }
+    }
+
+    /// Waits for the next acknowledgement, which must be stored.
+    async fn acknowledgement(&self) -> Count {
+        loop {
+            if let Some(count) = self.received.take_due() {
+                assert!(self.stored().await.unwrap().handled.since(count).is_some());
+                return count;
+            }
+            timeout(TEST_TIMEOUT, self.writer.notified()).await.expect("an acknowledgement is due");
+        }
     }
 
     async fn stored(&self) -> Option<StreamRecord> {
@@ -127,6 +177,38 @@ async fn r2_what_the_store_refuses_is_told_later() {
     assert_eq!(received.take_due(), Some(Count(1)));
     assert_eq!(stream.refuses.load(Ordering::SeqCst), 0);
     assert_eq!(stream.stored().await.unwrap().handled, Count(1));
+}
+
+#[tokio::test]
+async fn a_busy_node_acknowledges_with_its_next_commit_even_if_the_write_fails_once() {
+    for failures in [0, 1] {
+        let stream = Stream::deferring().await;
+        assert_eq!(stream.received.take_due(), None);
+
+        stream.refuses.store(failures, Ordering::SeqCst);
+        stream.node.storage.hurry().await;
+        assert_eq!(stream.acknowledgement().await, Count(1));
+    }
+}
+
+#[tokio::test]
+async fn a_resumption_does_not_wait_for_the_next_commit() {
+    let stream = Stream::deferring().await;
+    timeout(TEST_TIMEOUT, stream.received.all_recorded()).await.expect("the write is hurried");
+    assert_eq!(stream.acknowledgement().await, Count(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_waits_for_each_acknowledgement_is_delayed_only_once() {
+    let stream = Stream::deferring().await;
+    stream.node.storage.hurry().await;
+    assert_eq!(stream.acknowledgement().await, Count(1));
+
+    for number in 2..50 {
+        drop(stream.received.begin());
+        stream.received.answer_request();
+        assert_eq!(stream.acknowledgement().await, Count(number));
+    }
 }
 
 /// R1: while the store has no record of a stream, nothing is acknowledged. The record is created as soon as that is possible.

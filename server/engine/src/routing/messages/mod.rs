@@ -10,7 +10,7 @@
 //! | `deferred_receipts.rs` | lets receipts and markers share commits |
 //! | `inbox_acks.rs` | removes the messages that a client has received |
 
-pub(super) mod deferred_receipts;
+mod deferred_receipts;
 pub mod in_flight;
 pub mod inbox;
 pub mod inbox_acks;

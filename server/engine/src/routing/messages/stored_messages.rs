@@ -379,7 +379,7 @@ impl PreparedMessage {
 
         node.routing().in_flight.begin_announcement();
         let is_deferred =
-            options.is_durable && self.can_defer(node, origin) && !node.routing().receipts.admit();
+            options.is_durable && self.can_defer(node, origin) && !node.routing().deferrable.admit();
         let guard = node.routing().in_flight.start(self.stanza.from(), self.stanza.to().map(Jid::to_bare));
         let options = StoreOptions { handled, ..options };
         let first_attempt = match is_deferred {

@@ -504,6 +504,7 @@ mod tests {
 
     use super::*;
     use crate::session::pressure::Pressure;
+    use crate::session::stream::ack_pacer::COMMIT_WAIT;
     use crate::session::stream::resend_buffer::{MAX_REPEAT_DELAY, REQUEST_DELAY, STANZAS_PER_REQUEST};
 
     const AT: Option<Timestamp> = Some(Timestamp::from_millis(7));
@@ -648,7 +649,7 @@ mod tests {
         drop(received.begin());
         let slow = received.begin();
         assert_eq!(request(), "");
-        tokio::time::advance(Duration::from_millis(250)).await;
+        tokio::time::advance(COMMIT_WAIT).await;
         assert_eq!(taken(&outbox), ack(2));
         drop(slow);
         assert_eq!(taken(&outbox), ack(3));

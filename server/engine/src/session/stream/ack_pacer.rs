@@ -10,13 +10,15 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use althing_cluster::store_log::UNHURRIED_WAIT;
 use althing_proto::stream::management::Count;
 
 /// While stanzas are unhandled, a response with the same count waits this long after the previous one.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a [patient](RequestKind::Patient) request waits for progress. This covers a receipt that shares a later commit.
-const COMMIT_WAIT: Duration = Duration::from_millis(250);
+/// How long a [patient](RequestKind::Patient) request waits for progress. This covers a write that shares a later commit, and that
+/// commit itself.
+pub(crate) const COMMIT_WAIT: Duration = UNHURRIED_WAIT.saturating_add(Duration::from_millis(250));
 
 /// Each waiting request gets a response of its own, up to this number.
 const MAX_WAITING_REQUESTS: usize = 256;

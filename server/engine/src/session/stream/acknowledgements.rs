@@ -36,7 +36,7 @@ use althing_storage::{CommitPosition, Handled, StreamKey};
 
 use crate::core::faults;
 use crate::core::faults::Fault;
-use handled_counter::{AssignedPosition, EpochPosition, HandledCounter, NextActions};
+use handled_counter::{AssignedPosition, EpochPosition, HandledCounter, NextActions, WriteTime};
 
 /// Maximum number of stanzas of one client that are received but not handled. At this limit, the server stops reading its socket.
 pub(crate) const MAX_UNHANDLED_STANZAS: usize = 1_024;
@@ -70,6 +70,8 @@ pub(super) trait RecordWriter: Send + Sync {
     fn queue_count(self: Arc<Self>, received: &Arc<ReceivedStanzas>);
     /// Starts the next write at once, because a client waits for it.
     fn write_now(&self);
+    /// Writes the count of a stream with the node's next commit. Returns `false`, and writes nothing, if it should not wait.
+    fn defer_write(self: Arc<Self>, received: &Arc<ReceivedStanzas>) -> bool;
 }
 
 /// A stream that has a record in the store.
@@ -158,9 +160,23 @@ impl ReceivedStanzas {
     /// [`end_write`](Self::end_write).
     pub(crate) fn begin_write(&self) -> Option<Handled> {
         self.is_queued.store(false, Ordering::SeqCst);
+        self.count_to_write(HandledCounter::begin_write)
+    }
+
+    /// As [`begin_write`](Self::begin_write), for a write that may wait until the count is [needed](Self::count_needed).
+    pub(super) fn begin_deferred_write(&self) -> Option<Handled> {
+        self.count_to_write(HandledCounter::begin_deferred_write)
+    }
+
+    fn count_to_write(&self, begin: fn(&mut HandledCounter) -> Option<Count>) -> Option<Handled> {
         let record = self.record.get()?;
-        let number = self.counter.lock().begin_write()?;
+        let number = begin(&mut self.counter.lock())?;
         Some(Handled { key: record.key.clone(), number, position: None })
+    }
+
+    /// Waits until a deferred write must wait no longer: the client has asked again, or the stream is being resumed.
+    pub(super) async fn count_needed(&self) {
+        self.wait_until(HandledCounter::is_deferral_forbidden).await;
     }
 
     /// The write of `number` to the record has succeeded (`is_stored`) or failed.
@@ -183,15 +199,18 @@ impl ReceivedStanzas {
         if actions.acknowledge {
             self.writer.notify_one();
         }
-        if actions.write_count
-            && let Some(writer) = self.record.get().and_then(|record| record.writer.upgrade())
-        {
-            if !self.is_queued.swap(true, Ordering::SeqCst) {
-                Arc::clone(&writer).queue_count(self);
-            }
-            if actions.write_now {
-                writer.write_now();
-            }
+
+        let Some(time) = actions.write else { return };
+        let Some(writer) = self.record.get().and_then(|record| record.writer.upgrade()) else { return };
+        if time == WriteTime::NextCommit && Arc::clone(&writer).defer_write(self) {
+            return;
+        }
+
+        if !self.is_queued.swap(true, Ordering::SeqCst) {
+            Arc::clone(&writer).queue_count(self);
+        }
+        if time != WriteTime::Later {
+            writer.write_now();
         }
     }
 
@@ -202,14 +221,13 @@ impl ReceivedStanzas {
     }
 
     /// The client has sent `<r/>`. Returns the number to acknowledge. If more stanzas are handled than recorded, the record is
-    /// written at once.
+    /// written: immediately, or with the node's next commit.
     pub fn answer_request(self: &Arc<Self>) -> Count {
-        let (acknowledged, actions) = {
-            let mut counter = self.counter.lock();
-            (counter.answer_request(), counter.next_actions())
-        };
-        self.run_actions(actions);
-        acknowledged
+        self.change(|counter| {
+            let acknowledged = counter.answer_request();
+            counter.time_request(Instant::now());
+            acknowledged
+        })
     }
 
     /// Returns the number to acknowledge without a new request, if the client is still waiting for an earlier one.
@@ -268,8 +286,9 @@ impl ReceivedStanzas {
     /// Waits until all received stanzas are handled and recorded in the store. The caller sets the deadline.
     pub async fn all_recorded(self: &Arc<Self>) {
         self.all_handled().await;
+        self.change(HandledCounter::forbid_deferral);
         let actions = self.counter.lock().next_actions();
-        self.run_actions(NextActions { write_now: true, ..actions });
+        self.run_actions(NextActions { write: actions.write.and(Some(WriteTime::Now)), ..actions });
         self.wait_until(|counter| counter.acknowledgeable() == counter.handled()).await;
     }
 

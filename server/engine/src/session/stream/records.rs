@@ -3,8 +3,11 @@
 //!
 //! The record of a stream is created before any message of the stream is committed. The number of handled stanzas is written
 //! together with messages (`AckGuard::assign_position`). For other stanzas and for the ends of streams, the changes are collected
-//! and written in the background. If a client waits for an acknowledgement, they are written at once, because the server acknowledges
-//! no more than is written.
+//! and written in the background.
+//!
+//! The server acknowledges no more than is written, so an `<r/>` behind a stanza that is not stored forces a write. Phones send one
+//! behind each chat state, which would double the commits of a chat. On a busy node, that write therefore
+//! [shares the next commit](crate::core::shared_commits). It is immediate for a client that asks often, and for a resumption.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -23,12 +26,13 @@ use althing_proto::jid::FullJid;
 use althing_proto::stream::management::Count;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    ChangeStreams, GetStream, ListStreams, MAX_CHANGES, MakeStreamSecret, StorageError, StreamChange,
-    StreamKey, StreamRecord,
+    ChangeStreams, GetStream, Handled, ListStreams, MAX_CHANGES, MakeStreamSecret, StorageError,
+    StreamChange, StreamKey, StreamRecord,
 };
 
 use super::acknowledgements::{ReceivedStanzas, RecordWriter};
 use crate::core::context::NodeContext;
+use crate::core::shared_commits::hurry_when;
 use crate::core::timers::scaled;
 
 /// Maximum delay until the number of handled stanzas is written if the stream stores no message.
@@ -40,6 +44,10 @@ const CREATE_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Maximum number of changes that wait to be written. Beyond it, the ends of streams are not recorded, and [`sweep`] removes
 /// their records later.
 const MAX_WAITING: usize = 65_536;
+
+/// Maximum number of counts that wait for a commit, each in a change of its own. Additional ones are written in batches, so that they
+/// cannot fill the queue of a slow store.
+const MAX_DEFERRED: usize = 32;
 
 /// How long the end of a session waits until its record is written.
 const END_WRITE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -78,6 +86,8 @@ struct State {
     unrecorded: VecDeque<Weak<ReceivedStanzas>>,
     /// Whether the background task is running.
     is_writing: bool,
+    /// The number of deferred writes that have not ended.
+    deferred: usize,
 }
 
 impl ReceivedStanzas {
@@ -100,6 +110,34 @@ impl RecordWriter for NodeContext {
     fn write_now(&self) {
         self.records.hurry();
     }
+
+    fn defer_write(self: Arc<Self>, received: &Arc<ReceivedStanzas>) -> bool {
+        if self.routing().deferrable.admit() {
+            return false;
+        }
+
+        let mut state = self.records.state.lock();
+        if state.deferred >= MAX_DEFERRED {
+            return false;
+        }
+        let Some(handled) = received.begin_deferred_write() else { return false };
+        state.deferred += 1;
+        drop(state);
+
+        let write = write_deferred(Arc::clone(&self), Arc::clone(received), handled);
+        self.spawn_critical("stream_records", self.begin_write().during(write));
+        true
+    }
+}
+
+/// Writes the count of one stream with the node's next commit. After a failure, the background task takes over.
+async fn write_deferred(node: Arc<NodeContext>, received: Arc<ReceivedStanzas>, handled: Handled) {
+    let number = handled.number;
+    let write = node.storage.run_unhurried(ChangeStreams { changes: vec![StreamChange::Handled(handled)] });
+    let result = hurry_when(&node.storage, write, received.count_needed()).await;
+
+    node.records.state.lock().deferred -= 1;
+    received.end_write(number, result.is_ok());
 }
 
 impl Records {

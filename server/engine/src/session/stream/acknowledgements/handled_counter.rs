@@ -1,8 +1,15 @@
 //! PURE: numbers the stanzas of a client, and counts those that are handled.
 
 use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use althing_proto::stream::management::Count;
+
+/// A client that asks again within this time may be waiting for each acknowledgement before it sends more. Its writes are not
+/// deferred, since that would limit it to a few stanzas a second.
+const MIN_DEFERRED_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A received stanza that is not handled.
 #[derive(Debug, Clone, Copy)]
@@ -57,11 +64,37 @@ pub(super) struct HandledCounter {
     slow_stanza: Option<Count>,
     /// The last stanza that was received before the client's last `<r/>`, if the answer acknowledged less.
     requested: Option<Count>,
+    /// When the client last asked for more than could be acknowledged.
+    requested_at: Option<Instant>,
+    deferral: Deferral,
     /// The last number that the client was sent.
     acknowledged: Count,
     stored: StoredCount,
     /// Set when the stream moves to another connection: this one acknowledges no more than this number.
     frozen: Option<Count>,
+}
+
+/// Whether the write for the client's last `<r/>` may wait for the node's next commit.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Deferral {
+    /// It may not, or no longer.
+    #[default]
+    Forbidden,
+    /// It may.
+    Permitted,
+    /// It has begun to wait. Any further write for the same request, such as a retry, is immediate.
+    Used,
+}
+
+/// When the number of handled stanzas is written to the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum WriteTime {
+    /// With the next periodic write, because nobody has asked for it.
+    Later,
+    /// With the node's next commit: the client has asked, but is in no hurry.
+    NextCommit,
+    /// Immediately, because the client waits for it, or because it would send a stored message again.
+    Now,
 }
 
 /// The actions that follow from a change.
@@ -70,9 +103,7 @@ pub(super) struct NextActions {
     /// Send an acknowledgement to the client.
     pub(super) acknowledge: bool,
     /// Write the number of handled stanzas to the store.
-    pub(super) write_count: bool,
-    /// Write it at once, because the client waits for it, or because it would send a stored message again.
-    pub(super) write_now: bool,
+    pub(super) write: Option<WriteTime>,
 }
 
 impl HandledCounter {
@@ -232,14 +263,51 @@ impl HandledCounter {
 
     /// The actions that are necessary now.
     pub(super) fn next_actions(&self) -> NextActions {
-        let write_count = self.stored.needs_write(self.handled);
-        let is_urgent =
-            self.requested.is_some() || self.last_message.is_some_and(|last| self.stored.needs_write(last));
-        NextActions {
-            acknowledge: self.is_due(),
-            write_count,
-            write_now: write_count && is_urgent && self.stored.limits_acknowledgements(),
+        let write = self.stored.needs_write(self.handled).then(|| self.write_time());
+        NextActions { acknowledge: self.is_due(), write }
+    }
+
+    fn write_time(&self) -> WriteTime {
+        if !self.stored.limits_acknowledgements() {
+            return WriteTime::Later;
         }
+        if self.last_message.is_some_and(|last| self.stored.needs_write(last)) {
+            return WriteTime::Now;
+        }
+
+        match (self.requested, self.deferral) {
+            (None, _) => WriteTime::Later,
+            (Some(_), Deferral::Permitted) => WriteTime::NextCommit,
+            (Some(_), Deferral::Forbidden | Deferral::Used) => WriteTime::Now,
+        }
+    }
+
+    /// Decides whether the write for the request that was [just answered](Self::answer_request) may be deferred. A request
+    /// that was fully answered, such as the one after a resumption, says nothing about the client's pace.
+    pub(super) fn time_request(&mut self, now: Instant) {
+        if self.requested.is_some() {
+            let is_hasty = self.requested_at.replace(now).is_some_and(|at| now < at + MIN_DEFERRED_INTERVAL);
+            self.deferral = if is_hasty { Deferral::Forbidden } else { Deferral::Permitted };
+        }
+    }
+
+    /// As [`begin_write`](Self::begin_write), for a write that waits for the node's next commit. Returns `None` if it must not.
+    pub(super) fn begin_deferred_write(&mut self) -> Option<Count> {
+        if self.deferral != Deferral::Permitted {
+            return None;
+        }
+        self.deferral = Deferral::Used;
+        self.begin_write()
+    }
+
+    /// Somebody needs the stored number now, so a deferred write has to stop waiting.
+    pub(super) fn forbid_deferral(&mut self) {
+        self.deferral = Deferral::Forbidden;
+    }
+
+    /// Whether a deferred write has to stop waiting.
+    pub(super) fn is_deferral_forbidden(&self) -> bool {
+        self.deferral == Deferral::Forbidden
     }
 
     /// The client has sent `<r/>`. Returns the number to acknowledge. If it is lower than the number of received stanzas, another
@@ -505,30 +573,55 @@ mod tests {
         let [first, second] = [(); 2].map(|()| received.begin());
         received.finish_part(first, true, None);
         assert_eq!((received.answer_request(), received.take_due()), (Count(0), None));
-        assert_eq!(
-            received.next_actions(),
-            NextActions { acknowledge: false, write_count: false, write_now: false }
-        );
+        assert_eq!(received.next_actions(), NextActions { acknowledge: false, write: None });
         received.record_stored_late(first);
         assert_eq!((received.is_due(), received.take_due(), received.take_due()), (true, Some(first), None));
         received.finish_part(second, true, None);
         assert_eq!(
             received.next_actions(),
-            NextActions { acknowledge: false, write_count: true, write_now: true },
+            NextActions { acknowledge: false, write: Some(WriteTime::Now) },
             "it was asked for"
         );
         assert_eq!((received.begin_write(), received.take_due()), (Some(second), None));
         received.stored().end_write(second, true);
         assert_eq!((received.take_due(), received.take_due()), (Some(second), None));
-        assert_eq!(
-            received.next_actions(),
-            NextActions { acknowledge: false, write_count: false, write_now: false }
-        );
+        assert_eq!(received.next_actions(), NextActions { acknowledge: false, write: None });
         assert_eq!(
             received.assign_position(first).position.epoch,
             1,
             "the positions of the first epoch are void"
         );
+    }
+
+    #[test]
+    fn only_a_client_that_asks_seldom_waits_for_the_next_commit() {
+        let mut received = HandledCounter::default();
+        received.stored().begin_record(Count(0), true);
+        received.record_stored_late(Count(0));
+        let mut now = Instant::now();
+
+        // The pause before a stanza with a request, and the time of its write.
+        for (pause, expected) in [
+            (Duration::ZERO, WriteTime::NextCommit),
+            (MIN_DEFERRED_INTERVAL / 2, WriteTime::Now),
+            (MIN_DEFERRED_INTERVAL / 2, WriteTime::Now),
+            (MIN_DEFERRED_INTERVAL, WriteTime::NextCommit),
+        ] {
+            now += pause;
+            // A request that needs no write does not count.
+            received.answer_request();
+            received.time_request(now);
+
+            let number = received.begin();
+            received.finish_part(number, true, None);
+            received.answer_request();
+            received.time_request(now);
+            assert_eq!(received.next_actions().write, Some(expected), "{number:?}");
+
+            received.begin_write();
+            received.stored().end_write(number, true);
+            assert_eq!(received.take_due(), Some(number));
+        }
     }
 
     /// Otherwise the client would discard stanzas that the next node does not count, and both would number later stanzas
@@ -591,7 +684,7 @@ mod tests {
         assert!(received.needs_earlier_stanzas(three));
         received.finish_part(two, false, Some(position(0, 2)));
         assert!(!received.needs_earlier_stanzas(three));
-        assert!(received.next_actions().write_now);
+        assert_eq!(received.next_actions().write, Some(WriteTime::Now));
     }
 
     proptest! {

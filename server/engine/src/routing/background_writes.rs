@@ -5,6 +5,7 @@ use crate::core::context::NodeContext;
 /// Starts the writes that would wait for seconds, and returns whether all have ended. Periodic jobs do not count.
 pub fn poll(node: &NodeContext) -> bool {
     node.records.hurry();
+    node.routing().acks.hurry();
     let is_idle = || {
         node.modules.members().iter().all(|member| member.queue.is_empty())
             && node.routing().in_flight.is_empty()

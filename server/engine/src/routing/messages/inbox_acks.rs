@@ -26,13 +26,16 @@ use althing_storage::{AcknowledgeAndSettle, DeviceId, InboxAck, MAX_PAGE, Sessio
 
 use crate::core::context::NodeContext;
 use crate::core::faults::{self, Fault};
+use crate::core::shared_commits::hurry_when;
 use crate::session::outbox::Acknowledger;
 
 /// The maximum number of acknowledgements that wait. While the store does not answer, further ones are dropped.
 const MAX_WAITING: usize = 65_536;
 
-/// How long acknowledgements are collected for one change, unless a caller waits for them.
-const BATCH_DELAY: Duration = Duration::from_millis(50);
+/// How long acknowledgements are collected for one change, unless a caller waits for them. Each chat with its receipt and
+/// marker causes three, so a shorter time would keep a change waiting for a commit even on a lightly loaded node. A longer one
+/// would deliver more messages again after a node failure.
+const BATCH_DELAY: Duration = Duration::from_millis(500);
 
 /// This many acknowledgements are written at once. Messages wait while the store applies a change, so it should be short.
 const ENOUGH: usize = 16;
@@ -122,6 +125,15 @@ impl InboxAcks {
         };
         if !is_done() {
             let _in_time = timeout(FLUSH_TIMEOUT, wait::until(&self.written, is_done)).await;
+        }
+    }
+
+    /// Starts writing the acknowledgements that are being collected.
+    pub(crate) fn hurry(&self) {
+        let mut state = self.state.lock();
+        if !state.waiting.is_empty() {
+            state.is_awaited = true;
+            self.write_now.notify_one();
         }
     }
 
@@ -233,16 +245,10 @@ async fn write(node: Arc<NodeContext>) {
         let Some((batch, is_urgent)) = acks.state.lock().take_batch() else { return };
         delays::pause(Seam::Acknowledgements).await;
 
-        let mut writes = join_all(batch.chunks(MAX_PAGE).map(|change| write_batch(&node, change, is_urgent)));
-        // The writes are polled first, so that they are queued before the change that hurries them.
-        let written = tokio::select! {
-            biased;
-            unknown = &mut writes => Some(unknown),
-            () = hurry_when_urgent(&node), if !is_urgent => None,
-        };
-        let unknown = match written {
-            Some(unknown) => unknown,
-            None => writes.await,
+        let writes = join_all(batch.chunks(MAX_PAGE).map(|change| write_batch(&node, change, is_urgent)));
+        let unknown = match is_urgent {
+            true => writes.await,
+            false => hurry_when(&node.storage, writes, until_urgent(acks)).await,
         };
 
         let known = batch.len().saturating_sub(unknown.into_iter().sum());
@@ -255,12 +261,10 @@ async fn write(node: Arc<NodeContext>) {
     }
 }
 
-async fn hurry_when_urgent(node: &NodeContext) {
-    let acks = &node.routing().acks;
+async fn until_urgent(acks: &InboxAcks) {
     while !acks.state.lock().is_urgent() {
         acks.write_now.notified().await;
     }
-    node.storage.hurry().await;
 }
 
 /// Writes acknowledgements to the store. Returns the number of those whose messages all owners have deleted already.

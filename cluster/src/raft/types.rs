@@ -112,6 +112,9 @@ pub trait Group:
     /// [`BatchError`].
     fn batch(origin: Origin, commands: Vec<Self::Command>) -> Result<Self::D, BatchError>;
 
+    /// The commands of an entry.
+    fn commands(batch: &Self::D) -> &[Self::Command];
+
     /// The replies to an entry, one per command.
     fn replies(replies: Self::R) -> Vec<Self::Reply>;
 
@@ -142,6 +145,10 @@ impl Group for RouteGroup {
 
     fn batch(origin: Origin, commands: Vec<RouteCommand>) -> Result<RouteBatch, BatchError> {
         Ok(RouteBatch::new(commands)?.of(origin))
+    }
+
+    fn commands(batch: &RouteBatch) -> &[RouteCommand] {
+        batch.commands()
     }
 
     fn replies(RouteReplies(replies): RouteReplies) -> Vec<RouteReply> {
@@ -183,6 +190,10 @@ impl Group for StoreGroup {
 
     fn batch(origin: Origin, commands: Vec<Bytes>) -> Result<StoreBatch, BatchError> {
         Ok(StoreBatch { origin: Some(origin), commands })
+    }
+
+    fn commands(batch: &StoreBatch) -> &[Bytes] {
+        &batch.commands
     }
 
     fn replies(StoreReplies(replies): StoreReplies) -> Vec<Bytes> {

@@ -280,6 +280,11 @@ impl RouteBatch {
     }
 
     /// The commands, in order.
+    pub(crate) fn commands(&self) -> &[RouteCommand] {
+        &self.commands
+    }
+
+    /// The commands, in order.
     pub fn into_commands(self) -> Vec<RouteCommand> {
         self.commands
     }

@@ -1,4 +1,7 @@
 //! Common moments for periodic checks, so that they wake an idle thread once instead of once each.
+//!
+//! A timer of its own costs two wake-ups in each interval, because tokio also wakes to move it to a finer level of its timer wheel. So
+//! a check that runs on an idle node waits here, and leaves `sleep` to retries and to delays that must not be shorter.
 
 use std::time::Duration;
 

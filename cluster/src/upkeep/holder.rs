@@ -29,8 +29,10 @@ use crate::wire;
 
 /// Interval between two requests for a lease.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(400);
-/// Interval between two updates of the lease's state.
+/// Interval between two updates of the lease's state, once the lease is about to expire.
 const TICK_INTERVAL: Duration = Duration::from_millis(125);
+/// The same while the lease outlasts the interval. These ticks coincide with other checks, so they cost no wake-up.
+const RESTING_TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum time to wait for the leader's reply to one request, or until the log is applied. A lease that arrives after its end
 /// still keeps the node from closing its streams.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -197,7 +199,8 @@ impl Holder {
 
         let watch = async {
             loop {
-                crate::tick::wait(TICK_INTERVAL).await;
+                let is_resting = self.lease.remaining() > RESTING_TICK_INTERVAL;
+                crate::tick::wait(if is_resting { RESTING_TICK_INTERVAL } else { TICK_INTERVAL }).await;
                 if self.table.node(node) != Some(NodeState::Up(incarnation)) {
                     tracing::debug!(incarnation = incarnation.0, "this incarnation was declared down");
                     self.lease.lose();

@@ -164,7 +164,7 @@ impl Runner<'_> {
             while !scope.includes(node) {
                 // A short suspension of the lease moves no share.
                 self.seen.take_if(|_| scope == Scope::OneNode);
-                sleep(scope.check_interval()).await;
+                tick::wait(scope.check_interval()).await;
             }
 
             let membership = Membership {
@@ -200,7 +200,7 @@ impl Runner<'_> {
         let had_lease = node.lease.holds();
         let replaced = async {
             while scope.includes(node) {
-                sleep(scope.check_interval()).await;
+                tick::wait(scope.check_interval()).await;
             }
         };
         let result = tokio::select! {

@@ -11,6 +11,7 @@ use tracing::{debug, info, warn};
 use althing_base::config::BlockListAddress;
 use althing_cluster::backoff::Backoff;
 use althing_cluster::incidents::Incident;
+use althing_cluster::tick;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::core::own_requests::{NoAnswer, TooMany};
@@ -112,7 +113,7 @@ pub(super) async fn maintain(node: &Arc<NodeContext>) {
             }
         }
 
-        sleep(CHECK_INTERVAL).await;
+        tick::wait(CHECK_INTERVAL).await;
     }
 }
 

@@ -12,12 +12,13 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, info, warn};
 
 use althing_base::runtime::wait::until;
 use althing_cluster::incidents::Incident;
 use althing_cluster::node_id::{Incarnation, NodeId};
+use althing_cluster::tick;
 use althing_engine::core::context::NodeContext;
 use althing_storage::{DiskFile, GetUploads, ListUploads, MAX_UPLOADS, StorageError, UploadId};
 
@@ -219,7 +220,7 @@ pub(super) async fn run(node: &Arc<NodeContext>) {
     let mut rested_at = Instant::now();
     let mut due_at = Instant::now();
     loop {
-        let _ = timeout(CHECK_INTERVAL, repair.asked.notified()).await;
+        let _ = timeout_at(tick::next(CHECK_INTERVAL), repair.asked.notified()).await;
         let view = View::of(node);
         let began = Instant::now();
         if repair.is_requested.swap(false, Ordering::Relaxed) || view != seen {

@@ -15,6 +15,7 @@ use althing_base::runtime::clock;
 use althing_base::tls::certificate::FilesHash;
 use althing_base::tls::{ServedCertificate, TlsContext};
 use althing_cluster::incidents::Incident;
+use althing_cluster::tick;
 use althing_engine::core::context::NodeContext;
 
 use super::{NodeCertificate, expiry, publish_certificate, warn_uncovered_domains};
@@ -112,7 +113,11 @@ pub async fn follow_node_certificate(
 /// Calls `check` once per [`PERIOD`], on a thread that may block.
 async fn repeat(mut check: impl FnMut() + Send + 'static) {
     loop {
-        tokio::time::sleep(PERIOD).await;
+        // After a late check, the next one must not follow so soon that a half-written file looks finished.
+        let next = tick::next(PERIOD);
+        let is_too_soon = next < tokio::time::Instant::now() + PERIOD / 2;
+        tokio::time::sleep_until(if is_too_soon { next + PERIOD } else { next }).await;
+
         let checked = tokio::task::spawn_blocking(move || {
             check();
             check

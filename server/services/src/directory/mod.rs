@@ -26,10 +26,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout_at};
 use tracing::{info, warn};
 
 use althing_base::config::{LdapSource, LdapSync};
+use althing_cluster::tick;
 use althing_engine::core::cached_tables::CachedTable;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::directory_admins::DirectoryAdmins;
@@ -98,7 +99,7 @@ async fn load_states(node: &NodeContext) -> Result<(), StorageError> {
 
 /// Waits for the interval itself, because a request cuts it short.
 async fn make_rounds(node: &Arc<NodeContext>) -> anyhow::Result<Next> {
-    let _requested = timeout(READ_INTERVAL, node.state::<NewRequests>().0.notified()).await;
+    let _requested = timeout_at(tick::next(READ_INTERVAL), node.state::<NewRequests>().0.notified()).await;
     // A bot has no entry, and would be taken for a leaver.
     while !bots::are_known(node) {
         sleep(BOTS_CHECK_INTERVAL).await;

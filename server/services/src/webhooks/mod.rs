@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::time::timeout_at;
 use tracing::debug;
 
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::NodeState;
 use althing_cluster::supervisor::{Panic, catch_panic};
+use althing_cluster::tick;
 use althing_engine::core::cached_tables::CachedTable;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::shares::available_nodes;
@@ -182,7 +183,7 @@ pub async fn supervise(node: Arc<NodeContext>) {
             }
         }
         senders.publish_lag(&node);
-        if timeout(HOSTS_INTERVAL, node.state::<Webhooks>().changed.notified()).await.is_ok() {
+        if timeout_at(tick::next(HOSTS_INTERVAL), node.state::<Webhooks>().changed.notified()).await.is_ok() {
             known = None;
         }
     }

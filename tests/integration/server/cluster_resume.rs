@@ -12,6 +12,28 @@ use althing_tests::resumable::{Resumable, SM};
 const RESUMPTIONS: usize = 30;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_second_resumption_in_a_row_at_another_node_ends_the_relay() {
+    let cluster = TestCluster::start(3, "").await.unwrap();
+    let mut phone = Resumable::newcomer(&cluster.endpoint(0)).await.unwrap();
+    let mut friend = Resumable::newcomer(&cluster.endpoint(2)).await.unwrap();
+    let jid = phone.client.jid().to_owned();
+    let chat = |id: &str| format!("<message to='{jid}' type='chat' id='{id}'><body>Hello</body></message>");
+
+    phone.resume(&cluster.endpoint(1)).await.unwrap();
+    cluster.node(1).until_metric("althing_relayed_connections", |open| open == 1.0).await.unwrap();
+    phone.client.disconnect();
+    friend.client.send(&chat("meanwhile")).await.unwrap();
+
+    phone.resume(&cluster.endpoint(1)).await.unwrap();
+    friend.client.send(&chat("afterwards")).await.unwrap();
+    for id in ["meanwhile", "afterwards"] {
+        phone.message(id).await.unwrap();
+    }
+    cluster.node(1).until_metric("althing_sessions", |sessions| sessions == 1.0).await.unwrap();
+    cluster.node(1).until_metric("althing_relayed_connections", |open| open == 0.0).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resumptions_commit_nothing_and_carry_the_whole_stream() {
     let cluster = TestCluster::start(3, "").await.unwrap();
     let mut phone = Resumable::newcomer(&cluster.endpoint(0)).await.unwrap();

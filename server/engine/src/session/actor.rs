@@ -42,6 +42,7 @@ use althing_storage::{AccessGrant, InboxQuota};
 use super::announcements::RowWriter;
 use super::credit::Credit;
 use super::delivery::{Delivery, IncomingStanza};
+use super::following::Following;
 use super::handle::{ClientConnection, EndReason, Input, Reply, SessionHandle, SessionStart};
 use super::lifecycle::{Event, Lifecycle, Phase};
 use super::outbox::Outbox;
@@ -102,8 +103,7 @@ pub struct Session {
     row_writer: Option<Arc<RowWriter>>,
     /// Whether the session has agreed to be moved for balance while its client is connected.
     is_rebalancing: bool,
-    /// Whether a node without a share of the work, such as a draining one, gave this node the session. Only set if it was rebalanced.
-    was_dealt: bool,
+    following: Following,
     /// Set when the session ends or moves. Completes when the contacts are notified and the route is changed.
     shutdown: Option<Shutdown>,
     tasks: Tasks,
@@ -244,7 +244,7 @@ impl Session {
             room_deadline: None,
             row_writer: None,
             is_rebalancing: false,
-            was_dealt: false,
+            following: Following::new(node.node_id),
             shutdown: None,
             tasks: Tasks::default(),
         }

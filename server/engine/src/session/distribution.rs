@@ -16,6 +16,8 @@ use crate::session::handle::SessionHandle;
 
 /// A node with at most this multiple of its target is close enough to it.
 pub const TOLERATED_LOAD: f64 = 1.1;
+/// The same for a node with at least this multiple. It is well above the load at which balancing refills a node.
+const SUFFICIENT_LOAD: f64 = 0.95;
 /// So is a node that deviates by at most this many sessions.
 pub const MIN_DEVIATION: f64 = 5.0;
 
@@ -130,13 +132,15 @@ impl ReportedCounts {
 
 /// The session counts of a node that is up.
 #[derive(Debug)]
-struct NodeCounts {
-    node: NodeId,
-    work_share: f64,
+pub struct NodeCounts {
+    /// The node.
+    pub node: NodeId,
+    /// The part of the used and sleeping sessions that belongs on it.
+    pub share: f64,
     /// Its sessions in the route table.
-    routed: usize,
-    /// Zeros if its report is missing.
-    reported: PerClass<usize>,
+    pub routed: usize,
+    /// `None` if its report is missing.
+    pub reported: Option<PerClass<usize>>,
 }
 
 /// A node's estimated count of one class, and what it should be.
@@ -147,30 +151,37 @@ struct Level {
 }
 
 /// The sessions of all nodes at one moment. The targets are those of used and sleeping sessions, which follow the shares of the work.
+/// Without any report there are no targets, because balancing is off or has not begun.
 #[derive(Debug)]
-pub(crate) struct Distribution(Vec<NodeCounts>);
+pub struct Distribution(Vec<NodeCounts>);
 
 impl Distribution {
-    /// The distribution as `context` knows it now. `None` if it has made no survey.
-    pub(crate) fn current(context: &NodeContext) -> Option<Self> {
-        let reports = context.state::<ReportedCounts>().0.lock().clone();
-        if reports.is_empty() {
-            return None;
-        }
+    /// The distribution over these nodes.
+    pub fn new(nodes: Vec<NodeCounts>) -> Self {
+        Distribution(nodes)
+    }
 
+    /// The distribution as `context` knows it now.
+    pub(crate) fn current(context: &NodeContext) -> Self {
+        let reports = context.state::<ReportedCounts>().0.lock().clone();
         let placement = context.placement();
         let table = context.routes.table();
         let counts = |node: &NodeId| NodeCounts {
             node: *node,
-            work_share: placement.work_share(*node),
+            share: placement.work_share(*node),
             routed: table.sessions_on(*node),
-            reported: reports.get(node).copied().unwrap_or_default(),
+            reported: reports.get(node).copied(),
         };
-        Some(Distribution(placement.nodes().iter().map(counts).collect()))
+        Distribution(placement.nodes().iter().map(counts).collect())
+    }
+
+    /// The part of the used and sleeping sessions that belongs on `node`.
+    pub(crate) fn share(&self, node: NodeId) -> f64 {
+        self.0.iter().find(|counts| counts.node == node).map_or(0.0, |counts| counts.share)
     }
 
     /// Deals sessions of `class` to the nodes that are below their target.
-    pub(crate) fn dealer(&self, class: Class) -> Dealer {
+    pub fn dealer(&self, class: Class) -> Dealer {
         Dealer::new(self.levels(class).iter().map(|level| (level.node, level.target - level.count)))
     }
 
@@ -182,19 +193,33 @@ impl Distribution {
         })
     }
 
+    /// Whether `node` has clearly fewer sessions of `class` than its target.
+    pub(crate) fn is_below_target(&self, node: NodeId, class: Class) -> bool {
+        self.levels(class).iter().any(|level| {
+            level.node == node
+                && level.count < (level.target * SUFFICIENT_LOAD).min(level.target - MIN_DEVIATION)
+        })
+    }
+
     /// Assumes that the sessions that a node has gained or lost since its report have the same mix of classes as all reported ones.
     fn levels(&self, class: Class) -> Vec<Level> {
-        let reported: usize = self.0.iter().map(|counts| counts.reported.total()).sum();
-        let in_class: usize = self.0.iter().map(|counts| counts.reported[class]).sum();
+        let reports = || self.0.iter().filter_map(|counts| counts.reported);
+        if reports().next().is_none() {
+            return Vec::new();
+        }
+
+        let reported: usize = reports().map(|report| report.total()).sum();
+        let in_class: usize = reports().map(|report| report[class]).sum();
         let fraction = if reported == 0 { 1.0 } else { in_class as f64 / reported as f64 };
         let routed: usize = self.0.iter().map(|counts| counts.routed).sum();
 
         let level = |counts: &NodeCounts| {
-            let gained = counts.routed as f64 - counts.reported.total() as f64;
+            let report = counts.reported.unwrap_or_default();
+            let gained = counts.routed as f64 - report.total() as f64;
             Level {
                 node: counts.node,
-                count: (counts.reported[class] as f64 + gained * fraction).max(0.0),
-                target: routed as f64 * fraction * counts.work_share,
+                count: (report[class] as f64 + gained * fraction).max(0.0),
+                target: routed as f64 * fraction * counts.share,
             }
         };
         self.0.iter().map(level).collect()
@@ -216,9 +241,9 @@ mod tests {
             let reported = PerClass { sleeping: 0, used, idle: idle_per_node };
             NodeCounts {
                 node: NodeId::new(number),
-                work_share: ninths / 9.0,
+                share: ninths / 9.0,
                 routed: reported.total(),
-                reported,
+                reported: Some(reported),
             }
         };
         Distribution((0..6).zip(shares).map(counts).collect())
@@ -250,10 +275,10 @@ mod tests {
 
     #[test]
     fn the_route_table_stands_in_for_missing_reports() {
-        for missing in [3..4, 0..6] {
+        for missing in [3..4, 1..6] {
             let mut distribution = shrinking(0);
             for counts in &mut distribution.0[missing] {
-                counts.reported = PerClass::default();
+                counts.reported = None;
             }
             assert_eq!(deal(&distribution, 198), [66, 66, 66, 0]);
         }

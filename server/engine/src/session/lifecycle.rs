@@ -160,9 +160,7 @@ pub(crate) struct Lifecycle {
     absence: Option<Box<Absence>>,
     /// When the latest connection was opened, if it has resumed the stream.
     opened: Option<Instant>,
-    /// Whether the server has closed the connection to move the client. Such clients often stay connected for days, and would be
-    /// relayed all that time, so the session follows them.
-    follows_client: bool,
+    was_sent_away: bool,
 }
 
 impl Lifecycle {
@@ -211,9 +209,9 @@ impl Lifecycle {
         self.phase == Phase::Connected && self.ticket.is_some_and(|it| it.seconds >= MIN_RESUME_SECONDS)
     }
 
-    /// Whether a resumption may leave the session where it is.
-    pub(crate) fn may_attach(&self) -> bool {
-        !self.follows_client
+    /// Whether the server has closed the connection to move the client, for balance or in a drain.
+    pub(crate) fn was_sent_away(&self) -> bool {
+        self.was_sent_away
     }
 
     /// Whether the stream can be taken, by a client's `claim` or else by the node.
@@ -258,13 +256,13 @@ impl Lifecycle {
             (Starting, Event::Arrived { opened, waited }) => {
                 self.absence = waited.map(|waited| Box::new(Absence::new(now, waited, true)));
                 self.opened = opened;
-                self.follows_client = opened.is_none() && waited.is_none();
+                self.was_sent_away = opened.is_none() && waited.is_none();
             }
             (Starting, Event::Loaded) if self.is_detached() => return self.detach(schedule, now),
             (Starting, Event::Loaded) => self.phase = Connected,
             (Connected, Event::ConnectionLost) if self.ticket.is_some() => return self.detach(schedule, now),
             (Connected, Event::ClosedForBalance) => {
-                self.follows_client = true;
+                self.was_sent_away = true;
                 return self.detach(schedule, now);
             }
             (Connected | Detached, Event::Claimed { moves }) => {
@@ -279,7 +277,7 @@ impl Lifecycle {
                 self.phase = Connected;
                 self.absence = None;
                 self.opened = opened.or(Some(now));
-                self.follows_client = false;
+                self.was_sent_away = false;
             }
             (Claimed, Event::AttachFailed) => return self.detach(schedule, now),
             (Connected | Detached, Event::Offered) => self.phase = Transferring,

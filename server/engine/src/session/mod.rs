@@ -11,6 +11,7 @@
 //! | `stream` | XEP-0198: counts of handled stanzas, their records in the store, the resend buffer |
 //! | `bind`, `transfer`, `ending` | how a session begins, moves and ends |
 //! | `distribution` | which nodes lack sessions, and which have too many |
+//! | `following` | PURE: whether a session moves to the node at which its client resumes |
 //! | `disconnects` | the records of why a device was disconnected |
 //! | `inbox_reads`, `inbox_checks` | the requests to the store that `delivery` asks for |
 //! | `credit`, `bursts` | backpressure: the pace of a client's requests, and the node's budget for slow clients |
@@ -36,6 +37,7 @@ pub mod disconnects;
 pub mod distribution;
 pub mod ending;
 pub mod eviction;
+pub mod following;
 pub mod forgetting;
 pub mod handle;
 pub mod inbox_checks;

@@ -1,7 +1,8 @@
 //! The client's connection: gives [`Lifecycle`](crate::session::lifecycle::Lifecycle) its events, and performs its actions.
 //!
 //! A resumption (XEP-0198 §5) normally attaches the new connection to the running actor, so route and stream record stay as they
-//! are. The actor declines every unusual case. The caller then moves the session, which rebuilds it from the store or names the error.
+//! are. The actor declines every unusual case, and if it [follows its client](crate::session::following). The caller then moves the
+//! session, which rebuilds it from the store or names the error.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,7 +23,8 @@ use crate::core::why::Reason;
 use crate::routing::failover;
 use crate::routing::messages::{stored_messages, waiting_messages};
 use crate::session::credit::Credit;
-use crate::session::distribution::{Class, Distribution};
+use crate::session::distribution::Distribution;
+use crate::session::following::Arrival;
 use crate::session::handle::{Attach, ClientConnection, EndReason, Prepare, Reply};
 use crate::session::lifecycle::{Action, Event, Phase, Whereabouts};
 use crate::session::outbox::Attachment;
@@ -236,13 +238,15 @@ impl Session {
     pub(super) fn attach(&mut self, attach: Box<Attach>, reply: Reply<Option<Count>>) {
         let claim = Some(attach.request.claim);
         let event = Event::Claimed { moves: false };
-        let interrupted =
-            self.can_attach(&attach).then(|| self.interrupt_stream(claim, attach.opened, event));
-        let Some(Ok(received)) = interrupted else { return respond(reply, None) };
+        if !self.can_attach(&attach) || self.follows_client(attach.accepted_by) {
+            return respond(reply, None);
+        }
+        let Ok(received) = self.interrupt_stream(claim, attach.opened, event) else {
+            return respond(reply, None);
+        };
 
         let outbox = Rc::clone(&self.outbox);
-        let has_burst = outbox.held_bytes() > self.node.bounds.outbox_bytes.get();
-        let release_timeout = if has_burst { BURST_RELEASE_TIMEOUT } else { RELEASE_TIMEOUT };
+        let release_timeout = if self.has_burst() { BURST_RELEASE_TIMEOUT } else { RELEASE_TIMEOUT };
         let settled = async move {
             timeout(release_timeout, outbox.released()).await.ok()?;
             // §5: the client resends everything after `h`, so `h` has to cover all that the counter has seen.
@@ -261,7 +265,7 @@ impl Session {
         });
     }
 
-    fn can_attach(&self, Attach { handle, request, accepted_by, .. }: &Attach) -> bool {
+    fn can_attach(&self, Attach { handle, request, .. }: &Attach) -> bool {
         // Revocations find a session by its device and rights. If these stay, none can miss the new connection.
         let ClientConnection { device, rights, framing, .. } = request.connection;
         let is_same_login = device == self.device && rights == self.state.rights();
@@ -271,30 +275,28 @@ impl Session {
         is_same_login
             && framing == self.outbox.framing()
             && !needs_store
-            && (self.lifecycle.may_attach() || self.avoids(*accepted_by))
             && !self.outbox.pressure().is_ending()
             && self.node.lease.holds()
             && ending::overtaken(&self.node, handle).is_none()
     }
 
-    /// Whether the session stays away from a replica that is giving way, or after a drain from a node that is over its target.
-    /// Balancing could not move it again for an hour, and relaying its bytes spares that node the parsing, the routing and the
-    /// requests to the store.
-    fn avoids(&self, node: NodeId) -> bool {
-        if node == self.node.node_id || self.shown.rebalanced(self.node.now()).is_none() {
-            return false;
-        }
-        let placement = self.node.placement();
-        if placement.work_share(node) < placement.work_share(self.node.node_id) {
-            return true;
-        }
-
-        // Other sessions follow their clients, so that balancing notices a load balancer that always chooses the same node.
-        self.was_dealt
-            && Distribution::current(&self.node).is_some_and(|it| it.is_over_target(node, Class::Used))
+    fn has_burst(&self) -> bool {
+        self.outbox.held_bytes() > self.node.bounds.outbox_bytes.get()
     }
 
-    fn finish_attach(&mut self, Attach { handle, request, opened, serve, .. }: Attach) {
+    fn follows_client(&self, accepted_by: NodeId) -> bool {
+        let arrival = Arrival {
+            owner: self.node.node_id,
+            accepted_by,
+            was_sent_away: self.lifecycle.was_sent_away(),
+            is_rebalanced: self.shown.rebalanced(self.node.now()).is_some(),
+            has_burst: self.has_burst(),
+        };
+        self.following.follows(arrival, &|| Distribution::current(&self.node))
+    }
+
+    fn finish_attach(&mut self, Attach { handle, request, accepted_by, opened, serve }: Attach) {
+        self.following.record(accepted_by);
         *handle.attached.lock() = Some(Box::new(request.connection));
         self.transition(Event::Attached { opened });
         self.outbox.reopen(|stanza| add_delivery_time(stanza, self.state.jid(), self.node.now()));

@@ -28,6 +28,7 @@ use crate::core::context::NodeContext;
 use crate::session::delivery::recent_ids::RecentIds;
 use crate::session::delivery::{IncomingStanza, STORE_RETRY_DELAY};
 use crate::session::ending;
+use crate::session::following::Following;
 use crate::session::handle::{ClientConnection, EndReason, SessionHandle};
 use crate::session::lifecycle::Event;
 use crate::session::outbox::Outbox;
@@ -94,7 +95,9 @@ impl Session {
         session.shown.set_last_active(handed.rebalanced.map_or(handed.since, |last| last.last_active));
         if let Some(last) = handed.rebalanced {
             session.shown.set_rebalanced(last.at);
-            session.was_dealt = connection.is_none() && !node.placement().workers().contains(&handed.from);
+            if connection.is_none() && !node.placement().workers().contains(&handed.from) {
+                session.following = Following::dealt_to(node.node_id);
+            }
         }
 
         session.transition(Event::Arrived { opened: connection.map(|_| outbox.opened()), waited });

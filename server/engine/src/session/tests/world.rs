@@ -421,9 +421,9 @@ impl<'a> World<'a> {
         let (moves, now) = (self.below(3) == 0, self.now);
         let Some(session) = &mut self.sessions[device] else { return Ok(()) };
         let has_pending = session.delivery.has_pending();
-        let may_attach = session.lifecycle.may_attach();
+        let was_sent_away = session.lifecycle.was_sent_away();
         let (delivery, around) = session.split(&self.profiles[device], &self.account);
-        let needs_store = has_pending && delivery.is_blocked(&around) || !may_attach;
+        let needs_store = has_pending && delivery.is_blocked(&around) || was_sent_away;
         match session.lifecycle.phase() {
             Phase::Claimed if is_failure || needs_store => self.transition(device, Event::AttachFailed),
             Phase::Claimed => {

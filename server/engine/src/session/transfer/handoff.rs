@@ -77,11 +77,12 @@ impl Handoff {
         let rotation = node.placement().rotation().into_iter().filter_map(target_of).collect();
 
         // Idle sessions need no dealer: they follow their clients, which the load balancer spreads evenly.
-        let mut dealers = PerClass::<Dealer>::default();
-        if let Some(distribution) = Distribution::current(node) {
-            dealers.used = distribution.dealer(Class::Used);
-            dealers.sleeping = distribution.dealer(Class::Sleeping);
-        }
+        let distribution = Distribution::current(node);
+        let dealers = PerClass {
+            sleeping: distribution.dealer(Class::Sleeping),
+            used: distribution.dealer(Class::Used),
+            idle: Dealer::default(),
+        };
 
         let turns = Arc::new(Semaphore::new(MAX_CONCURRENT_TRANSFERS));
         let now = Instant::now();

@@ -1,5 +1,6 @@
-//! A seeded model of a whole cluster with its clients and load balancer, in which every node runs the real decision.
+//! A seeded model of a whole cluster with its clients and load balancer, in which nodes and sessions make the real decisions.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -8,9 +9,11 @@ use althing_base::rules::published_presence::PublishedPresence;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::placement::mix;
 use althing_cluster::task::Balancing;
+use althing_engine::session::distribution::{Distribution, NodeCounts};
+use althing_engine::session::following::{Arrival, Following};
 use althing_proto::time::Timestamp;
 
-use super::{Balance, Class, NodeSessions, Outcome, PerClass, ROUND_INTERVAL, Survey};
+use super::{Balance, Class, Dealer, NodeSessions, Outcome, PerClass, ROUND_INTERVAL, Survey};
 
 pub(super) const MINUTE: Duration = Duration::from_mins(1);
 const HOUR: Duration = Duration::from_hours(1);
@@ -31,6 +34,8 @@ pub(super) enum LoadBalancer {
     Random,
     /// Chooses by the client's address and the number of nodes.
     Hashing,
+    /// Chooses by the client's address, and sends half of the clients to the first node.
+    Lopsided,
     /// Chooses at random among the other nodes.
     Never(usize),
     Always(usize),
@@ -54,6 +59,7 @@ pub(super) struct Client {
     habit: Habit,
     /// The node that has the session. `None` after it has ended.
     owner: Option<usize>,
+    following: Following,
     shown: PublishedPresence,
     last_close_in_use: Option<Duration>,
     pub(super) closes: usize,
@@ -66,6 +72,22 @@ struct Closed {
     rounds_left: u32,
 }
 
+/// The resumptions of phones.
+#[derive(Debug, Default)]
+pub(super) struct Resumptions {
+    /// At the node that had the session.
+    pub(super) local: usize,
+    pub(super) relayed: usize,
+    /// The session has followed its client.
+    pub(super) moved: usize,
+}
+
+impl Resumptions {
+    pub(super) fn total(&self) -> usize {
+        self.local + self.relayed + self.moved
+    }
+}
+
 #[derive(Default)]
 struct Node {
     balance: Balance,
@@ -76,8 +98,11 @@ pub(super) struct Model {
     pub(super) load_balancer: LoadBalancer,
     pub(super) clients: Vec<Client>,
     pub(super) sleeper_moves: usize,
+    resumptions: Resumptions,
     store: Store,
     nodes: Vec<Node>,
+    /// The nodes that are handing their sessions over. After scaling down, they are no longer in `nodes`.
+    draining: Range<usize>,
     /// The counts that the nodes know of each other, which are a round old.
     reports: Vec<PerClass<usize>>,
     random: u64,
@@ -90,14 +115,27 @@ fn id(node: usize) -> NodeId {
     NodeId::new(node as u64 + 1)
 }
 
+fn index(node: NodeId) -> usize {
+    node.get() as usize - 1
+}
+
+impl Client {
+    fn move_to(&mut self, node: usize) {
+        self.owner = Some(node);
+        self.following = Following::new(id(node));
+    }
+}
+
 impl Model {
     pub(super) fn new(store: Store, nodes: usize, load_balancer: LoadBalancer, seed: u64) -> Self {
         let mut model = Model {
             load_balancer,
             clients: Vec::new(),
             sleeper_moves: 0,
+            resumptions: Resumptions::default(),
             store,
             nodes: Vec::new(),
+            draining: 0..0,
             reports: Vec::new(),
             random: mix(seed),
             connections: 0,
@@ -117,36 +155,106 @@ impl Model {
             if habit == Habit::Phone {
                 shown.set_detached();
             }
-            let owner = Some(self.connect(self.clients.len()));
-            self.clients.push(Client { habit, owner, shown, last_close_in_use: None, closes: 0 });
+            let node = self.connect(self.clients.len());
+            let following = Following::new(id(node));
+            self.clients.push(Client {
+                habit,
+                owner: Some(node),
+                following,
+                shown,
+                last_close_in_use: None,
+                closes: 0,
+            });
         }
         self.reports = self.counts();
     }
 
     /// Adds nodes, or drains the last ones.
     pub(super) fn scale(&mut self, nodes: usize) {
+        let removed = nodes..self.nodes.len();
         self.nodes.resize_with(nodes, Node::default);
-        self.drain(|node| node >= nodes);
+        self.drain(removed);
     }
 
     /// Restarts one node after the other.
     pub(super) fn roll_out(&mut self) {
         for restarted in (0..self.nodes.len()).rev() {
             self.nodes.iter_mut().for_each(|node| node.balance.interrupt());
-            self.drain(|node| node == restarted);
+            self.drain(restarted..restarted + 1);
             self.nodes[restarted] = Node::default();
             self.run(MINUTE / 2);
         }
     }
 
-    fn drain(&mut self, is_stopping: impl Fn(usize) -> bool) {
-        let staying: Vec<usize> = (0..self.nodes.len()).filter(|node| !is_stopping(*node)).collect();
-        for number in 0..self.clients.len() {
-            if self.clients[number].owner.is_some_and(&is_stopping) {
-                self.clients[number].owner = Some(staying[self.below(staying.len())]);
+    /// Deals the sessions of the `stopping` nodes. Then their clients resume.
+    fn drain(&mut self, stopping: Range<usize>) {
+        self.draining = stopping.clone();
+        let staying: Vec<usize> = (0..self.nodes.len()).filter(|node| !stopping.contains(node)).collect();
+        let is_drained =
+            |number: &usize| self.clients[*number].owner.is_some_and(|it| stopping.contains(&it));
+        let drained: Vec<usize> = (0..self.clients.len()).filter(is_drained).collect();
+
+        let distribution = self.distribution();
+        let mut dealers = PerClass {
+            sleeping: distribution.dealer(Class::Sleeping),
+            used: distribution.dealer(Class::Used),
+            idle: Dealer::default(),
+        };
+        for &number in &drained {
+            let dealt = dealers[self.class_of(&self.clients[number])].next();
+            let node = dealt.map_or(staying[number % staying.len()], index);
+            self.clients[number].owner = Some(node);
+            self.clients[number].following = Following::dealt_to(id(node));
+        }
+
+        for number in drained {
+            if self.class_of(&self.clients[number]) != Class::Sleeping {
+                let chosen = self.connect(number);
+                let accepting =
+                    if stopping.contains(&chosen) { staying[self.below(staying.len())] } else { chosen };
+                self.resume(number, accepting, true);
             }
         }
+        self.draining = 0..0;
         self.reports = self.counts();
+    }
+
+    /// Resumes a client's stream at the node `accepting`. Returns whether the session has followed it.
+    fn resume(&mut self, number: usize, accepting: usize, was_sent_away: bool) -> bool {
+        let client = &self.clients[number];
+        let Some(owner) = client.owner else { return false };
+        let arrival = Arrival {
+            owner: id(owner),
+            accepted_by: id(accepting),
+            was_sent_away,
+            is_rebalanced: client.shown.rebalanced(self.time()).is_some(),
+            has_burst: false,
+        };
+
+        let follows = client.following.follows(arrival, &|| self.distribution());
+        if follows {
+            self.clients[number].move_to(accepting);
+        } else {
+            self.clients[number].following.record(id(accepting));
+        }
+        follows
+    }
+
+    fn distribution(&self) -> Distribution {
+        let mut routed = vec![0; self.nodes.len().max(self.draining.end)];
+        for owner in self.clients.iter().filter_map(|client| client.owner) {
+            routed[owner] += 1;
+        }
+
+        let weight = |node| if self.draining.contains(&node) { 0.0 } else { self.work_share(node) };
+        let total_weight: f64 = (0..routed.len()).map(weight).sum();
+        let counts = |node| NodeCounts {
+            node: id(node),
+            share: weight(node) / total_weight,
+            routed: routed[node],
+            reported: self.reports.get(node).copied(),
+        };
+        Distribution::new((0..routed.len()).map(counts).collect())
     }
 
     pub(super) fn run(&mut self, duration: Duration) {
@@ -167,6 +275,13 @@ impl Model {
         let before = self.closes();
         self.run(duration);
         self.closes() - before
+    }
+
+    /// The resumptions of phones in the next `duration`.
+    pub(super) fn resumptions_within(&mut self, duration: Duration) -> Resumptions {
+        self.resumptions = Resumptions::default();
+        self.run(duration);
+        std::mem::take(&mut self.resumptions)
     }
 
     pub(super) fn closes(&self) -> usize {
@@ -215,6 +330,8 @@ impl Model {
             LoadBalancer::RoundRobin => self.connections % nodes,
             LoadBalancer::Random => self.below(nodes),
             LoadBalancer::Hashing => (mix(client as u64) % nodes as u64) as usize,
+            LoadBalancer::Lopsided if client.is_multiple_of(2) => 0,
+            LoadBalancer::Lopsided => 1 + (mix(client as u64) % (nodes as u64 - 1)) as usize,
             LoadBalancer::Never(node) => (node + 1 + self.below(nodes - 1)) % nodes,
             LoadBalancer::Always(node) => node,
         }
@@ -249,16 +366,28 @@ impl Model {
             if is_used {
                 self.clients[number].shown.set_detached();
             } else if self.below(20) == 0 {
-                self.clients[number].owner = Some(self.connect(number));
+                let node = self.connect(number);
+                self.clients[number].move_to(node);
                 self.clients[number].shown = PublishedPresence::default();
                 self.clients[number].shown.set_last_active(now);
                 self.clients[number].last_close_in_use = None;
             } else {
-                // The session stays where it is.
-                self.clients[number].shown.set_attached();
+                self.wake(number);
             }
         }
         self.clients[number].shown.set_unwatched(is_used);
+    }
+
+    fn wake(&mut self, number: usize) {
+        let accepting = self.connect(number);
+        if self.resume(number, accepting, false) {
+            self.resumptions.moved += 1;
+        } else if self.clients[number].owner == Some(accepting) {
+            self.resumptions.local += 1;
+        } else {
+            self.resumptions.relayed += 1;
+        }
+        self.clients[number].shown.set_attached();
     }
 
     fn run_round(&mut self, node: usize, own: PerClass<usize>) {
@@ -285,9 +414,9 @@ impl Model {
                 false => self.nodes[node].balance.record_departure(class),
             }
             for (number, target) in candidates.into_iter().zip(&moves.targets) {
-                let target = target.get() as usize - 1;
+                let target = index(*target);
                 if class == Class::Sleeping {
-                    self.clients[number].owner = Some(target);
+                    self.clients[number].move_to(target);
                     self.sleeper_moves += 1;
                 } else {
                     let closed = self.close(number, class, target, &moves.receivers);
@@ -329,8 +458,6 @@ impl Model {
     fn close(&mut self, number: usize, class: Class, target: usize, receivers: &[NodeId]) -> Closed {
         let now = self.time();
         let accepting = self.connect(number);
-        let is_relayed = class == Class::Used && self.work_share(accepting) < self.work_share(target);
-        let owner = if is_relayed { target } else { accepting };
 
         let client = &mut self.clients[number];
         client.closes += 1;
@@ -343,14 +470,16 @@ impl Model {
         }
         if class == Class::Used {
             client.shown.set_rebalanced(now);
+            client.move_to(target);
         }
 
         if client.habit == Habit::Quitting {
             client.owner = None;
             return Closed { class, outcome: Outcome::Absent, rounds_left: RESUME_ROUNDS };
         }
-        client.owner = Some(owner);
-        let outcome = if receivers.contains(&id(owner)) { Outcome::Gained } else { Outcome::Missed };
+        self.resume(number, accepting, true);
+        let is_gained = self.clients[number].owner.is_some_and(|owner| receivers.contains(&id(owner)));
+        let outcome = if is_gained { Outcome::Gained } else { Outcome::Missed };
         Closed { class, outcome, rounds_left: 1 }
     }
 }

@@ -136,6 +136,63 @@ fn sleeping_phones_follow_the_work_and_are_rarely_disconnected() {
     }
 }
 
+/// Three nodes whose phones have logged in through a round-robin load balancer, and now resume through this one.
+fn phones_behind(load_balancer: LoadBalancer, seed: u64) -> Model {
+    let mut model = cluster(Store::Embedded, 3, LoadBalancer::RoundRobin, seed, &[(Habit::Phone, 1_200)]);
+    model.load_balancer = load_balancer;
+    model
+}
+
+#[test]
+fn with_address_affinity_relays_end() {
+    for seed in SEEDS {
+        let mut model = phones_behind(LoadBalancer::Hashing, seed);
+        model.run(30 * MINUTE);
+
+        let resumptions = model.resumptions_within(10 * MINUTE);
+        assert!(resumptions.local * 100 >= resumptions.total() * 95, "{resumptions:?}");
+        assert_eq!((model.sleeper_moves, model.closes()), (0, 0));
+    }
+}
+
+#[test]
+fn with_uneven_affinity_balancing_and_following_do_not_undo_each_other() {
+    let mut model = phones_behind(LoadBalancer::Lopsided, 0);
+    model.run(60 * MINUTE);
+
+    // One phone in twenty logs in anew instead of resuming, always at its usual node. Only these cause further moves.
+    let sleeper_moves = model.sleeper_moves;
+    let resumptions = model.resumptions_within(60 * MINUTE);
+    let moves = resumptions.moved + model.sleeper_moves - sleeper_moves;
+    assert!(moves <= resumptions.total() / 20, "{moves} moves, {resumptions:?}");
+    assert!(resumptions.local * 3 >= resumptions.total() * 2, "{resumptions:?}");
+    assert_balanced(&model, Class::Sleeping);
+}
+
+#[test]
+fn without_affinity_sessions_rarely_follow_their_clients() {
+    for load_balancer in FAIR {
+        let mut model = phones_behind(load_balancer, 0);
+        model.run(30 * MINUTE);
+
+        // A new session moves half a time on average, and one phone in twenty logs in anew.
+        let resumptions = model.resumptions_within(30 * MINUTE);
+        assert!(resumptions.moved <= resumptions.total() / 20, "{resumptions:?}");
+    }
+}
+
+#[test]
+fn shrinking_ends_balanced_although_the_clients_cannot_be_moved_again() {
+    for (seed, load_balancer) in SEEDS.zip(FAIR) {
+        let mut model = cluster(Store::Embedded, 3, load_balancer, seed, &[(Habit::Busy, 300)]);
+        model.scale(6);
+        model.run(5 * MINUTE);
+
+        model.scale(4);
+        assert_balanced(&model, Class::Used);
+    }
+}
+
 #[test]
 fn a_node_that_is_never_chosen_blocks_balancing_after_few_closes() {
     for seed in SEEDS {

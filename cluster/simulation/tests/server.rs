@@ -82,7 +82,7 @@ fn config(host: &Host, site: &Site) -> ClusterConfig {
         tls: LinkTls,
         groups: GroupTimes::default(),
         lease: LEASE,
-        limits: MemberLimits { remove_after: Some(site.remove_after), most: None },
+        limits: MemberLimits { remove_after: Some(site.remove_after), ..MemberLimits::default() },
         fresh: ClusterId(world::random().into()),
     }
 }

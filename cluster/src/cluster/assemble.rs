@@ -241,7 +241,7 @@ pub(crate) async fn assemble(
         store: parts.store_group.clone(),
         lease: parts.lease.clone(),
     };
-    let controller = Arc::new(Controller::new(node, config.limits, config.groups.heartbeat));
+    let controller = Arc::new(Controller::new(node, config.limits.clone(), config.groups.heartbeat));
     member_requests.set(controller.clone());
     let waiting = background(
         &config,

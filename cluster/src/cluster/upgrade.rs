@@ -172,8 +172,12 @@ impl Stored {
             tracing::warn!(%error, "cannot read the members from the raft log: asking only the configured nodes");
             Default::default()
         });
-        let state =
-            ClusterState { members, metadata: table.metadata().clone(), states: table.nodes().clone() };
+        let state = ClusterState {
+            members,
+            metadata: table.metadata().clone(),
+            states: table.nodes().clone(),
+            ..ClusterState::default()
+        };
         let cluster = IdentityFile::open(dir).ok().and_then(|identity| identity.cluster());
         Stored { cluster, state, versions: versions::read(dir) }
     }

@@ -42,7 +42,7 @@ impl Controller {
         }
         let name = state.name(node);
         if !state.is_being_removed(node) {
-            if !state.staying().into_iter().any(|other| other != node && state.is_up(other)) {
+            if !state.eligible().into_iter().any(|other| other != node && state.is_up(other)) {
                 let why = format!("no member besides {name} is up and could take its place: start one first");
                 return Ok(MemberReply::Refused(why));
             }
@@ -85,7 +85,7 @@ impl Controller {
     /// The reason why the wanted members do not vote in both groups yet.
     async fn seats_wait(&self, state: &ClusterState) -> Option<String> {
         let seated = &state.metadata.seats;
-        let staying = state.staying();
+        let eligible = state.eligible();
         let wanted = seats::wanted(state, seated);
         if wanted != *seated || seated.is_empty() {
             let Some(report) = self.store_report().await else { return Some(NO_STORE.to_owned()) };
@@ -93,9 +93,9 @@ impl Controller {
                 .waits
                 .or_else(|| Some(format!("the replicas to move to {}", state.names(&wanted))));
         }
-        let is_full = seated.len() == seats::count(state.metadata.replicas, staying.len());
+        let is_full = seated.len() == seats::count(state.metadata.replicas, eligible.len());
         if !is_full || seated.iter().any(|node| state.is_being_removed(*node)) {
-            let down: BTreeSet<_> = staying.into_iter().filter(|node| !seated.contains(node)).collect();
+            let down: BTreeSet<_> = eligible.into_iter().filter(|node| !seated.contains(node)).collect();
             return Some(format!(
                 "a node to hold the missing replica: start or remove {}",
                 state.names(&down)

@@ -69,12 +69,20 @@ enum ControllerError {
 }
 
 /// The limits that an operator sets for members. Those of the leader of `routes` apply.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct MemberLimits {
     /// The time after which a member that is down is removed; `None` for never.
     pub remove_after: Option<Duration>,
     /// Maximum number of members; `None` for any number.
     pub most: Option<usize>,
+    /// The members that never get a seat. The leader of `store` applies this one.
+    pub client_nodes: Option<Arc<dyn ClientNodes>>,
+}
+
+/// The names of the nodes that only serve clients. They may all stop together, so none of them may hold a copy of the store.
+pub trait ClientNodes: std::fmt::Debug + Send + Sync {
+    /// Whether the node with this name is one of them.
+    fn is_client_node(&self, name: &str) -> bool;
 }
 
 /// The data that a replica needs besides the rows of the store.
@@ -177,7 +185,11 @@ impl Controller {
     /// The members, as far as this node has applied the log.
     pub(crate) fn state(&self) -> ClusterState {
         let (metadata, states) = self.parts.table.metadata();
-        let mut state = ClusterState { members: self.route_members.view().members, metadata, states };
+        let members = self.route_members.view().members;
+        let is_client_node = |name: &str| self.limits.client_nodes.as_ref().is_some_and(|it| it.is_client_node(name));
+        let client_nodes = members.iter().filter(|(_, it)| is_client_node(&it.name)).map(|(node, _)| *node).collect();
+
+        let mut state = ClusterState { members, metadata, states, client_nodes };
         state.extend_permissions(|node, leave| self.permits_process(node, leave));
         state
     }

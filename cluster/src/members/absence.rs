@@ -14,7 +14,8 @@ impl Absences {
     /// Records who is absent at `now`, and returns a member that has been so for `limit`. A member that is down but `answers` is
     /// starting or drained, and not absent.
     ///
-    /// Members are removed one at a time, the highest name first, and never below the number of replicas.
+    /// Members are removed one at a time, the highest name first, and never below the number of replicas. Client nodes do not
+    /// count towards that number.
     pub(crate) fn overdue(
         &mut self,
         state: &ClusterState,
@@ -25,14 +26,18 @@ impl Absences {
         let absent = staying.iter().copied().filter(|node| !state.is_up(*node) && !answers(*node));
         self.0 = absent.map(|node| (node, self.0.get(&node).copied().unwrap_or(now))).collect();
         let is_free = staying.len() == state.members.len();
-        if !state.metadata.has_begun() || !is_free || staying.len() <= state.metadata.replicas.into() {
+        if !state.metadata.has_begun() || !is_free {
             return None;
         }
+
+        let eligible = state.eligible();
         let seats = &state.metadata.seats;
         // A copy that may still return is better than none.
-        let has_spare = staying.iter().any(|node| !seats.contains(node) && state.is_up(*node));
+        let has_spare = eligible.iter().any(|node| !seats.contains(node) && state.is_up(*node));
+        let has_surplus = eligible.len() > state.metadata.replicas.into();
         staying.into_iter().rev().find(|node| {
             self.0.get(node).is_some_and(|since| now.saturating_sub(*since) >= limit)
+                && (has_surplus || !eligible.contains(node))
                 && (has_spare || !seats.contains(node))
         })
     }
@@ -66,6 +71,9 @@ mod tests {
             ("UDUd", Some(3)),
             ("UDU", None),
             ("Ud", None),
+            ("UDUccc", None),
+            ("UDUcu", Some(1)),
+            ("UDUcx", Some(4)),
         ] {
             let mut absences = Absences::default();
             look(&mut absences, letters, 0);

@@ -32,7 +32,7 @@ pub fn wanted(state: &ClusterState, seated: &BTreeSet<NodeId>) -> BTreeSet<NodeI
     if !state.metadata.has_begun() || seated.is_empty() {
         return seated.clone();
     }
-    let mut candidates = state.staying();
+    let mut candidates = state.eligible();
     let full = count(state.metadata.replicas, candidates.len());
     let stays_up = |node: NodeId| state.is_up(node) && state.leave(node).is_none();
     candidates.retain(|node| seated.contains(node) || stays_up(*node));
@@ -81,6 +81,13 @@ mod tests {
     }
 
     #[test]
+    fn a_client_node_gets_no_seat_and_gives_up_an_earlier_one() {
+        check(3, &[("Uccc", "0"), ("cUUU", "123"), ("UBUcu", "024"), ("UBUcc", "0"), ("Wc", "0")]);
+        check(3, &[("CUUu", "123"), ("CUUd", "012"), ("CCC", "012")]);
+        check(5, &[("UUUccc", "012")]);
+    }
+
+    #[test]
     fn fewer_seats_go_to_nodes_that_are_up() {
         check(3, &[("UUB", "0"), ("RUU", "1"), ("DUR", "1"), ("Ru", "1"), ("Rd", "0"), ("DUPUU", "134")]);
         check(5, &[("BDUUU", "234")]);
@@ -97,7 +104,7 @@ mod tests {
     proptest! {
         #[test]
         fn the_choice_comes_to_rest_and_gives_new_seats_only_to_nodes_that_are_up(
-            letters in "[udbrwpUDBRWP]{1,8}",
+            letters in "[udbrwpcxUDBRWPCX]{1,8}",
             replicas in proptest::sample::select(&REPLICAS[..]),
         ) {
             let state = ClusterState::of(replicas, &letters);
@@ -107,6 +114,7 @@ mod tests {
             if next != *seated {
                 prop_assert!(next.len() % 2 == 1 && next.len() <= usize::from(replicas));
                 prop_assert!(next.iter().all(|node| !state.is_being_removed(*node)));
+                prop_assert!(next.is_disjoint(&state.client_nodes));
                 prop_assert!(next.difference(seated).all(|node| state.is_up(*node)));
             }
         }

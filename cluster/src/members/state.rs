@@ -21,6 +21,8 @@ pub struct ClusterState {
     pub metadata: ClusterMetadata,
     /// The states of all nodes that were ever up, or were removed.
     pub states: BTreeMap<NodeId, NodeState>,
+    /// The members that only serve clients, according to this node's configuration. They never get a seat.
+    pub client_nodes: BTreeSet<NodeId>,
 }
 
 impl ClusterState {
@@ -67,12 +69,21 @@ impl ClusterState {
         self.by_name(self.members.keys().copied().filter(|node| !self.is_being_removed(*node)))
     }
 
+    /// The [staying](Self::staying) members that may have a seat, in the same order.
+    pub(crate) fn eligible(&self) -> Vec<NodeId> {
+        self.staying().into_iter().filter(|node| self.is_eligible(*node)).collect()
+    }
+
+    fn is_eligible(&self, node: NodeId) -> bool {
+        !self.is_being_removed(node) && !self.client_nodes.contains(&node)
+    }
+
     /// The members that are not up, and whose return would keep a replica from stopping: the replicas, and beside a sole replica
     /// all members that could take its seat.
     pub(crate) fn missed(&self) -> impl Iterator<Item = NodeId> {
         let seats = &self.metadata.seats;
         let counts =
-            move |node: &NodeId| seats.contains(node) || (seats.len() == 1 && !self.is_being_removed(*node));
+            move |node: &NodeId| seats.contains(node) || (seats.len() == 1 && self.is_eligible(*node));
         self.members.keys().copied().filter(counts).filter(|node| !self.is_up(*node))
     }
 
@@ -101,7 +112,7 @@ impl ClusterState {
 #[cfg(test)]
 impl ClusterState {
     /// A cluster with one member per letter, named `a-0` and so on. A capital letter has a seat. `u` is up, `d` is down, `b` is
-    /// removed, `r` is retiring, `w` wants to stop, `p` may stop.
+    /// removed, `r` is retiring, `w` wants to stop, `p` may stop. `c` is a client node that is up, `x` one that is down.
     pub(crate) fn of(replicas: u8, letters: &str) -> Self {
         let mut state = ClusterState::default();
         state
@@ -118,12 +129,13 @@ impl ClusterState {
 
             let letter = letter.to_ascii_lowercase();
             let node_state = match letter {
-                'd' => NodeState::Down(incarnation),
+                'd' | 'x' => NodeState::Down(incarnation),
                 'b' => NodeState::Down(LAST_INCARNATION),
                 _ => NodeState::Up(incarnation),
             };
             state.states.insert(node, node_state);
             state.metadata.retiring.extend((letter == 'r').then_some(node));
+            state.client_nodes.extend(matches!(letter, 'c' | 'x').then_some(node));
             if matches!(letter, 'w' | 'p') {
                 state.metadata.leaving.insert(node, Leave { incarnation, permitted: letter == 'p' });
             }

@@ -5,9 +5,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use althing_cluster::controller::ClientNodes;
+
 use super::section::section;
 use super::validate::{Finding, finding};
 use super::{Backend, Config};
+use crate::rules::wildcard;
 
 /// Least milliseconds between `close_ms` and `down_ms`: for clocks that differ in pace, and a round trip.
 const DOWN_MARGIN_MS: u64 = 2_000;
@@ -43,6 +46,10 @@ section! {
         /// clients so that they resume their streams (XEP-0198) on other nodes. A client that is in use is disconnected at most
         /// once an hour. Turn it off if clients always reach the same node, or if the nodes differ in size.
         balance: bool = true => Machine, Restart;
+        /// Names of the nodes that serve the clients of a large cluster; `*` stands for any text. These nodes never become
+        /// replicas. While one of them is up, balancing moves the sessions of all other nodes to them, so the load balancer
+        /// should send clients only to these nodes. The list is the same on all nodes.
+        client_nodes: Vec<String> = Vec::new() => Machine, Restart;
         /// Interval between leader heartbeats, in milliseconds.
         heartbeat_ms: u64 = 250, in 10..=10000 => Machine, Restart;
         /// Election timeout in milliseconds. A node starts an election after 1.5 to 2 times this long without a heartbeat.
@@ -122,6 +129,12 @@ impl Cluster {
     /// `down_ms`, T3 of the lease.
     pub fn down(&self) -> Duration {
         Duration::from_millis(self.down_ms)
+    }
+}
+
+impl ClientNodes for Cluster {
+    fn is_client_node(&self, name: &str) -> bool {
+        self.client_nodes.iter().any(|pattern| wildcard::matches(pattern, name))
     }
 }
 
@@ -248,6 +261,14 @@ impl Config {
                     addresses.insert(address);
                 }
             }
+        }
+
+        if let Some(name) = names.iter().find(|name| cluster.is_client_node(name)) {
+            found.push(finding(
+                "cluster.client_nodes",
+                format!("includes \"{name}\" of cluster.initial, whose nodes become the first replicas"),
+                "names of nodes that are not in cluster.initial",
+            ));
         }
 
         match &cluster.advertise {
@@ -387,6 +408,14 @@ mod tests {
         assert_eq!(one("node-1=[::1]:5275"), "");
         assert!(one("node-0=h:1").contains("twice"));
         assert!(one("node-1=127.0.0.1:5275").contains("twice"));
+    }
+
+    #[test]
+    fn no_node_of_the_initial_set_is_a_client_node() {
+        let one =
+            |pattern: &str| findings(|config| config.cluster.client_nodes = vec![pattern.into()]).join("; ");
+        assert_eq!(one("node-clients-*"), "");
+        assert!(one("node-*").starts_with("cluster.client_nodes: includes \"node-0\" of cluster.initial"));
     }
 
     #[test]

@@ -216,6 +216,7 @@ fn cluster_config(
         limits: MemberLimits {
             remove_after: (cluster.remove_after_s > 0).then(|| Duration::from_secs(cluster.remove_after_s)),
             most: (cluster.max_members > 0).then_some(cluster.max_members),
+            client_nodes: Some(Arc::new(cluster.clone())),
         },
         fresh,
     })

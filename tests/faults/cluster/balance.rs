@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "the whole file is a test")]
 
 use althing_tests::client::{Client, Event};
-use althing_tests::cluster::TestCluster;
+use althing_tests::cluster::{TestCluster, loopback_hosts};
 use althing_tests::deadline::within;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, connect, register_at};
@@ -78,6 +78,22 @@ async fn disconnected_sessions_move_without_their_clients() {
     for ticket in tickets {
         ticket.resume(&cluster.endpoint(0), 0).await.unwrap().ping().await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_nodes_get_the_sessions_and_no_seat() {
+    // Without the setting, all three nodes would become replicas, and have equal shares.
+    let overlay = "[cluster]\nclient_nodes = [\"node-2\"]\n";
+    let mut cluster = TestCluster::growing(1, &loopback_hosts(3).unwrap(), overlay).await.unwrap();
+    cluster.start_all().await.unwrap();
+    let mut tickets = Vec::new();
+    for _ in 0..KEPT + SURPLUS {
+        tickets.extend(log_in(&cluster.endpoint(0), true, false).await.1);
+    }
+
+    cluster.node(2).until_metric("althing_sessions", |sessions| sessions == SURPLUS as f64).await.unwrap();
+    let status = cluster.status(0).await.unwrap();
+    assert_eq!(status.group("routes").unwrap().voters, ["node-0"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

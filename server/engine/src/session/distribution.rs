@@ -5,10 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use althing_cluster::controller::ClientNodes;
 use althing_cluster::node_id::NodeId;
+use althing_cluster::placement::Placement;
 use althing_proto::time::Timestamp;
 
 use crate::core::context::NodeContext;
@@ -88,6 +91,50 @@ impl<T> IndexMut<Class> for PerClass<T> {
     }
 }
 
+/// The part of the sessions that belongs on each node.
+///
+/// Used and sleeping sessions follow the shares of the work, and idle ones are spread evenly. But the load balancer sends no clients
+/// to the other nodes while `cluster.client_nodes` are serving. These then share all sessions, since any other node would need a
+/// relay for each of its own, and could never gain an idle one.
+#[derive(Debug)]
+pub struct SessionShares {
+    placement: Arc<Placement>,
+    /// The client nodes that are up and staying.
+    client_nodes: Vec<NodeId>,
+}
+
+impl SessionShares {
+    /// The shares as `context` knows them now.
+    pub fn current(context: &NodeContext) -> Self {
+        let config = context.config();
+        let placement = context.placement();
+        let mut client_nodes = placement.workers();
+        client_nodes.retain(|node| config.cluster.is_client_node(&context.links.name(*node)));
+        SessionShares { placement, client_nodes }
+    }
+
+    /// The nodes that are up, by ascending ID.
+    pub fn nodes(&self) -> &[NodeId] {
+        self.placement.nodes()
+    }
+
+    /// The shares of `node`. In each class, the shares of all nodes add up to 1.
+    pub fn of(&self, node: NodeId) -> PerClass<f64> {
+        let even = |nodes: &[NodeId]| if nodes.contains(&node) { 1.0 / nodes.len() as f64 } else { 0.0 };
+        let (work, idle) = if self.client_nodes.is_empty() {
+            (self.placement.work_share(node), even(self.nodes()))
+        } else {
+            (even(&self.client_nodes), even(&self.client_nodes))
+        };
+        PerClass { sleeping: work, used: work, idle }
+    }
+
+    /// One round of a weighted round-robin: each node occurs in proportion to its share of the used sessions.
+    pub(crate) fn rotation(&self) -> Vec<NodeId> {
+        if self.client_nodes.is_empty() { self.placement.rotation() } else { self.client_nodes.clone() }
+    }
+}
+
 /// Names a node for each session, in proportion to the nodes' shortfalls. So concurrent senders with outdated counts overfill no
 /// node. It never ends, unless no node has a shortfall.
 #[derive(Debug, Default)]
@@ -150,7 +197,7 @@ struct Level {
     target: f64,
 }
 
-/// The sessions of all nodes at one moment. The targets are those of used and sleeping sessions, which follow the shares of the work.
+/// The sessions of all nodes at one moment. The targets are those of used and sleeping sessions, which have the same shares.
 /// Without any report there are no targets, because balancing is off or has not begun.
 #[derive(Debug)]
 pub struct Distribution(Vec<NodeCounts>);
@@ -164,15 +211,15 @@ impl Distribution {
     /// The distribution as `context` knows it now.
     pub(crate) fn current(context: &NodeContext) -> Self {
         let reports = context.state::<ReportedCounts>().0.lock().clone();
-        let placement = context.placement();
+        let shares = SessionShares::current(context);
         let table = context.routes.table();
         let counts = |node: &NodeId| NodeCounts {
             node: *node,
-            share: placement.work_share(*node),
+            share: shares.of(*node).used,
             routed: table.sessions_on(*node),
             reported: reports.get(node).copied(),
         };
-        Distribution(placement.nodes().iter().map(counts).collect())
+        Distribution(shares.nodes().iter().map(counts).collect())
     }
 
     /// The part of the used and sleeping sessions that belongs on `node`.

@@ -9,6 +9,7 @@ use althing_cluster::placement::Placement;
 use althing_cluster::task::{BalanceObstacle, Balancing, NodeLoad, ReportLoad};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::timers::scaled;
+use althing_engine::session::distribution::SessionShares;
 
 use crate::control::status::{MemberState, MemberStatus};
 use crate::operations::prelude::*;
@@ -193,7 +194,7 @@ async fn read_share(node: &NodeContext, placement: &Placement, member: MemberSta
 
     if placement.nodes().contains(&id) {
         share.work_target = placement.work_share(id);
-        share.idle_target = 1.0 / placement.nodes().len() as f64;
+        share.idle_target = SessionShares::current(node).of(id).idle;
     }
 
     // Whatever the reason for a missing report, the operator sees the load as unknown.

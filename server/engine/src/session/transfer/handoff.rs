@@ -27,7 +27,7 @@ use althing_storage::ListStreams;
 
 use crate::core::context::NodeContext;
 use crate::session::actor::Session;
-use crate::session::distribution::{Class, Dealer, Distribution, PerClass, class_of};
+use crate::session::distribution::{Class, Dealer, Distribution, PerClass, SessionShares, class_of};
 use crate::session::ending;
 use crate::session::handle::{EndReason, SessionHandle, Work};
 use crate::session::outbox::{Attachment, Outbox};
@@ -50,7 +50,7 @@ pub type Target = (NodeId, Incarnation);
 pub struct Handoff {
     node: Arc<NodeContext>,
     targets: Vec<Target>,
-    /// The targets that have a share of the work, each as often as its weight.
+    /// The targets that have a share of the sessions, each as often as its weight.
     rotation: Vec<Target>,
     /// They name the first choice for a session. Where they name none, `rotation` does.
     dealers: Mutex<PerClass<Dealer>>,
@@ -74,7 +74,7 @@ impl Handoff {
         let targets: Vec<Target> = staying.filter_map(up).collect();
 
         let target_of = |peer: NodeId| targets.iter().copied().find(|(target, _)| *target == peer);
-        let rotation = node.placement().rotation().into_iter().filter_map(target_of).collect();
+        let rotation = SessionShares::current(node).rotation().into_iter().filter_map(target_of).collect();
 
         // Idle sessions need no dealer: they follow their clients, which the load balancer spreads evenly.
         let distribution = Distribution::current(node);

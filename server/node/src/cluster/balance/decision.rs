@@ -53,6 +53,8 @@ pub(super) struct NodeSessions {
     pub(super) node: NodeId,
     /// The part of the used and sleeping sessions that belongs on the node.
     pub(super) work_share: f64,
+    /// Whether the load balancer chooses it. Idle connections are spread evenly over such nodes.
+    pub(super) takes_clients: bool,
     pub(super) counts: PerClass<usize>,
 }
 
@@ -122,7 +124,9 @@ struct Spread {
 
 impl Spread {
     fn of(survey: &Survey, class: Class) -> Self {
-        let weight = |node: &NodeSessions| if class == Class::Idle { 1.0 } else { node.work_share };
+        let weight = |node: &NodeSessions| {
+            if class == Class::Idle { f64::from(node.takes_clients) } else { node.work_share }
+        };
         let total_weight: f64 = survey.nodes().map(weight).sum();
         let total: f64 = survey.nodes().map(|node| node.counts[class] as f64).sum();
         let mean = total / survey.nodes().count() as f64;
@@ -310,7 +314,9 @@ impl Balance {
         if !progress.has_started(now) || progress.is_paused(now) {
             return Vec::new();
         }
-        progress.fair_chance = receivers.len() as f64 / survey.nodes().count() as f64;
+
+        let choices = survey.nodes().filter(|node| node.takes_clients).count();
+        progress.fair_chance = receivers.len() as f64 / choices.max(receivers.len()) as f64;
         receivers
     }
 

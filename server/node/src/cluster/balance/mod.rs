@@ -1,8 +1,9 @@
 //! Spreads sessions over the nodes, for example after nodes were added or restarted, and reports this node's load.
 //!
-//! Used and sleeping sessions follow each node's share of the work, and idle connections are spread evenly. A node cannot choose
-//! where a client connects. It closes the connections of clients that can resume their streams (XEP-0198), and the load balancer or
-//! DNS chooses again. "Balance" in `docs/contributors/consensus.md` has the rules.
+//! Used and sleeping sessions follow each node's share of the work, and idle connections are spread evenly, unless
+//! `cluster.client_nodes` share them all. A node cannot choose where a client connects. It closes the connections of clients that can
+//! resume their streams (XEP-0198), and the load balancer or DNS chooses again.
+//! "Balance" in `docs/contributors/consensus.md` has the rules.
 //!
 //! | file | content |
 //! |---|---|

@@ -9,7 +9,7 @@ use tracing::debug;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::{NodeLoad, ReportLoad};
 use althing_engine::core::context::NodeContext;
-use althing_engine::session::distribution::{PerClass, ReportedCounts, class_of};
+use althing_engine::session::distribution::{PerClass, ReportedCounts, SessionShares, class_of};
 use althing_engine::session::handle::SessionHandle;
 use althing_engine::session::workload::process_cpu_time;
 
@@ -79,9 +79,9 @@ impl Reports {
         counts: PerClass<usize>,
         pending: &Pending,
     ) -> Survey {
-        let placement = node.placement();
+        let shares = SessionShares::current(node);
         let is_peer = |peer: &NodeId| *peer != node.node_id && node.links.is_connected(*peer);
-        let peers: Vec<NodeId> = placement.nodes().iter().copied().filter(is_peer).collect();
+        let peers: Vec<NodeId> = shares.nodes().iter().copied().filter(is_peer).collect();
 
         // A node without sessions has nothing to decide.
         if counts != PerClass::default() {
@@ -89,7 +89,10 @@ impl Reports {
         }
         self.0.retain(|peer, report| peers.contains(peer) && report.received_at.elapsed() < REPORT_LIFETIME);
 
-        let sessions = |node, counts| NodeSessions { node, work_share: placement.work_share(node), counts };
+        let sessions = |node, counts| {
+            let share = shares.of(node);
+            NodeSessions { node, work_share: share.used, takes_clients: share.idle > 0.0, counts }
+        };
         let others = self.0.iter().map(|(peer, Report { load, .. })| {
             let counts = PerClass {
                 sleeping: load.sleeping as usize,

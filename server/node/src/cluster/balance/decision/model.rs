@@ -39,6 +39,8 @@ pub(super) enum LoadBalancer {
     /// Chooses at random among the other nodes.
     Never(usize),
     Always(usize),
+    /// Chooses at random among the nodes after the replicas, which are `cluster.client_nodes`.
+    ClientNodes,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -246,7 +248,7 @@ impl Model {
             routed[owner] += 1;
         }
 
-        let weight = |node| if self.draining.contains(&node) { 0.0 } else { self.work_share(node) };
+        let weight = |node| if self.draining.contains(&node) { 0.0 } else { self.shares(node).used };
         let total_weight: f64 = (0..routed.len()).map(weight).sum();
         let counts = |node| NodeCounts {
             node: id(node),
@@ -302,7 +304,16 @@ impl Model {
         counts
     }
 
-    pub(super) fn work_share(&self, node: usize) -> f64 {
+    pub(super) fn shares(&self, node: usize) -> PerClass<f64> {
+        if let LoadBalancer::ClientNodes = self.load_balancer {
+            let share = if node < REPLICAS { 0.0 } else { 1.0 / (self.nodes.len() - REPLICAS) as f64 };
+            return PerClass { sleeping: share, used: share, idle: share };
+        }
+        let work = self.work_share(node);
+        PerClass { sleeping: work, used: work, idle: 1.0 / self.nodes.len() as f64 }
+    }
+
+    fn work_share(&self, node: usize) -> f64 {
         let spares = self.nodes.len().saturating_sub(REPLICAS);
         let gives_way = |node| self.store == Store::Embedded && node < REPLICAS;
         let weight = |node| if gives_way(node) { 3_usize.saturating_sub(spares) as f64 } else { 3.0 };
@@ -334,6 +345,7 @@ impl Model {
             LoadBalancer::Lopsided => 1 + (mix(client as u64) % (nodes as u64 - 1)) as usize,
             LoadBalancer::Never(node) => (node + 1 + self.below(nodes - 1)) % nodes,
             LoadBalancer::Always(node) => node,
+            LoadBalancer::ClientNodes => REPLICAS + self.below(nodes - REPLICAS),
         }
     }
 
@@ -429,7 +441,8 @@ impl Model {
     fn survey(&self, node: usize, own: PerClass<usize>) -> Survey {
         let sessions = |node: usize, counts: PerClass<usize>| NodeSessions {
             node: id(node),
-            work_share: self.work_share(node),
+            work_share: self.shares(node).used,
+            takes_clients: self.shares(node).idle > 0.0,
             counts,
         };
         let others = self.reports.iter().enumerate().filter(|(other, _)| *other != node);

@@ -32,8 +32,7 @@ fn assert_balanced(model: &Model, class: Class) {
     let counts = counts(model, class);
     let total = counts.iter().sum::<usize>() as f64;
     for (node, count) in counts.iter().enumerate() {
-        let share = if class == Class::Idle { 1.0 / counts.len() as f64 } else { model.work_share(node) };
-        let target = total * share;
+        let target = total * model.shares(node)[class];
         let noise = (3.0 * target.sqrt()).max(15.0);
         let allowed = (target * 0.5 - 5.0)..=(target * 1.2).max(target + noise);
         assert!(allowed.contains(&(*count as f64)), "{class:?} on node {node}: {counts:?}");
@@ -99,6 +98,23 @@ fn replicas_lose_their_busy_clients_with_one_close_each() {
         assert_balanced(&model, Class::Used);
         assert!(model.clients.iter().all(|client| client.closes <= 1));
         assert_at_rest(&mut model);
+    }
+}
+
+#[test]
+fn client_nodes_take_all_sessions_and_balancing_rests() {
+    for store in [Store::Embedded, Store::External] {
+        for nodes in [5, 9] {
+            let habits = [(Habit::Busy, 300), (Habit::Idle, 600)];
+            let mut model = cluster(store, 3, LoadBalancer::RoundRobin, 0, &habits);
+            model.load_balancer = LoadBalancer::ClientNodes;
+            model.scale(nodes);
+            model.run(10 * MINUTE);
+
+            assert_balanced(&model, Class::Used);
+            assert_balanced(&model, Class::Idle);
+            assert_at_rest(&mut model);
+        }
     }
 }
 
@@ -274,7 +290,8 @@ fn small_and_even_clusters_and_single_nodes_are_left_alone() {
 
 #[test]
 fn a_large_node_closes_half_a_percent_a_second_and_moves_hundreds_of_sleepers() {
-    let node = |id, counts| NodeSessions { node: NodeId::new(id), work_share: 0.5, counts };
+    let node =
+        |id, counts| NodeSessions { node: NodeId::new(id), work_share: 0.5, takes_clients: true, counts };
     let own = node(1, PerClass { sleeping: 5_000, used: 0, idle: 5_000 });
     let survey =
         Survey { own, others: vec![node(2, PerClass::default())], pending: 0, cluster_sessions: 10_000 };
@@ -289,7 +306,8 @@ fn a_large_node_closes_half_a_percent_a_second_and_moves_hundreds_of_sleepers() 
 
 #[test]
 fn moving_sessions_do_not_make_a_cluster_count_as_small() {
-    let node = |id, counts| NodeSessions { node: NodeId::new(id), work_share: 0.5, counts };
+    let node =
+        |id, counts| NodeSessions { node: NodeId::new(id), work_share: 0.5, takes_clients: true, counts };
     let own = node(1, PerClass { sleeping: 0, used: 90, idle: 0 });
     let survey =
         Survey { own, others: vec![node(2, PerClass::default())], pending: 0, cluster_sessions: 210 };

@@ -254,6 +254,7 @@ pub const BLOCKING_CALLS: &[(&str, &str, &str)] = &[
 /// Code that looks like a queue, but that others cannot fill: file, word in the line, reason.
 pub const NOT_QUEUES: &[(&str, &str, &str)] = &[
     ("server/engine/src/routing/components/attach.rs", "undelivered", "the rest of a closed queue"),
+    ("cluster/src/raft/holding.rs", "submissions", "the last `HISTORY_LENGTH` submissions"),
     ("cluster/src/raft/running_hash.rs", "hashes", "the hashes of the last `REMEMBERED_ENTRIES` entries"),
     ("server/modules/src/rooms/room/non_posts.rs", "runs", "about `RUNS_PER_LIMIT` counts"),
     ("server/transfer/src/pipeline.rs", "QUEUED_PARTS", "a command reads its own backup, and waits"),

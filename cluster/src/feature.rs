@@ -57,6 +57,12 @@ features! {
 
     /// A sweep deletes the excess of strangers before a user's own messages, and spares the only copy of a message.
     MailboxSweeps since 11,
+
+    /// The store reads one page of a user's block list.
+    BlockPages since 11,
+
+    /// The store keeps the owners and the member count of a large room in one row.
+    MemberSummaries since 11,
 }
 
 impl Feature {

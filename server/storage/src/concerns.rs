@@ -249,7 +249,7 @@ concerns! {
         queries { 3 LoadRoster, 4 GetRosterItem, 7 GetRosterUpdates, 440 ListRosterItems }
     privacy
         changes { 30 ChangePrivacy since 1 }
-        queries { 30 LoadPrivacy, 31 CheckPeer }
+        queries { 30 LoadPrivacy, 31 CheckPeer, 1960 ListBlocked since BlockPages }
     private
         changes { 5 PutPrivate since 1, 6 DeletePrivate since 1, 20 PutPrivateWithQuota since 1 }
         queries { 5 GetPrivate, 6 ListPrivate }
@@ -338,12 +338,13 @@ concerns! {
         changes {
             200 CommitRoom since 3, 206 CreateOrEndRoom since 4, 270 CommitRoomAndSend since 4,
             410 RecordRoomNotified since 5, 1240 BuildPushIndex since 8, 1400 CommitRoomAndCopy since 9,
-            1401 CommitRoomWithEventQuota since 10,
+            1401 CommitRoomWithEventQuota since 10, 1961 PutMemberSummary since MemberSummaries,
         }
         queries {
             200 GetRoomHead, 201 ReadRoomRows, 202 ReadRoomArchive, 203 ListRooms, 204 ListPublicRooms,
             205 ListRoomsOfUser, 206 GetRoomTombstone, 270 GetRoomOverflows, 410 GetUnnotified, 411 ListRoomFollowers,
             495 DescribePublicRooms, 961 FindNextDomain, 1240 ReadPushIndex, 1400 ListRoomMemberships,
+            1961 GetMemberSummary since MemberSummaries,
         }
     outbox
         changes { 230 StoreOutbound since 4, 231 ClaimOutbox since 4, 232 SettleOutbox since 4 }

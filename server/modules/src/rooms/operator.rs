@@ -9,6 +9,7 @@ use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use althing_base::config::Config;
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::wire::{self, WireError};
 use althing_engine::auth::sources;
 use althing_engine::core::context::NodeContext;
@@ -23,7 +24,8 @@ use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    GetAccount, GetRoomHead, ListRooms, ListRoomsOfUser, ReadRoomRows, RoomHead, RoomPart, StorageError,
+    GetAccount, GetMemberSummary, GetRoomHead, ListRooms, ListRoomsOfUser, MAX_SUMMARIZED_OWNERS,
+    MemberSummary, PutMemberSummary, ReadRoomRows, RoomHead, RoomPart, StorageError,
 };
 
 use super::bot_access::{excluded_bots, exclusion_text};
@@ -39,6 +41,8 @@ use super::subscriptions::Subscriber;
 pub const PASSWORD_OPTION: &str = "roomsecret";
 /// Maximum number of affiliations in an [`Update`]. They have to fit into one commit.
 pub const MAX_UPDATED_AFFILIATIONS: usize = 100;
+/// Reading fewer affiliations than this is too cheap to store their summary.
+const MIN_SUMMARIZED_AFFILIATIONS: usize = 200;
 
 /// Why a room was not read or changed. The texts are for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -573,6 +577,35 @@ pub async fn member(
 /// As [`members`], with all pages.
 pub async fn all_members(node: &NodeContext, room: &BareJid) -> Result<Vec<Membership>, RoomError> {
     Ok(stored::members(node, room).await?)
+}
+
+/// The owners and the member count of a room. For a large room, the first call stores them, and the store keeps them up to date.
+///
+/// # Errors
+/// There is no such room, or the store does not answer.
+pub async fn summarize_members(node: &NodeContext, room: &BareJid) -> Result<MemberSummary, RoomError> {
+    let is_supported = node.storage.engine.supports(ProtocolFeature::MemberSummaries);
+    if is_supported && let Some(summary) = node.storage.ask(GetMemberSummary { room: room.clone() }).await? {
+        return Ok(summary);
+    }
+
+    // The head comes first: its revision tells whether the affiliations have changed since.
+    let (head, _) = read_existing(node, room).await?;
+    let members = stored::members(node, room).await?;
+    let is_large = members.len() >= MIN_SUMMARIZED_AFFILIATIONS;
+    let mut summary = MemberSummary::default();
+    for member in members {
+        summary.add(member.user, member.affiliation);
+    }
+
+    if is_supported && is_large && summary.owners.len() <= MAX_SUMMARIZED_OWNERS {
+        let change =
+            PutMemberSummary { room: room.clone(), based_on: head.revision, summary: summary.clone() };
+        if let Err(error) = node.storage.run(change).await {
+            tracing::debug!(jid = %room, %error, "cannot store the summary of a room's members");
+        }
+    }
+    Ok(summary)
 }
 
 /// Up to `limit` occupants of a room, sorted by nickname.

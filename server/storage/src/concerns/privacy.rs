@@ -1,6 +1,7 @@
 //! Privacy lists (XEP-0016). The block list (XEP-0191) is part of the default list.
 
 use std::collections::HashSet;
+use std::ops::Bound::Excluded;
 
 use althing_cluster::wire;
 use althing_proto::jid::Jid;
@@ -157,6 +158,51 @@ impl Lookup for LoadPrivacy {
 
     fn read(&self, rows: &Rows) -> Result<Lists, Fault> {
         rows.between_batches(|source| load(source, &self.owner, &self.which))
+    }
+}
+
+/// A page of a user's block list, sorted by the [stored form](Jid::stored) of the addresses. Reads only the entries of this page.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListBlocked {
+    /// The owner of the list.
+    pub owner: BareJid,
+    /// The stored form of the last address of the previous page; empty for the first page.
+    pub after: String,
+    /// Maximum number of addresses.
+    pub limit: u32,
+}
+
+impl ListBlocked {
+    /// Cuts the page out of the default list.
+    pub fn page_of(&self, list: &List) -> Vec<Jid> {
+        let mut page: Vec<&Jid> = list.blocked().filter(|jid| *jid.stored() > *self.after).collect();
+        page.sort_by_cached_key(|jid| jid.stored().into_owned());
+        page.dedup();
+        page.into_iter().take(self.limit as usize).cloned().collect()
+    }
+}
+
+impl Lookup for ListBlocked {
+    type Answer = Vec<Jid>;
+
+    fn read(&self, rows: &Rows) -> Result<Vec<Jid>, Fault> {
+        rows.between_batches(|tree| {
+            let head = tree.read::<PrivacyHead>(&PRIVACY.of(&self.owner))?;
+            let Some(number) = head.and_then(|head| head.default) else { return Ok(Vec::new()) };
+
+            let prefix = entries_key(&self.owner, number);
+            let start = Excluded([prefix.as_slice(), self.after.as_bytes()].concat());
+            let limit = self.limit as usize;
+            let mut entries = Vec::new();
+            for row in tree.rest_of_prefix(&prefix, start).expecting(limit).take(limit) {
+                let (key, value) = row?;
+                entries.push(decode(&key, &value)?);
+            }
+
+            // Other rules can block addresses too. They share one row.
+            let items = read_items(tree, &self.owner, number)?;
+            Ok(self.page_of(&List { number, entries, items }))
+        })
     }
 }
 

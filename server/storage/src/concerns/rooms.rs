@@ -10,6 +10,7 @@ pub(crate) mod event_quota;
 mod followers;
 mod keys;
 mod lifecycle;
+mod member_summary;
 pub(super) mod push_index;
 mod sending;
 mod subscribers;
@@ -36,6 +37,7 @@ pub(super) use keys::SETTINGS;
 use keys::{FOLLOWERS, pair_key};
 pub(super) use lifecycle::TombstoneRow;
 pub use lifecycle::{CreateOrEndRoom, GetRoomTombstone, RoomTombstone};
+pub use member_summary::{GetMemberSummary, MAX_SUMMARIZED_OWNERS, MemberSummary, PutMemberSummary};
 pub use push_index::{BuildPushIndex, ReadPushIndex};
 pub use sending::{CommitRoomAndSend, GetRoomOverflows, RoomCopies, RoomCopy};
 pub use subscribers::{
@@ -88,6 +90,7 @@ pub(crate) const ROWS: &[Keyspace] = &[
     OVERFLOWS,
     FOLLOWERS,
     UNLISTED,
+    member_summary::SUMMARIES,
     push_index::INDEX,
     push_index::LINKS,
 ];
@@ -284,12 +287,14 @@ impl RoomChange {
                     super::imports::end_imported_room(rows, room)?;
                     rows.take(FOLLOWERS.of(room))?;
                     rows.take(push_index::INDEX.of(room))?;
+                    rows.take(member_summary::SUMMARIES.of(room))?;
                 }
                 (SETTINGS.of(room), value)
             }
             RoomChange::Listing(name) => (DIRECTORY.of(room), name.map(Bytes::from)),
             RoomChange::Vcard(value) => (VCARDS.of(room), value),
             RoomChange::Affiliation { user, value, outlasts_account } => {
+                member_summary::update(rows, room, &user, value.as_deref())?;
                 let membership = membership_key(&user, room);
                 match value.is_some() && !outlasts_account {
                     true => rows.put(membership, room)?,
@@ -342,6 +347,7 @@ pub(crate) fn end_membership(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) 
     if let Some(room) = rows.read::<BareJid>(key)?
         && let Some(head) = rows.read::<RoomHead>(&HEADS.of(&room))?
     {
+        member_summary::update(rows, &room, user, None)?;
         rows.remove(pair_key(&AFFILIATIONS, &room, user));
         push_index::remove_member(rows, &room, user)?;
         rows.take(unlisted_key(&room, user))?;

@@ -38,7 +38,7 @@ use messages::{
 use privacy::{
     a_list_that_others_use_stays, blocks_at_the_same_time_lose_nothing, blocks_come_and_go,
     privacy_lists_are_bounded, privacy_lists_go_with_the_account, rules_may_ask_for_the_roster,
-    the_block_list_is_a_part_of_the_default_list,
+    the_block_list_is_a_part_of_the_default_list, the_pages_of_a_block_list_have_each_address_once,
 };
 
 use private::{
@@ -378,6 +378,7 @@ on_every_backend!(
     privacy_lists_are_bounded,
     blocks_at_the_same_time_lose_nothing,
     privacy_lists_go_with_the_account,
+    the_pages_of_a_block_list_have_each_address_once,
     private_rows_are_apart,
     private_rows_are_listed_in_pages,
     private_rows_are_bounded,

@@ -9,7 +9,7 @@ use althing_proto::roster::RosterChange;
 
 use super::super::{PrivacyLimits, Storage, StorageError, WhichList};
 use super::{account, change as change_roster, jid, with_users};
-use crate::{ChangePrivacy, CheckPeer, CreateAccount, DeleteAccount, LoadPrivacy};
+use crate::{ChangePrivacy, CheckPeer, CreateAccount, DeleteAccount, ListBlocked, LoadPrivacy};
 
 const LIMITS: PrivacyLimits = PrivacyLimits { entries: 3_000, entry_bytes: 100_000, lists: 3, items: 5 };
 
@@ -236,6 +236,37 @@ pub(crate) async fn blocks_at_the_same_time_lose_nothing(storage: Storage) {
     versions.sort_unstable();
     assert_eq!(versions, (1..=40).collect::<Vec<_>>());
     assert_eq!(blocked(&storage).await.len(), 40);
+}
+
+pub(crate) async fn the_pages_of_a_block_list_have_each_address_once(storage: Storage) {
+    with_users(&storage).await;
+    let page_after = async |after: &str, limit| {
+        let query = ListBlocked { owner: jid("juliet@example.com"), after: after.to_owned(), limit };
+        storage.ask(query).await.unwrap()
+    };
+    assert!(page_after("", 5).await.is_empty());
+
+    // A rule after one that allows something is not stored among the entries.
+    let rules = vec![
+        rule(1, Subject::Jid(peer("friend@x")), true, Kinds::ALL),
+        rule(2, Subject::Jid(peer("b@x")), false, Kinds::ALL),
+        rule(3, Subject::Jid(peer("c@x")), false, Kinds::ALL),
+    ];
+    change(&storage, set("mine", rules)).await.unwrap();
+    let default = PrivacyChange::SetDefault { name: Some("mine".to_owned()), sessions: sessions(&[1]) };
+    change(&storage, default).await.unwrap();
+    let entries = peers(&["x", "a@x/😀", "a@x/r", "a@x", "c@x", "zoë@x"]);
+    change(&storage, PrivacyChange::Block(entries)).await.unwrap();
+
+    let whole = peers(&["a@x", "a@x/😀", "a@x/r", "b@x", "c@x", "x", "zoë@x"]);
+    for limit in [1, 2, 3, 100] {
+        let mut after = String::new();
+        for expected in whole.chunks(limit as usize) {
+            assert_eq!(page_after(&after, limit).await, expected);
+            after = expected.last().unwrap().stored().into_owned();
+        }
+        assert!(page_after(&after, limit).await.is_empty());
+    }
 }
 
 pub(crate) async fn privacy_lists_go_with_the_account(storage: Storage) {

@@ -1,6 +1,7 @@
 //! Lists the addresses that a user blocks.
 
-use althing_storage::{LoadPrivacy, WhichList};
+use althing_cluster::feature::Feature;
+use althing_storage::{ListBlocked, LoadPrivacy, WhichList};
 
 use crate::operations::prelude::*;
 
@@ -13,7 +14,7 @@ pub struct BlockedAddress {
 
 /// List a user's blocked addresses
 ///
-/// Results are sorted lexicographically.
+/// Results are sorted lexicographically. An address with unusual characters, such as emoji, is sorted by its ASCII form.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListBlocks {
@@ -35,14 +36,20 @@ impl Operation for ListBlocks {
     async fn run(self, call: &Call<'_>) -> Result<Page<BlockedAddress>, Error> {
         let user = call.account(&self.user)?;
         call.need_existing(&user).await?;
-        let lists = call.node.storage.ask(LoadPrivacy { owner: user, which: WhichList::Default }).await?;
-        let list = lists.list.unwrap_or_default();
-        let is_later = |address: &&str| self.after.as_deref().is_none_or(|after| *address > after);
-        let mut blocked: Vec<_> = list.blocked().map(|jid| jid.as_str()).filter(is_later).collect();
-        blocked.sort_unstable();
-        blocked.dedup();
-        let next = self.limit.truncate(&mut blocked).map(|last| (*last).to_owned());
-        let items = blocked.into_iter().map(|address| BlockedAddress { address: address.to_owned() });
+
+        // The additional address tells whether another page follows.
+        let limit = u32::try_from(self.limit.0 + 1).unwrap_or(u32::MAX);
+        let query = ListBlocked { owner: user.clone(), after: self.after.unwrap_or_default(), limit };
+        let storage = &call.node.storage;
+        let mut blocked = if storage.engine.supports(Feature::BlockPages) {
+            storage.ask(query).await?
+        } else {
+            let lists = storage.ask(LoadPrivacy { owner: user, which: WhichList::Default }).await?;
+            query.page_of(&lists.list.unwrap_or_default())
+        };
+
+        let next = self.limit.truncate(&mut blocked).map(|last| last.stored().into_owned());
+        let items = blocked.into_iter().map(|address| BlockedAddress { address: address.into_inner() });
         Ok(Page { items: items.collect(), next })
     }
 }

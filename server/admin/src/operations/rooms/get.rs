@@ -1,7 +1,8 @@
 //! Describes a room.
 
 use althing_modules::rooms::operator::{self, Options, Overview};
-use althing_proto::muc::Affiliation;
+use althing_proto::jid::BareJid;
+use althing_storage::MemberSummary;
 
 use super::RoomOptions;
 use crate::operations::prelude::*;
@@ -68,23 +69,15 @@ impl Operation for GetRoom {
     async fn run(self, call: &Call<'_>) -> Result<Room, Error> {
         let room = call.room(&self.room)?;
         let Overview { summary, subject, options } = operator::overview(call.node, &room).await?;
-
-        let mut owners = Vec::new();
-        let mut members = 0;
-        for member in operator::all_members(call.node, &room).await? {
-            members += usize::from(member.affiliation >= Affiliation::Member);
-            if member.affiliation == Affiliation::Owner {
-                owners.push(member.user.into_inner());
-            }
-        }
+        let MemberSummary { owners, members } = operator::summarize_members(call.node, &room).await?;
 
         Ok(Room {
             room: summary.room,
             subject,
             rules: RoomRules::of(&options),
             options: options.into(),
-            owners,
-            members,
+            owners: owners.into_iter().map(BareJid::into_inner).collect(),
+            members: members as usize,
             occupants: summary.occupants,
             messages: summary.messages,
         })

@@ -51,3 +51,15 @@ def test_what_an_old_client_has_stored_is_preserved(node):
     found = {it.get("jid"): (it.get("autojoin"), it.findtext("{*}password")) for it in stored}
     assert found == {OLD: ("false", "secret"), TEAM: ("true", None)}
     assert [item["room"] for item in api.items(path, limit=1)] == [OLD, TEAM]
+
+
+def test_a_bookmark_is_found_under_another_spelling_of_its_room(node):
+    api, ann = Api(node), node.add_user("ann")
+    client, path = Client(node).open().log_in(ann), f"/v1/users/{ann.jid}/bookmarks"
+    item = f"<item id='Team@Rooms.Example'><conference xmlns='{NODE}' name='Team'/></item>"
+    publish = f"<pubsub xmlns='{PUBSUB}'><publish node='{NODE}'>{item}</publish></pubsub>"
+    assert outcome(client.ask("set", publish)) == "result"
+    api.put(f"{path}/{TEAM}", {"nick": "Ann"})
+    assert api.items(path) == [{"room": TEAM, "name": "Team", "nick": "Ann", "autojoin": True}]
+    api.delete(f"{path}/{TEAM}")
+    assert api.items(path) == []

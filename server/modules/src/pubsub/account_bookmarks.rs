@@ -14,7 +14,7 @@ use althing_storage::StorageError;
 
 use super::Request;
 use super::bookmark_forms::by_room;
-use super::bookmarks::{NODE, STORAGE, announce_list, list, make_private, rooms, take_over};
+use super::bookmarks::{NODE, STORAGE, announce_list, list, make_private, of_room, take_over};
 use super::items::{Retraction, retract_items};
 use super::profile::PublishError;
 use super::publish::{new_item, private_node, publish_item};
@@ -119,13 +119,17 @@ impl AccountBookmarks {
         let request = &self.0;
         let effects = boxed::future(take_over(request)).await?;
         boxed::future(routing::drive(&request.node, effects)).await;
-        let mut known = rooms(&request.node, &request.owner).await?;
-        Ok(known.remove(room.as_str()).map(|bookmark| (bookmark.id, bookmark.payload)))
+        let known = of_room(&request.node, &request.owner, room).await?;
+        Ok(known.map(|bookmark| (bookmark.id, bookmark.payload)))
     }
 
     /// Sends the notifications for new clients, and the whole list to old ones.
     async fn notify(&self, mut effects: Effects) {
-        effects.extend(boxed::future(announce_list(&self.0)).await);
-        boxed::future(routing::drive(&self.0.node, effects)).await;
+        let request = &self.0;
+        // Building the list is most of the work, and only the owner's sessions get it.
+        if !request.node.routes.locate_account(&request.owner).is_empty() {
+            effects.extend(boxed::future(announce_list(request)).await);
+        }
+        boxed::future(routing::drive(&request.node, effects)).await;
     }
 }

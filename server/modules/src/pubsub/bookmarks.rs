@@ -17,7 +17,7 @@ use althing_proto::pubsub::{AccessModel, Event, MAX_ITEMS, NodeConfig, PublishMo
 use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
-use althing_storage::{GetPrivate, PubsubNode, Storage, StorageError};
+use althing_storage::{GetPrivate, PubsubItem, PubsubNode, Storage, StorageError};
 
 use super::access::error;
 use super::bookmark_forms::{by_room, conferences, from_item, from_stored, room_of, to_item, to_stored};
@@ -47,19 +47,40 @@ pub(super) struct Bookmark {
     pub(super) payload: Element,
 }
 
+impl Bookmark {
+    /// `None` if the item has another kind of payload.
+    fn of_item(item: PubsubItem) -> Result<Option<Self>, StorageError> {
+        let payload = payload_of(&item)?.filter(|payload| payload.is("conference", NODE));
+        Ok(payload.map(|payload| Bookmark { id: item.id, payload }))
+    }
+}
+
 /// The published bookmarks by the address of the room. Old clients neither see nor delete items that are no bookmark of a room.
-pub(super) async fn rooms(
-    context: &NodeContext,
-    owner: &BareJid,
-) -> Result<BTreeMap<String, Bookmark>, StorageError> {
+async fn rooms(context: &NodeContext, owner: &BareJid) -> Result<BTreeMap<String, Bookmark>, StorageError> {
     let mut rooms = BTreeMap::new();
     for item in read_all(StoredNode { context, owner, name: NODE }).await? {
-        let payload = payload_of(&item)?.filter(|payload| payload.is("conference", NODE));
-        if let Some((room, payload)) = room_of(&item.id).zip(payload) {
-            rooms.insert(room, Bookmark { id: item.id, payload });
+        if let Some((room, bookmark)) = room_of(&item.id).zip(Bookmark::of_item(item)?) {
+            rooms.insert(room, bookmark);
         }
     }
     Ok(rooms)
+}
+
+/// The entry of [`rooms`] for one room. It parses no other payload. It has to compare all ids, because a client can spell an
+/// address in many ways.
+pub(super) async fn of_room(
+    context: &NodeContext,
+    owner: &BareJid,
+    room: &BareJid,
+) -> Result<Option<Bookmark>, StorageError> {
+    for item in read_all(StoredNode { context, owner, name: NODE }).await?.into_iter().rev() {
+        if room_of(&item.id).as_deref() == Some(room.as_str())
+            && let Some(bookmark) = Bookmark::of_item(item)?
+        {
+            return Ok(Some(bookmark));
+        }
+    }
+    Ok(None)
 }
 
 /// The list for an old client. `stored` is the content of its private storage.

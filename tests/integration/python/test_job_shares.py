@@ -9,7 +9,7 @@ from harness.api import API, Api
 from harness.client import Client, session
 from harness.endpoint import DOMAIN
 from harness.node import SECRET, Cluster, free_address
-from harness.postgres import Postgres, both_stores
+from harness.postgres import SCANNED_ROWS, Postgres, both_stores
 from harness.released import ReleasedNode, needs_release
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import ENABLE, SM, bind2, outcome
@@ -18,11 +18,6 @@ pytestmark = pytest.mark.slow
 
 ACCOUNTS, ROOMS, OUTBOXES, PHONES = 400, 300, 30, 12
 SERVICE = f"gateway.{DOMAIN}"
-# A statement that checks the node's commits returns one row for that, even if it polls an empty range.
-SCANNED_ROWS = """
-    SELECT sum(rows - calls * (query ~ 'althing_writers')::int) FROM pg_stat_statements
-    WHERE query ~ 'althing_(hot|cold).* ORDER BY '
-    """
 # Many nodes on a busy machine must not lose each other, because each loss adds a scan.
 TIMEOUTS = {"heartbeat_ms": 1000, "election_ms": 4000, "suspend_ms": 14000, "close_ms": 30000, "down_ms": 40000}
 EXPIRY_TIMEOUT_S = 120 + TIMEOUT_S

@@ -15,6 +15,12 @@ LAUNCHER = ROOT / "tests/support/postgres"
 PORT = 5432
 SUPERUSER = "althing"
 STORE = os.environ.get("ALTHING_TEST_STORE", "embedded")
+# Counts the rows that nodes have scanned, with the extension pg_stat_statements.
+# A statement that checks the node's commits returns one row for that, even if it polls an empty range.
+SCANNED_ROWS = """
+    SELECT sum(rows - calls * (query ~ 'althing_writers')::int) FROM pg_stat_statements
+    WHERE query ~ 'althing_(hot|cold).* ORDER BY '
+    """
 
 
 def is_installed() -> bool:

@@ -4,6 +4,7 @@
 //! domains into the configuration, so other code does not tell them apart.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use althing_proto::jid;
 use althing_proto::time::Timestamp;
@@ -162,9 +163,10 @@ pub struct RefusedDomain {
 /// The part of a configuration that comes from the store.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct AddedDomains {
-    hosts: HashMap<String, Host>,
+    /// Copies of the configuration share this map and the next.
+    hosts: Arc<HashMap<String, Host>>,
     /// The service and the domain for each address in `hosts`.
-    services: HashMap<String, (DomainService, String)>,
+    services: Arc<HashMap<String, (DomainService, String)>>,
     /// The number of entries at the end of `xmpp.domains` that are not in the file.
     appended: usize,
     /// The number of entries at the end of `federation.block` that are not in the file.
@@ -276,9 +278,13 @@ impl Config {
     /// is in the file too keeps its addresses and retention, as far as its entry of `xmpp.hosts` leaves them out.
     pub fn with_added(&self, stored: &[StoredDomain]) -> (Config, Vec<RefusedDomain>) {
         let mut config = self.without_added();
-        let mut refused = Vec::new();
         config.added.isolated.clone_from(&self.added.isolated);
         config.added.overrides.clone_from(&self.added.overrides);
+        if let Some(extended) = config.with_only_additions(&self.added, stored) {
+            return (extended, Vec::new());
+        }
+
+        let mut refused = Vec::new();
         let is_served =
             |stored: &&StoredDomain| !stored.is_removed || self.configured_domains().contains(&stored.name);
         for mut host in stored.iter().filter(is_served).map(Host::from) {
@@ -300,17 +306,52 @@ impl Config {
         (config, refused)
     }
 
-    fn add_host(&mut self, host: Host) {
-        if !self.serves(&host.domain) {
-            self.xmpp.domains.push(host.domain.clone());
-            self.added.appended += 1;
+    /// The usual case of [`with_added`](Self::with_added), for a configuration without added domains: `stored` has all `known`
+    /// domains unchanged, so only the others need a check. `None` in any other case.
+    ///
+    /// The result must not depend on what a node has known before. So this also gives up wherever the order of the checks matters:
+    /// after a conflict, and if a stored domain changes the addresses of a configured one.
+    fn with_only_additions(&self, known: &AddedDomains, stored: &[StoredDomain]) -> Option<Config> {
+        if stored.iter().any(|stored| self.serves(&stored.name)) {
+            return None;
         }
-        for service in DomainService::ALL {
-            if let Some(address) = host.chosen_address(service) {
-                self.added.services.insert(address.to_owned(), (service, host.domain.clone()));
+
+        let mut config = self.clone();
+        config.added.hosts = Arc::clone(&known.hosts);
+        config.added.services = Arc::clone(&known.services);
+        let mut unchanged = 0;
+        for host in stored.iter().filter(|stored| !stored.is_removed).map(Host::from) {
+            match known.hosts.get(&host.domain) {
+                Some(old) if *old == host => {
+                    unchanged += 1;
+                    config.append_domain(host.domain);
+                }
+                Some(_) => return None,
+                None => {
+                    config.check_host(&host).ok()?;
+                    config.add_host(host);
+                }
             }
         }
-        self.added.hosts.insert(host.domain.clone(), host);
+        (unchanged == known.hosts.len()).then_some(config)
+    }
+
+    fn append_domain(&mut self, domain: String) {
+        self.xmpp.domains.push(domain);
+        self.added.appended += 1;
+    }
+
+    fn add_host(&mut self, host: Host) {
+        if !self.serves(&host.domain) {
+            self.append_domain(host.domain.clone());
+        }
+        let services = Arc::make_mut(&mut self.added.services);
+        for service in DomainService::ALL {
+            if let Some(address) = host.chosen_address(service) {
+                services.insert(address.to_owned(), (service, host.domain.clone()));
+            }
+        }
+        Arc::make_mut(&mut self.added.hosts).insert(host.domain.clone(), host);
     }
 
     /// Checks the settings for a domain that has none in this configuration.
@@ -478,5 +519,49 @@ mod tests {
         assert_eq!((file.retention_days("a.example"), config.retention_days("a.example")), (365, 0));
         assert_eq!(config.fingerprint(), file.fingerprint());
         assert_eq!(config.with_added(&[]).0, file);
+    }
+
+    #[test]
+    fn unchanged_domains_are_not_built_again() {
+        let domains = [stored("c.example", "x.test"), stored("d.example", "y.test")];
+        let known = config("").with_added(&domains).0;
+        let again = known.with_added(&domains).0;
+        assert!(Arc::ptr_eq(&again.added.hosts, &known.added.hosts));
+
+        // This conflict with the file can only be found by another check of the first domain.
+        let mut edited = config("").with_added(&domains[..1]).0;
+        edited.components.external[0].domain = "x.test".to_owned();
+        assert_eq!(edited.with_added(&domains).1, []);
+    }
+
+    #[test]
+    fn the_served_domains_do_not_depend_on_those_that_a_node_has_served_before() {
+        let choices = [
+            vec![stored("a.example", "conference.b.example"), stored("b.example", "groups.b.example")],
+            vec![stored("c.example", "x.test"), stored("c.example", "conference.b.example")],
+            vec![
+                stored("d.example", "x.test"),
+                StoredDomain { is_removed: true, ..stored("d.example", "y.test") },
+            ],
+            vec![stored("proxy.d.example", "y.test"), stored("x.test", "z.test")],
+        ];
+        let mut lists = vec![Vec::new()];
+        for alternatives in &choices {
+            for list in lists.clone() {
+                lists.extend(
+                    alternatives
+                        .iter()
+                        .map(|domain| [list.as_slice(), std::slice::from_ref(domain)].concat()),
+                );
+            }
+        }
+
+        let file = config("");
+        let results: Vec<_> = lists.iter().map(|list| file.with_added(list)).collect();
+        for (earlier, _) in &results {
+            for (list, expected) in lists.iter().zip(&results) {
+                assert_eq!(earlier.with_added(list), *expected);
+            }
+        }
     }
 }

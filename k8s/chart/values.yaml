@@ -17,6 +17,18 @@ userId: 10001
 # The initial pod count, which is also the minimum until the first upgrade. Afterwards, use `kubectl scale` or `autoscaling`.
 initialPods: 3
 
+# For clusters of more than six pods: a second StatefulSet, RELEASE-althing-clients, whose pods take all clients and never become
+# replicas of the store. They have the same settings as the other pods. It needs an image newer than 0.9.0.
+clientPods:
+  # Adds the pods. Before you turn it off again, turn off `active`, and scale them to 0.
+  enabled: false
+  # Points the Services and the autoscaler at them, and restarts the other pods. Set it in a second upgrade, once they are ready.
+  active: false
+  # The initial pod count: at least 3. With Argo CD, 0 stops the pods.
+  initialPods: 3
+  # Their volumes hold only the node's identity and uploads in transit, and are deleted with the StatefulSet.
+  volumeSize: 5Gi
+
 # `make image` builds althing:dev.
 image:
   repository: althing
@@ -113,7 +125,8 @@ resources: {}
 # `required`: each pod needs its own Kubernetes node, and stays Pending without one.
 # `preferred`: pods share a node if necessary. Losing that node can then break quorum.
 antiAffinity: required
-# For the server pods. A podAntiAffinity here overrides `antiAffinity`.
+# For the server pods. A podAntiAffinity here overrides `antiAffinity`. For `clientPods`, the label
+# `app.kubernetes.io/component: server` here and in the next value stands for those pods.
 affinity: {}
 # Empty: the servers are spread across zones if possible.
 topologySpreadConstraints: []

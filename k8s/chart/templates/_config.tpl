@@ -39,6 +39,9 @@ cluster:
     {{- range until 3 }}
     - {{ $name }}-{{ . }}={{ $name }}-{{ . }}.{{ $name }}-headless:5275
     {{- end }}
+  {{- if (.Values.clientPods).enabled }}
+  client_nodes: ["{{ include "althing.clientSetName" . }}-*"]
+  {{- end }}
   ca: /etc/althing/cluster/ca.pem
   ca_key: /etc/althing/cluster/ca.key
 {{- if .Values.federation.enabled }}

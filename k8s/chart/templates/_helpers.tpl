@@ -21,20 +21,6 @@ they get nothing for a list, while a cluster answers with an empty one.
 {{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end -}}
 {{- end }}
 
-{{/*
-Not empty if the StatefulSet has no `replicas`, so that no upgrade or rollback can change the number of pods. autoscaler.yaml starts them.
-A StatefulSet that has the field keeps it, because Kubernetes would go back to one pod.
-Without a cluster to ask for the present number, the field would undo an autoscaler at each sync.
-*/}}
-{{- define "althing.omitsReplicas" -}}
-{{- if not (include "althing.seesCluster" .) -}}
-{{- if or .Values.autoscaling.enabled .Values.autoscaling.external }}true{{ end -}}
-{{- else if not .Values.autoscaling.external -}}
-{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "althing.fullname" .) -}}
-{{- if or (dig "metadata" "annotations" "althing/omits-replicas" "" $running) (and .Release.IsInstall (not $running)) }}true{{ end -}}
-{{- end -}}
-{{- end }}
-
 {{/* Not empty if an installation restores a backup. */}}
 {{- define "althing.restores" -}}
 {{- if or .Values.restore.from .Values.restore.at }}true{{ end -}}
@@ -90,12 +76,6 @@ Nor does it end the wait, since the restore may have failed. Images before 0.6.0
 {{- define "althing.releaseLabels" -}}
 app.kubernetes.io/name: althing
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
-{{- end }}
-
-{{/* Selects the servers, and no pod of a job. */}}
-{{- define "althing.selectorLabels" -}}
-{{ include "althing.releaseLabels" . }}
-app.kubernetes.io/component: server
 {{- end }}
 
 {{/* All labels of a pod. Takes `root` and `component`. Those of the chart win, because its selectors need them. */}}

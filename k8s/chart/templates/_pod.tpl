@@ -64,13 +64,13 @@ The server starts only after a native one has started, so a sidecar whose start 
 {{- end }}
 {{- end }}
 
-{{/* The further variables of a server, after POD_NAME. */}}
+{{/* The further variables of a server, after POD_NAME. Takes the root and the name of its StatefulSet. */}}
 {{- define "althing.serverEnv" -}}
 - name: ALTHING__NODE__NAME
   value: $(POD_NAME)
 - name: ALTHING__CLUSTER__ADVERTISE
-  value: $(POD_NAME).{{ include "althing.fullname" . }}-headless:5275
-{{- with include "althing.database" . | fromJson }}
+  value: $(POD_NAME).{{ last . }}-headless:5275
+{{- with include "althing.database" (first .) | fromJson }}
 {{ include "althing.databaseEnv" . }}
 {{- end }}
 {{- end }}

@@ -4,20 +4,26 @@
 {{- fail "autoscaling.maxPods must be at least autoscaling.minPods" }}
 {{- else if and .Values.autoscaling.connectionsPercent (not .Values.autoscaling.enabled) }}
 {{- fail "autoscaling.connectionsPercent needs autoscaling.enabled" }}
-{{- else if or .Values.autoscaling.enabled (and (include "althing.omitsReplicas" .) (not .Values.autoscaling.external)) }}
+{{- end }}
+{{- range $set := include "althing.sets" . | fromJsonArray }}
+{{- with $ }}
+{{- $followsLoad := and $set.takesClients .Values.autoscaling.enabled }}
+{{- $isExternal := and $set.takesClients .Values.autoscaling.external }}
+{{- if or $followsLoad (and (include "althing.omitsReplicas" (list . $set)) (not $isExternal)) }}
+---
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:
-  name: {{ include "althing.fullname" . }}
+  name: {{ $set.name }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "althing.labels" . | nindent 4 }}
 spec:
-  scaleTargetRef: { apiVersion: apps/v1, kind: StatefulSet, name: {{ include "althing.fullname" . }} }
-  {{- if not .Values.autoscaling.enabled }}
+  scaleTargetRef: { apiVersion: apps/v1, kind: StatefulSet, name: {{ $set.name }} }
+  {{- if not $followsLoad }}
   # A StatefulSet without `replicas` begins with one pod. This raises a smaller number to the minimum, and leaves all others alone,
   # also 0. It needs no metrics server for that.
-  minReplicas: {{ ternary .Values.initialPods 3 .Release.IsInstall }}
+  minReplicas: {{ ternary (max $set.initialPods 3) 3 $set.isNew }}
   maxReplicas: 1000
   behavior:
     scaleUp: { selectPolicy: Disabled }
@@ -52,4 +58,6 @@ spec:
       stabilizationWindowSeconds: 1800
       policies: [{ type: Pods, value: 1, periodSeconds: 600 }]
   {{- end }}
+{{- end }}
+{{- end }}
 {{- end }}

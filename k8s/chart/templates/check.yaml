@@ -5,7 +5,7 @@
 {{- $names = append $names (.secret).secretName -}}
 {{- range (.projected).sources }}{{ $names = append $names (.secret).name }}{{ end -}}
 {{- end -}}
-{{- range printf "%s\n%s" (include "althing.env" .) (include "althing.serverEnv" .) | fromYamlArray -}}
+{{- range printf "%s\n%s" (include "althing.env" .) (include "althing.serverEnv" (list . (include "althing.fullname" .))) | fromYamlArray -}}
 {{- $names = append $names ((.valueFrom).secretKeyRef).name -}}
 {{- end -}}
 {{- $missing := list -}}
@@ -53,7 +53,7 @@ spec:
             {{- include "althing.env" . | nindent 12 }}
             - name: POD_NAME
               value: {{ $name }}-0
-            {{- include "althing.serverEnv" . | nindent 12 }}
+            {{- include "althing.serverEnv" (list . $name) | nindent 12 }}
           resources:
             {{- toYaml .Values.backup.resources | nindent 12 }}
           volumeMounts:

@@ -13,8 +13,7 @@ metadata:
     {{- include "althing.textLabels" $operatorLabels | trim | nindent 4 }}
 spec:
   selector:
-    matchLabels:
-      {{- include "althing.selectorLabels" . | nindent 6 }}
+    {{- include "althing.serverSelector" . | nindent 4 }}
   podMetricsEndpoints:
     - port: http
       path: /metrics

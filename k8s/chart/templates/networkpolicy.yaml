@@ -10,8 +10,7 @@ metadata:
     {{- include "althing.labels" . | nindent 4 }}
 spec:
   podSelector:
-    matchLabels:
-      {{- include "althing.selectorLabels" . | nindent 6 }}
+    {{- include "althing.serverSelector" . | nindent 4 }}
   policyTypes: [Ingress, Egress]
   ingress:
     - ports:
@@ -23,8 +22,7 @@ spec:
         {{- end }}
     - from:
         - podSelector:
-            matchLabels:
-              {{- include "althing.selectorLabels" . | nindent 14 }}
+            {{- include "althing.serverSelector" . | nindent 12 }}
       ports:
         - { protocol: TCP, port: cluster }
     - from:
@@ -69,8 +67,7 @@ spec:
   egress:
     - to:
         - podSelector:
-            matchLabels:
-              {{- include "althing.selectorLabels" . | nindent 14 }}
+            {{- include "althing.serverSelector" . | nindent 12 }}
       ports:
         - { protocol: TCP, port: cluster }
     - ports:
@@ -136,8 +133,7 @@ spec:
   egress:
     - to:
         - podSelector:
-            matchLabels:
-              {{- include "althing.selectorLabels" . | nindent 14 }}
+            {{- include "althing.serverSelector" . | nindent 12 }}
     - ports:
         - { protocol: UDP, port: 53 }
         - { protocol: TCP, port: 53 }

@@ -4,22 +4,25 @@
 {{- $proxyPort := get $nodePorts "proxy65" -}}
 {{- if and $nodePorts (eq $type "ClusterIP") }}{{ fail "service.nodePorts needs service.type=NodePort or LoadBalancer" }}{{ end -}}
 {{- if (.Values.proxy65).host }}{{ $nodePorts = omit $nodePorts "proxy65" }}{{ end -}}
+{{- range $set := include "althing.sets" . | fromJsonArray }}
+---
 # A DNS name for each pod. The nodes must find each other before they can become ready.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "althing.fullname" . }}-headless
-  namespace: {{ .Release.Namespace | quote }}
+  name: {{ $set.name }}-headless
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
-    {{- include "althing.labels" . | nindent 4 }}
+    {{- include "althing.labels" $ | nindent 4 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
-    {{- include "althing.selectorLabels" . | nindent 4 }}
+    {{- include "althing.setLabels" (list $ $set) | nindent 4 }}
   ports:
     - { name: cluster, port: 5275, targetPort: cluster }
     - { name: http, port: 5280, targetPort: http }
+{{- end }}
 ---
 # For clients: ready pods only.
 apiVersion: v1
@@ -50,7 +53,7 @@ spec:
   {{- end }}
   ipFamilyPolicy: PreferDualStack
   selector:
-    {{- include "althing.selectorLabels" . | nindent 4 }}
+    {{- include "althing.servingLabels" . | nindent 4 }}
   ports:
     {{- range $port := include "althing.publicPorts" . | fromYamlArray }}
     {{- with get $nodePorts $port.name }}{{ $_ := set $port "nodePort" . }}{{ end }}
@@ -71,7 +74,7 @@ metadata:
 spec:
   type: ClusterIP
   selector:
-    {{- include "althing.selectorLabels" $ | nindent 4 }}
+    {{- include "althing.servingLabels" $ | nindent 4 }}
   ports:
     - { name: api, port: {{ .port }}, targetPort: api, appProtocol: {{ .scheme }} }
 {{- end }}
@@ -87,7 +90,7 @@ metadata:
     {{- include "althing.labels" . | nindent 4 }}
 spec:
   selector:
-    {{- include "althing.selectorLabels" . | nindent 4 }}
+    {{- include "althing.servingLabels" . | nindent 4 }}
   ports:
     - { name: web, port: 5282, targetPort: web }
     {{- if include "althing.consoleHost" . }}
@@ -105,7 +108,7 @@ metadata:
     {{- include "althing.labels" . | nindent 4 }}
 spec:
   selector:
-    {{- include "althing.selectorLabels" . | nindent 4 }}
+    {{- include "althing.servingLabels" . | nindent 4 }}
   ports:
     - { name: components, port: 5347, targetPort: components }
 {{- end }}
@@ -136,8 +139,8 @@ spec:
   {{- end }}
   {{- end }}
   selector:
-    {{- include "althing.selectorLabels" . | nindent 4 }}
-    statefulset.kubernetes.io/pod-name: {{ include "althing.fullname" . }}-0
+    {{- include "althing.servingLabels" . | nindent 4 }}
+    statefulset.kubernetes.io/pod-name: {{ (include "althing.servingSet" . | fromJson).name }}-0
   ports:
     - { name: proxy65, port: 7777, targetPort: proxy65{{ with $proxyPort }}, nodePort: {{ . }}{{ end }} }
 {{- end }}

@@ -1,6 +1,6 @@
+{{- include "althing.checkClientPods" . -}}
 {{- $name := include "althing.fullname" . -}}
-{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
-{{- $omitsReplicas := include "althing.omitsReplicas" . -}}
+{{- $sets := include "althing.sets" . | fromJsonArray -}}
 {{- $awaitsRestore := include "althing.awaitsRestore" . -}}
 {{- $delay := .Values.drainDelaySeconds -}}
 {{- $endsWhenQuiet := and (kindIs "invalid" $delay) (not .Values.singleNode) -}}
@@ -13,10 +13,17 @@
 {{- $copyTimeout = ternary 1800 0 $isEmbedded -}}
 {{- $openTimeout = ternary 43200 0 $isEmbedded -}}
 {{- end -}}
+{{- range $set := $sets }}
+{{- with $ }}
+{{- $isFirst := eq $set.name $name }}
+{{- $selector := include "althing.setLabels" (list . $set) }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $set.name }}
+{{- $omitsReplicas := include "althing.omitsReplicas" (list . $set) }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}
+  name: {{ $set.name }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "althing.labels" . | nindent 4 }}
@@ -32,28 +39,36 @@ metadata:
 spec:
   {{- if not $omitsReplicas }}
   # An upgrade repeats the present number.
-  replicas: {{ dig "spec" "replicas" .Values.initialPods $running }}
+  replicas: {{ dig "spec" "replicas" $set.initialPods $running }}
   {{- end }}
-  serviceName: {{ $name }}-headless
+  serviceName: {{ $set.name }}-headless
   # With OrderedReady, a stopped cluster never starts: the first pod waits for a majority, and the others for the first.
   podManagementPolicy: Parallel
   # No minReadySeconds: a replica becomes ready only when it has caught up.
   updateStrategy:
     type: RollingUpdate
+  {{- if $isFirst }}
   # The volume holds the node's Raft log and vote.
+  {{- else }}
+  # These volumes hold no data. After a restore, old ones would tie their pods to the previous cluster.
+  {{- end }}
   persistentVolumeClaimRetentionPolicy:
-    whenDeleted: Retain
+    whenDeleted: {{ ternary "Retain" "Delete" $isFirst }}
     whenScaled: Retain
   selector:
     matchLabels:
-      {{- include "althing.selectorLabels" . | nindent 6 }}
+      {{- $selector | nindent 6 }}
   template:
     metadata:
       labels:
-        {{- $labels := include "althing.podLabels" (dict "root" . "component" "server") | fromYaml }}
+        {{- $labels := include "althing.podLabels" (dict "root" . "component" $set.component) | fromYaml }}
         {{- set $labels "app.kubernetes.io/part-of" "althing" | toYaml | nindent 8 }}
       annotations:
         kubectl.kubernetes.io/default-container: althing
+        {{- if and $isFirst (not $set.takesClients) }}
+        # Restarts these pods when the Services leave them. Otherwise they would keep relaying their connections.
+        althing/takes-clients: "false"
+        {{- end }}
         {{- if not .Values.monitoring.enabled }}
         prometheus.io/scrape: "true"
         prometheus.io/port: "5280"
@@ -69,36 +84,44 @@ spec:
       terminationGracePeriodSeconds: {{ add $delay $copyTimeout .Values.drainTimeoutSeconds 60 }}
       affinity:
         {{- with .Values.affinity }}
-        {{- toYaml . | nindent 8 }}
+        {{- include "althing.schedulingRules" (list $set .) | nindent 8 }}
         {{- end }}
         {{- if not (.Values.affinity).podAntiAffinity }}
         podAntiAffinity:
+          {{- $avoided := list }}
           {{- if or .Values.singleNode (eq .Values.antiAffinity "preferred") }}
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels:
-                    {{- include "althing.selectorLabels" . | nindent 20 }}
+          {{- $avoided = list $set }}
           {{- else }}
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels:
-                  {{- include "althing.selectorLabels" . | nindent 18 }}
+                  {{- $selector | nindent 18 }}
+          {{- end }}
+          {{- /* A client pod on a replica's node takes its CPU, but does not endanger quorum. */}}
+          {{- if not $isFirst }}{{ $avoided = append $avoided (first $sets) }}{{ end }}
+          {{- with $avoided }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            {{- range . }}
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    {{- include "althing.setLabels" (list $ .) | nindent 20 }}
+            {{- end }}
           {{- end }}
         {{- end }}
       topologySpreadConstraints:
         {{- with .Values.topologySpreadConstraints }}
-        {{- toYaml . | nindent 8 }}
+        {{- include "althing.schedulingRules" (list $set .) | nindent 8 }}
         {{- else }}
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels:
-              {{- include "althing.selectorLabels" . | nindent 14 }}
+              {{- $selector | nindent 14 }}
         {{- end }}
       {{- with concat (.Values.initContainers | default list) $sidecars.native }}
       initContainers:
@@ -114,7 +137,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            {{- include "althing.serverEnv" . | nindent 12 }}
+            {{- include "althing.serverEnv" (list . $set.name) | nindent 12 }}
             # For preStop. As an option, it would make the drain of an older image fail.
             - name: ALTHING_DRAIN_DELAY
               value: "{{ int $delay }}"
@@ -238,4 +261,6 @@ spec:
         {{- end }}
         resources:
           requests:
-            storage: {{ .Values.persistence.size }}
+            storage: {{ $set.volumeSize }}
+{{- end }}
+{{- end }}

@@ -164,6 +164,9 @@ def test_schemas_hold(to_volume, upgraded, everything, with_components, version)
         ({"console": {"host": "admin.example.org"}, "ingress": {"enabled": True}}, "ingressNamespace"),
         ({"replicas": 5}, "replicas"),
         ({"initialPods": 1}, "initialPods"),
+        ({"clientPods": {"enabled": True, "initialPods": 2}}, "initialPods"),
+        ({"clientPods": {"enabled": True, "active": True, "initialPods": 0}}, "at least 3"),
+        ({"clientPods": {"active": True}}, "needs clientPods.enabled"),
         ({"autoscaling": {"minPods": 2}}, "minPods"),
         ({"autoscaling": {"enabled": True, "minPods": 5, "maxPods": 4}}, "at least autoscaling.minPods"),
         ({"autoscaling": {"enabled": True, "external": True}}, "either"),
@@ -816,6 +819,7 @@ def test_values_that_an_older_release_lacks_change_nothing(default):
     """`helm upgrade --reuse-values` does not add their defaults."""
     missing = dict.fromkeys(["postgresql", "serviceAccount", "podLabels", "affinity", "extraVolumes"])
     missing |= dict.fromkeys(["httpRoute", "console", "components", "proxy65", "commonLabels", "jobAnnotations"])
+    missing["clientPods"] = None
     missing["service"] = dict.fromkeys(["labels", "loadBalancerIP", "nodePorts"])
     assert render(missing) == default
 

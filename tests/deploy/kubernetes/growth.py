@@ -1,7 +1,6 @@
 """Adds, replaces, kills and removes pods under a crowd of clients. Balancing must come to rest after each change."""
 
 import json
-import shlex
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -18,8 +17,6 @@ from release import (
     Release,
     require,
     require_none,
-    run,
-    setting,
     wait_until,
 )
 
@@ -117,10 +114,7 @@ class Growth:
         incarnation = self.release.status(pod)["node"]["incarnation"]
 
         with self.change(f"{pod} killed with {len(victims)} sessions", pods, victims):
-            if command := shlex.split(setting("KILL")):
-                run(*command, self.release.namespace, pod)
-            else:
-                self.release.kubectl("delete", "pod", pod, "--grace-period=0", "--force")
+            self.release.kill(pod)
             wait_until(f"{pod} is back", lambda: self.release.status(pod)["node"]["incarnation"] != incarnation)
 
     def sessions(self) -> dict[str, str]:

@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+import shlex
 import subprocess
 import threading
 import time
@@ -100,7 +101,7 @@ class Release:
         return json.loads(self.kubectl("get", *arguments, "--output=json"))
 
     def pods(self) -> dict[str, Pod]:
-        """The pods of the StatefulSet, by name."""
+        """The pods of the StatefulSets, by name."""
         pods = {}
         for item in self.get("pods", "--selector=statefulset.kubernetes.io/pod-name")["items"]:
             meta, status = item["metadata"], item["status"]
@@ -117,13 +118,13 @@ class Release:
 
     def is_settled(self, count: int) -> bool:
         """Whether exactly so many pods exist, all of them ready and of the latest revision."""
-        state = self.get("statefulset", NAME)
+        sets = self.get("statefulsets")["items"]
         pods = self.pods().values()
-        latest = state["status"].get("updateRevision")
+        latest = {state["status"].get("updateRevision") for state in sets}
         return (
-            state["status"].get("observedGeneration") == state["metadata"]["generation"]
+            all(state["status"].get("observedGeneration") == state["metadata"]["generation"] for state in sets)
             and len(pods) == count
-            and all(pod.is_ready and not pod.is_terminating and pod.revision == latest for pod in pods)
+            and all(pod.is_ready and not pod.is_terminating and pod.revision in latest for pod in pods)
         )
 
     def settle(self, count: int) -> None:
@@ -133,6 +134,16 @@ class Release:
 
     def status(self, pod: str) -> Any:
         return json.loads(self.althing(pod, "cluster", "status", "--json"))
+
+    def count_sessions(self, pods: list[str]) -> int:
+        members = self.status(FIRST_POD)["members"]
+        return sum(member["sessions"] for member in members if member["name"] in pods)
+
+    def kill(self, pod: str) -> None:
+        if command := shlex.split(setting("KILL")):
+            run(*command, self.namespace, pod)
+        else:
+            self.kubectl("delete", "pod", pod, "--grace-period=0", "--force")
 
     def metric(self, pod: str, series: str) -> int:
         text = self.kubectl("get", f"--raw=/api/v1/namespaces/{self.namespace}/pods/{pod}:5280/proxy/metrics")

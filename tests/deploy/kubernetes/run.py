@@ -23,6 +23,7 @@ from pathlib import Path
 
 import routes
 from chat import USERS, Chat, Series
+from client_pods import ClientPods
 from crowd import GROUPS, Crowd
 from growth import Growth
 from harness.client import Client
@@ -227,8 +228,10 @@ class Trial:
             joined = incarnations(9)
             # A failure is reported after the cluster has shrunk again.
             with suppress(Failed):
-                wait_until("sessions have moved", lambda: self.count_sessions(pods[3:]) >= LEAST_MOVED, BALANCE_S)
-            moved = self.count_sessions(pods[3:])
+                wait_until(
+                    "sessions have moved", lambda: self.release.count_sessions(pods[3:]) >= LEAST_MOVED, BALANCE_S
+                )
+            moved = self.release.count_sessions(pods[3:])
             for metric in ("sessions", "rooms"):
                 print(f"        {metric} per pod: {[self.release.metric(pod, f'althing_{metric}') for pod in pods]}")
             rooms = sum(self.release.metric(pod, "althing_rooms") for pod in pods[3:])
@@ -255,9 +258,17 @@ class Trial:
         finally:
             (LOGS / "clients-crowd.log").write_text("\n".join(crowd.stop()))
 
-    def count_sessions(self, pods: list[str]) -> int:
-        members = self.release.status(FIRST_POD)["members"]
-        return sum(member["sessions"] for member in members if member["name"] in pods)
+    def use_client_pods(self) -> None:
+        changes = ClientPods(self.release, self.running_chat(), self.catch_up)
+        changes.switch()
+        self.check_file()
+        # This file passes through a pod whose volume is then deleted.
+        self.file_url = upload(self.server(), USERS[0], self.file)
+
+        changes.roll_out()
+        changes.kill_all()
+        changes.switch_back()
+        self.check_file()
 
     def put_sessions_on(self, pods: list[str], count: int) -> None:
         """Restarts the chat until these pods have so many of its sessions. Otherwise their stop tests little."""
@@ -564,6 +575,7 @@ STEPS = [
     Step("dashboard", Trial.check_dashboard, only_checks=True),
     Step("nine-pods", Trial.scale_to_nine, is_overload=True),
     Step("grow", Trial.grow_and_shrink, is_failure=True, is_overload=True),
+    Step("client-pods", Trial.use_client_pods, is_failure=True, is_overload=True),
     Step("lost-volume", Trial.lose_volume, is_failure=True),
     Step("node-off", Trial.roll_out_without_node, is_failure=True),
     Step("dead-node", Trial.replace_dead_node, is_failure=True),

@@ -9,6 +9,30 @@ use althing_admin::operations::{ErrorKind, SUBJECTS, Scope};
 
 const FIELDS: &str = "\n| field | type | |\n|---|---|---|\n";
 
+/// The section that replaces the rows of [`OBVIOUS`] and [`PAGING`], and the objects that are pages.
+const COMMON_FIELDS: &str = "\n## Common fields\n\n\
+    In a path, `{user}` is an address such as `ann@example.org`, and `{room}` is one such as `team@conference.example.org`.\n\n\
+    A response that is a *page* has the list `items` and the cursor `next`, which is null on the last page. To get the next page, \
+    pass that cursor as the query parameter `after`. The query parameter `limit` is the maximum number of items. \
+    A page may be short or empty even if more follow.\n";
+
+/// The descriptions of path parameters that add nothing to the path.
+const OBVIOUS: &[&str] = &[
+    "The address: `name@domain`.",
+    "The address of the account.",
+    "The address of the user.",
+    "The address of the room.",
+    "The address of the room, such as `team@conference.example.org`.",
+    "The domain.",
+    "Its name.",
+    "The name of the group.",
+    "The name of the plug-in.",
+    "The name of the webhook.",
+];
+
+/// The usual descriptions of the query parameters `after` and `limit`.
+const PAGING: &[&str] = &["The value of `next` in the previous page.", "The maximum number of items."];
+
 /// The page in Markdown.
 pub(super) fn markdown() -> String {
     let document = openapi::document();
@@ -23,6 +47,7 @@ pub(super) fn markdown() -> String {
     for kind in ErrorKind::ALL {
         let _ = writeln!(page, "| {} | `{}` | {} |", kind.status(), kind.name(), kind.title());
     }
+    page += COMMON_FIELDS;
 
     for subject in SUBJECTS {
         let _ = writeln!(page, "\n## Operations on {}", subject.name);
@@ -30,13 +55,22 @@ pub(super) fn markdown() -> String {
             let operation = &document["paths"][spec.path][spec.method.name().to_lowercase()];
             let summary = text(&operation["summary"]);
             let about = text(&operation["description"]);
-            let answer = kind(&operation["responses"]["200"]["content"]["application/json"]["schema"]);
+            let response = &operation["responses"]["200"]["content"]["application/json"]["schema"];
+            let target = text(&response["$ref"]).strip_prefix('#').and_then(|path| document.pointer(path));
+            let item = target.and_then(page_item);
+            let answer = item.map_or_else(|| kind(response), |item| format!("a page of {}", kind(item)));
             let method = spec.method.name();
             let path = spec.path;
             let _ = writeln!(page, "\n### {summary}\n\n    {method} {path}\n\n{about} Response: {answer}.");
 
             let mut rows = String::new();
             for parameter in operation["parameters"].as_array().into_iter().flatten() {
+                let description = text(&parameter["description"]);
+                let is_obvious = parameter["in"] == "path" && OBVIOUS.contains(&description);
+                let is_paging = item.is_some() && PAGING.contains(&description);
+                if is_obvious || is_paging {
+                    continue;
+                }
                 let place = format!("{} in the {}", kind(&parameter["schema"]), text(&parameter["in"]));
                 rows += &row(text(&parameter["name"]), &place, parameter["required"] == true, parameter);
             }
@@ -49,6 +83,9 @@ pub(super) fn markdown() -> String {
 
     page += "\n## Objects\n";
     for (name, schema) in document["components"]["schemas"].as_object().into_iter().flatten() {
+        if page_item(schema).is_some() {
+            continue;
+        }
         let _ = writeln!(page, "\n### {name}\n\n{}", text(&schema["description"]));
         match field_rows(schema) {
             rows if rows.is_empty() => page += &format!("\nValues: {}.\n", kind(schema)),
@@ -60,6 +97,15 @@ pub(super) fn markdown() -> String {
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
+}
+
+/// The schema of an item, if `object` is a page with no additional fields.
+fn page_item(object: &Value) -> Option<&Value> {
+    let fields = object["properties"].as_object()?;
+    if fields.len() != 2 || object["description"] != "A page of results." {
+        return None;
+    }
+    fields.get("items")?.get("items")
 }
 
 fn field_rows(object: &Value) -> String {

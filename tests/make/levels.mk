@@ -113,7 +113,7 @@ else
 		$(BESIDE) python='$(call python)' rust='$(call rust,--tests)' programs='$(call rust,$(GATE_PROGRAMS))'
 endif
 
-test-counts: $(SERVER) $(VENV)/.installed ## check the allocations, store requests and tasks of common actions against their budgets
+test-counts: $(SERVER) $(VENV)/.installed ## check the allocations, wake-ups, flushes, store requests and tasks of common actions against their budgets
 	$(PYTEST) -q -rfEs tests/benches/counts/test_budgets.py
 
 test-wire: $(SERVER) ## run the wire scripts only; ONLY selects scripts

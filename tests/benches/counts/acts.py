@@ -18,6 +18,7 @@ MUC = "http://jabber.org/protocol/muc"
 ACK_REQUEST = f"<r xmlns='{xmpp.SM}'/>"
 ROSTER = "<query xmlns='jabber:iq:roster'/>"
 INSTANT_ROOM = f"<query xmlns='{MUC}#owner'><x xmlns='jabber:x:data' type='submit'/></query>"
+COMPOSING = "<composing xmlns='http://jabber.org/protocol/chatstates'/>"
 STANZAS = ("iq", "message", "presence")
 TEXT_BYTES = 700
 
@@ -111,6 +112,13 @@ class Users:
         """The server stores this with the next chat's commit, as it does under load."""
         self.contacts[0].acknowledge()
 
+    def send_chat_state(self) -> None:
+        """The state is not stored, but the count that `<r/>` asks for is."""
+        recipient = self.contacts[0]
+        self.user.client.send(f"<message to='{recipient.account.jid}' type='chat'>{COMPOSING}</message>", ACK_REQUEST)
+        self.user.read_until(lambda element: xmpp.name(element) == "a")
+        self._deliver([recipient], "message", self.user.client.jid)
+
     def change_presence(self) -> None:
         self.user.client.send(f"<presence><status>{secrets.token_hex(8)}</status></presence>")
         self._deliver(self.everyone, "presence", self.user.client.jid)
@@ -125,6 +133,9 @@ class Users:
         self.user.acknowledge()
 
     def disconnect(self) -> None:
+        """First returns to the session's node, because repeated resumptions at the other one would move it."""
+        self.user.client.drop()
+        self.user.resume(self.roles.follower)
         self.user.client.drop()
 
     def resume(self) -> None:
@@ -192,6 +203,7 @@ class Act:
 # The resumption is last, because it leaves the user's connection on another node than the session.
 ACTS = {
     "chat": Act(Users.chat, lead_in=Users.acknowledge_chat),
+    "chat state": Act(Users.send_chat_state),
     "presence": Act(Users.change_presence),
     "login": Act(Users.log_in, prepare=Users.log_out),
     "room message": Act(Users.send_to_room, set_up=Users.enter_room),

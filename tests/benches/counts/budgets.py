@@ -4,7 +4,7 @@ import pathlib
 from typing import NamedTuple
 
 from counts.acts import ACTS
-from counts.counters import ALLOCATIONS, LINK_BYTES, STORE_READS, STORE_WRITES, TASKS, Counts
+from counts.counters import ALLOCATIONS, FLUSHES, LINK_BYTES, STORE_READS, STORE_WRITES, TASKS, WAKE_UPS, Counts
 from counts.sampling import Meter
 from harness.compat import tomllib
 from harness.node import ROOT, to_toml
@@ -33,6 +33,9 @@ class Margin(NamedTuple):
 # The counts that are checked. A heartbeat or an acknowledgement between nodes may fall into any window.
 MARGINS = {
     ALLOCATIONS: Margin(percent=5, per_node=10),
+    # Whether a thread falls asleep between two steps depends on the load and the disk, so only large growth is certain.
+    WAKE_UPS: Margin(percent=40, per_node=5),
+    FLUSHES: Margin(),
     STORE_READS: Margin(),
     STORE_WRITES: Margin(),
     TASKS: Margin(),
@@ -54,7 +57,7 @@ class Excess(NamedTuple):
 
 
 def _key(name: str) -> str:
-    return name.replace(" ", "_")
+    return name.replace(" ", "_").replace("-", "_")
 
 
 def measure(meter: Meter, act: str) -> Counts:

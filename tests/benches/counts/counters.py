@@ -1,6 +1,8 @@
 """Reads the counters of a deployment. Each value is the sum of all nodes since their start."""
 
 import collections
+import contextlib
+import pathlib
 import re
 import socket
 import subprocess
@@ -16,6 +18,7 @@ Nodes = Sequence[CountedNode]
 
 ALLOCATIONS, LINK_BYTES, SYSTEM_CALLS, INSTRUCTIONS = "allocations", "link bytes", "system calls", "instructions"
 STORE_READS, STORE_WRITES, TASKS = "store reads", "store writes", "tasks"
+WAKE_UPS, FLUSHES = "wake-ups", "flushes"
 # The start of each counter's lines in the metrics.
 METRICS = {
     STORE_READS: 'althing_storage_duration_seconds_count{op="read"}',
@@ -53,8 +56,22 @@ def _read_link_bytes(nodes: Nodes) -> int:
     return sum(map(int, re.findall(r"\bbytes_(?:sent|received):(\d+)", sockets)))
 
 
+def _read_wake_ups(node: CountedNode) -> int:
+    """The voluntary context switches of the node's threads. Being preempted on a busy machine is not among them."""
+    total = 0
+    for thread in pathlib.Path(f"/proc/{node.pid}/task").iterdir():
+        # An idle thread of a pool may end. The window's count is then too low, which a rank ignores.
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            status = (thread / "status").read_text()
+            total += sum(map(int, re.findall(r"^voluntary_ctxt_switches:\s+(\d+)", status, re.MULTILINE)))
+    return total
+
+
 def read_untraced(nodes: Nodes) -> Counts:
-    counts = {}
+    counts = {
+        WAKE_UPS: sum(map(_read_wake_ups, nodes)),
+        FLUSHES: sum(node.flushes_file.stat().st_size for node in nodes),
+    }
     if all(node.allocations_socket.exists() for node in nodes):
         counts[ALLOCATIONS] = sum(map(_read_allocations, nodes))
     if len(nodes) > 1:

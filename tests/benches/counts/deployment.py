@@ -4,6 +4,7 @@ import contextlib
 import dataclasses
 import os
 import pathlib
+import subprocess
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
@@ -40,6 +41,11 @@ class CountedNode(Build):
     def allocations_socket(self) -> pathlib.Path:
         """Only the binary of `make build` creates it."""
         return self.directory / "allocations"
+
+    @property
+    def flushes_file(self) -> pathlib.Path:
+        """Grows by one byte with each flush (flushes.c)."""
+        return self.directory / "flushes"
 
     def command(self, *words: object) -> list[str]:
         wrapper = [word.format(directory=self.directory) for word in self.wrapper]
@@ -107,6 +113,13 @@ def _is_asleep(node: CountedNode) -> bool:
     return True
 
 
+def _build_flush_counter(directory: str) -> str:
+    library = f"{directory}/flushes.so"
+    source = pathlib.Path(__file__).with_name("flushes.c")
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
+    return library
+
+
 @contextlib.contextmanager
 def deploy(size: int, program: str, wrapper: Sequence[str] = ()) -> Iterator[Deployment]:
     """Runs `size` nodes of the binary `program`."""
@@ -114,10 +127,13 @@ def deploy(size: int, program: str, wrapper: Sequence[str] = ()) -> Iterator[Dep
         server = CountedNode(directory, CONFIG) if size == 1 else Cluster(directory, CONFIG, size, CountedNode)
         members = server.nodes if isinstance(server, Cluster) else [server]
         nodes = [node for node in members if isinstance(node, CountedNode)]
+        flush_counter = _build_flush_counter(directory)
         for node in nodes:
             node.program = program
             node.wrapper = wrapper
             node.environment["ALTHING_TEST_ALLOCATIONS"] = str(node.allocations_socket)
+            node.environment |= {"LD_PRELOAD": flush_counter, "FLUSHES_FILE": str(node.flushes_file)}
+            node.flushes_file.touch()
             # The cluster has replaced this section.
             node.configure(CONFIG)
 

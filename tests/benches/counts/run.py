@@ -1,4 +1,4 @@
-"""Counts what a chat, a presence, a login, a room message and a resumption cost, on one node and on three.
+"""Counts what common actions cost, such as a chat, a login and a resumption, on one node and on three.
 
 "Budgets" in docs/contributors/testing.md describes the method.
 """
@@ -9,14 +9,24 @@ import sys
 
 from counts import budgets, counters
 from counts.acts import ACTS
-from counts.counters import ALLOCATIONS, INSTRUCTIONS, SYSTEM_CALLS, TRACERS, UNTRACED, Counts, Tracer
+from counts.counters import (
+    ALLOCATIONS,
+    FLUSHES,
+    INSTRUCTIONS,
+    SYSTEM_CALLS,
+    TRACERS,
+    UNTRACED,
+    WAKE_UPS,
+    Counts,
+    Tracer,
+)
 from counts.deployment import deploy
 from counts.hellos import OFFERS, count_hellos
 from counts.sampling import Meter
 from harness.node import binary
 from table import MISSING, markdown
 
-COLUMNS = [ALLOCATIONS, SYSTEM_CALLS, *counters.METRICS, counters.LINK_BYTES, INSTRUCTIONS]
+COLUMNS = [ALLOCATIONS, WAKE_UPS, FLUSHES, SYSTEM_CALLS, *counters.METRICS, counters.LINK_BYTES, INSTRUCTIONS]
 
 
 def parse_options() -> argparse.Namespace:

@@ -21,8 +21,10 @@ TICK_S = 0.25
 WINDOW_START_S, WINDOW_END_S = 0.003, 0.22
 # A window includes the work that the nodes defer to share it with later acts, such as commit notices.
 DEFERRED_S = 0.11
-# Longer than the nodes collect acknowledgements (server/engine/src/routing/messages/inbox_acks.rs).
-LEAD_IN_S = 0.07
+# Just longer than the nodes collect acknowledgements (server/engine/src/routing/messages/inbox_acks.rs).
+LEAD_IN_S = 0.52
+# The time to read the metrics before a window.
+METRICS_S = 0.07
 # The first repetitions fill caches and grow buffers.
 WARM_UP = 2
 MAX_ELECTIONS = 5
@@ -37,10 +39,10 @@ def _sleep_until(moment: float) -> None:
     time.sleep(max(moment - _now(), 0))
 
 
-def _choose_tick() -> float:
-    """The next tick that leaves time for a lead-in. Skipping some keeps a periodic job out of most windows."""
+def _choose_tick(lead_s: float) -> float:
+    """The next tick that is at least `lead_s` away. Skipping some keeps a periodic job out of most windows."""
     skipped = random.choice([0, 0, 1])
-    return (math.ceil((_now() + LEAD_IN_S) / TICK_S) + skipped) * TICK_S
+    return (math.ceil((_now() + lead_s) / TICK_S) + skipped) * TICK_S
 
 
 class Window(NamedTuple):
@@ -119,16 +121,18 @@ class Meter:
 
     def _count_act(self, act: Act) -> Window:
         self._prepare(act)
-        time.sleep(DEFERRED_S)
+        # After writing acknowledgements, a node collects once more. That would store the next lead-in too early.
+        time.sleep(LEAD_IN_S if act.lead_in else DEFERRED_S)
         return self._count(act, WINDOW_END_S)
 
     def _count(self, act: Act, min_duration_s: float) -> Window:
         nodes = self._deployment.nodes
-        tick = _choose_tick()
+        tick = _choose_tick(LEAD_IN_S if act.lead_in else METRICS_S)
 
-        _sleep_until(tick - LEAD_IN_S)
         if act.lead_in:
+            _sleep_until(tick - LEAD_IN_S)
             act.lead_in(self._users)
+        _sleep_until(tick - METRICS_S)
         before = read_metrics(nodes)
 
         _sleep_until(tick + WINDOW_START_S)

@@ -43,5 +43,13 @@ def test_allocations_are_counted(deployment: Deployment) -> None:
     assert deployment.counts_allocations, "the binary has no allocation counter: run `make build`"
 
 
+def test_flushes_are_counted(deployment: Deployment) -> None:
+    """Every node flushes as it creates its store, but a static binary would not load the counter."""
+    is_counted = all(node.flushes_file.stat().st_size for node in deployment.nodes)
+    if not is_counted and "ALTHING_BIN" in os.environ:
+        pytest.skip("ALTHING_BIN does not load the counter, so its flushes are not checked")
+    assert is_counted
+
+
 def test_phones_and_browsers_need_one_tls_hello(deployment: Deployment) -> None:
     assert count_hellos(deployment.nodes[0]) == dict.fromkeys(OFFERS, 1)

@@ -1,15 +1,17 @@
-"""Counts what a chat, a presence, a login, a room message and a resumption cost, on one node and on three."""
+"""Counts what common actions cost, such as a chat, a login and a resumption, on one node and on three."""
 
 # Each action is counted with the embedded store, direct TLS and XEP-0198:
 #
 # - chat: 700 bytes to a connected user, and the storing of the acknowledgement
+# - chat state: a state and `<r/>`, which forces a write of the stream's count
 # - presence: a new status for six contacts
 # - login: TLS, SCRAM, binding, the roster and the initial presence
 # - room message: 700 bytes to seven occupants
 # - resumption: TLS, SCRAM and `<resume/>`, in a cluster on another node
 #
-# Allocations may grow by 5 % and 10 per node, and bytes between nodes by 5 % and 100 per node. Store reads, store
-# writes, tasks and TLS hellos may not grow. System calls and instructions are only printed.
+# Allocations may grow by 5 % and 10 per node, and bytes between nodes by 5 % and 100 per node. Wake-ups, which
+# are voluntary context switches, may grow by 40 % and 5 per node. Store reads, store writes, flushes, tasks and TLS
+# hellos may not grow. System calls and instructions are only printed.
 #
 # Actions run one at a time. Each starts just after a tick of the nodes' periodic work, and is counted until all threads
 # sleep and its deferred work is done. Background work can only add to a count, so the test repeats an action until two
@@ -25,14 +27,24 @@ import sys
 
 from counts import budgets, counters
 from counts.acts import ACTS
-from counts.counters import ALLOCATIONS, INSTRUCTIONS, SYSTEM_CALLS, TRACERS, UNTRACED, Counts, Tracer
+from counts.counters import (
+    ALLOCATIONS,
+    FLUSHES,
+    INSTRUCTIONS,
+    SYSTEM_CALLS,
+    TRACERS,
+    UNTRACED,
+    WAKE_UPS,
+    Counts,
+    Tracer,
+)
 from counts.deployment import deploy
 from counts.hellos import OFFERS, count_hellos
 from counts.sampling import Meter
 from harness.node import binary
 from table import MISSING, markdown
 
-COLUMNS = [ALLOCATIONS, SYSTEM_CALLS, *counters.METRICS, counters.LINK_BYTES, INSTRUCTIONS]
+COLUMNS = [ALLOCATIONS, WAKE_UPS, FLUSHES, SYSTEM_CALLS, *counters.METRICS, counters.LINK_BYTES, INSTRUCTIONS]
 
 
 def parse_options() -> argparse.Namespace:

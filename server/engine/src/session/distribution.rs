@@ -15,10 +15,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use althing_cluster::controller::ClientNodes;
 use althing_cluster::node_id::NodeId;
+use althing_cluster::placement::Placement;
 use althing_proto::time::Timestamp;
 
 use crate::core::context::NodeContext;
@@ -26,6 +29,8 @@ use crate::session::handle::SessionHandle;
 
 /// A node with at most this multiple of its target is close enough to it.
 pub const TOLERATED_LOAD: f64 = 1.1;
+/// The same for a node with at least this multiple. It is well above the load at which balancing refills a node.
+const SUFFICIENT_LOAD: f64 = 0.95;
 /// So is a node that deviates by at most this many sessions.
 pub const MIN_DEVIATION: f64 = 5.0;
 
@@ -96,6 +101,50 @@ impl<T> IndexMut<Class> for PerClass<T> {
     }
 }
 
+/// The part of the sessions that belongs on each node.
+///
+/// Used and sleeping sessions follow the shares of the work, and idle ones are spread evenly. But the load balancer sends no clients
+/// to the other nodes while `cluster.client_nodes` are serving. These then share all sessions, since any other node would need a
+/// relay for each of its own, and could never gain an idle one.
+#[derive(Debug)]
+pub struct SessionShares {
+    placement: Arc<Placement>,
+    /// The client nodes that are up and staying.
+    client_nodes: Vec<NodeId>,
+}
+
+impl SessionShares {
+    /// The shares as `context` knows them now.
+    pub fn current(context: &NodeContext) -> Self {
+        let config = context.config();
+        let placement = context.placement();
+        let mut client_nodes = placement.workers();
+        client_nodes.retain(|node| config.cluster.is_client_node(&context.links.name(*node)));
+        SessionShares { placement, client_nodes }
+    }
+
+    /// The nodes that are up, by ascending ID.
+    pub fn nodes(&self) -> &[NodeId] {
+        self.placement.nodes()
+    }
+
+    /// The shares of `node`. In each class, the shares of all nodes add up to 1.
+    pub fn of(&self, node: NodeId) -> PerClass<f64> {
+        let even = |nodes: &[NodeId]| if nodes.contains(&node) { 1.0 / nodes.len() as f64 } else { 0.0 };
+        let (work, idle) = if self.client_nodes.is_empty() {
+            (self.placement.work_share(node), even(self.nodes()))
+        } else {
+            (even(&self.client_nodes), even(&self.client_nodes))
+        };
+        PerClass { sleeping: work, used: work, idle }
+    }
+
+    /// One round of a weighted round-robin: each node occurs in proportion to its share of the used sessions.
+    pub(crate) fn rotation(&self) -> Vec<NodeId> {
+        if self.client_nodes.is_empty() { self.placement.rotation() } else { self.client_nodes.clone() }
+    }
+}
+
 /// Names a node for each session, in proportion to the nodes' shortfalls. So concurrent senders with outdated counts overfill no
 /// node. It never ends, unless no node has a shortfall.
 #[derive(Debug, Default)]
@@ -140,13 +189,15 @@ impl ReportedCounts {
 
 /// The session counts of a node that is up.
 #[derive(Debug)]
-struct NodeCounts {
-    node: NodeId,
-    work_share: f64,
+pub struct NodeCounts {
+    /// The node.
+    pub node: NodeId,
+    /// The part of the used and sleeping sessions that belongs on it.
+    pub share: f64,
     /// Its sessions in the route table.
-    routed: usize,
-    /// Zeros if its report is missing.
-    reported: PerClass<usize>,
+    pub routed: usize,
+    /// `None` if its report is missing.
+    pub reported: Option<PerClass<usize>>,
 }
 
 /// A node's estimated count of one class, and what it should be.
@@ -156,31 +207,38 @@ struct Level {
     target: f64,
 }
 
-/// The sessions of all nodes at one moment. The targets are those of used and sleeping sessions, which follow the shares of the work.
+/// The sessions of all nodes at one moment. The targets are those of used and sleeping sessions, which have the same shares.
+/// Without any report there are no targets, because balancing is off or has not begun.
 #[derive(Debug)]
-pub(crate) struct Distribution(Vec<NodeCounts>);
+pub struct Distribution(Vec<NodeCounts>);
 
 impl Distribution {
-    /// The distribution as `context` knows it now. `None` if it has made no survey.
-    pub(crate) fn current(context: &NodeContext) -> Option<Self> {
-        let reports = context.state::<ReportedCounts>().0.lock().clone();
-        if reports.is_empty() {
-            return None;
-        }
+    /// The distribution over these nodes.
+    pub fn new(nodes: Vec<NodeCounts>) -> Self {
+        Distribution(nodes)
+    }
 
-        let placement = context.placement();
+    /// The distribution as `context` knows it now.
+    pub(crate) fn current(context: &NodeContext) -> Self {
+        let reports = context.state::<ReportedCounts>().0.lock().clone();
+        let shares = SessionShares::current(context);
         let table = context.routes.table();
         let counts = |node: &NodeId| NodeCounts {
             node: *node,
-            work_share: placement.work_share(*node),
+            share: shares.of(*node).used,
             routed: table.sessions_on(*node),
-            reported: reports.get(node).copied().unwrap_or_default(),
+            reported: reports.get(node).copied(),
         };
-        Some(Distribution(placement.nodes().iter().map(counts).collect()))
+        Distribution(shares.nodes().iter().map(counts).collect())
+    }
+
+    /// The part of the used and sleeping sessions that belongs on `node`.
+    pub(crate) fn share(&self, node: NodeId) -> f64 {
+        self.0.iter().find(|counts| counts.node == node).map_or(0.0, |counts| counts.share)
     }
 
     /// Deals sessions of `class` to the nodes that are below their target.
-    pub(crate) fn dealer(&self, class: Class) -> Dealer {
+    pub fn dealer(&self, class: Class) -> Dealer {
         Dealer::new(self.levels(class).iter().map(|level| (level.node, level.target - level.count)))
     }
 
@@ -192,19 +250,33 @@ impl Distribution {
         })
     }
 
+    /// Whether `node` has clearly fewer sessions of `class` than its target.
+    pub(crate) fn is_below_target(&self, node: NodeId, class: Class) -> bool {
+        self.levels(class).iter().any(|level| {
+            level.node == node
+                && level.count < (level.target * SUFFICIENT_LOAD).min(level.target - MIN_DEVIATION)
+        })
+    }
+
     /// Assumes that the sessions that a node has gained or lost since its report have the same mix of classes as all reported ones.
     fn levels(&self, class: Class) -> Vec<Level> {
-        let reported: usize = self.0.iter().map(|counts| counts.reported.total()).sum();
-        let in_class: usize = self.0.iter().map(|counts| counts.reported[class]).sum();
+        let reports = || self.0.iter().filter_map(|counts| counts.reported);
+        if reports().next().is_none() {
+            return Vec::new();
+        }
+
+        let reported: usize = reports().map(|report| report.total()).sum();
+        let in_class: usize = reports().map(|report| report[class]).sum();
         let fraction = if reported == 0 { 1.0 } else { in_class as f64 / reported as f64 };
         let routed: usize = self.0.iter().map(|counts| counts.routed).sum();
 
         let level = |counts: &NodeCounts| {
-            let gained = counts.routed as f64 - counts.reported.total() as f64;
+            let report = counts.reported.unwrap_or_default();
+            let gained = counts.routed as f64 - report.total() as f64;
             Level {
                 node: counts.node,
-                count: (counts.reported[class] as f64 + gained * fraction).max(0.0),
-                target: routed as f64 * fraction * counts.work_share,
+                count: (report[class] as f64 + gained * fraction).max(0.0),
+                target: routed as f64 * fraction * counts.share,
             }
         };
         self.0.iter().map(level).collect()
@@ -226,9 +298,9 @@ mod tests {
             let reported = PerClass { sleeping: 0, used, idle: idle_per_node };
             NodeCounts {
                 node: NodeId::new(number),
-                work_share: ninths / 9.0,
+                share: ninths / 9.0,
                 routed: reported.total(),
-                reported,
+                reported: Some(reported),
             }
         };
         Distribution((0..6).zip(shares).map(counts).collect())
@@ -260,10 +332,10 @@ mod tests {
 
     #[test]
     fn the_route_table_stands_in_for_missing_reports() {
-        for missing in [3..4, 0..6] {
+        for missing in [3..4, 1..6] {
             let mut distribution = shrinking(0);
             for counts in &mut distribution.0[missing] {
-                counts.reported = PerClass::default();
+                counts.reported = None;
             }
             assert_eq!(deal(&distribution, 198), [66, 66, 66, 0]);
         }

@@ -18,7 +18,7 @@
 //! management the command also carries the message's position in the stream, so a message that was delivered and removed in the
 //! meantime is not stored again.
 
-pub(super) mod deferred_receipts;
+mod deferred_receipts;
 pub mod in_flight;
 pub mod inbox;
 pub mod inbox_acks;

@@ -32,8 +32,7 @@ fn assert_balanced(model: &Model, class: Class) {
     let counts = counts(model, class);
     let total = counts.iter().sum::<usize>() as f64;
     for (node, count) in counts.iter().enumerate() {
-        let share = if class == Class::Idle { 1.0 / counts.len() as f64 } else { model.work_share(node) };
-        let target = total * share;
+        let target = total * model.shares(node)[class];
         let noise = (3.0 * target.sqrt()).max(15.0);
         let allowed = (target * 0.5 - 5.0)..=(target * 1.2).max(target + noise);
         assert!(allowed.contains(&(*count as f64)), "{class:?} on node {node}: {counts:?}");
@@ -103,6 +102,23 @@ fn replicas_lose_their_busy_clients_with_one_close_each() {
 }
 
 #[test]
+fn client_nodes_take_all_sessions_and_balancing_rests() {
+    for store in [Store::Embedded, Store::External] {
+        for nodes in [5, 9] {
+            let habits = [(Habit::Busy, 300), (Habit::Idle, 600)];
+            let mut model = cluster(store, 3, LoadBalancer::RoundRobin, 0, &habits);
+            model.load_balancer = LoadBalancer::ClientNodes;
+            model.scale(nodes);
+            model.run(10 * MINUTE);
+
+            assert_balanced(&model, Class::Used);
+            assert_balanced(&model, Class::Idle);
+            assert_at_rest(&mut model);
+        }
+    }
+}
+
+#[test]
 fn clients_that_switch_between_busy_and_idle_settle() {
     for seed in SEEDS {
         let habits = [(Habit::Switching, 400), (Habit::Idle, 200)];
@@ -133,6 +149,63 @@ fn sleeping_phones_follow_the_work_and_are_rarely_disconnected() {
             assert!(model.closes_within(20 * MINUTE) <= phones / 50);
             assert!(model.sleeper_moves - moves <= phones / 4, "{}", model.sleeper_moves - moves);
         }
+    }
+}
+
+/// Three nodes whose phones have logged in through a round-robin load balancer, and now resume through this one.
+fn phones_behind(load_balancer: LoadBalancer, seed: u64) -> Model {
+    let mut model = cluster(Store::Embedded, 3, LoadBalancer::RoundRobin, seed, &[(Habit::Phone, 1_200)]);
+    model.load_balancer = load_balancer;
+    model
+}
+
+#[test]
+fn with_address_affinity_relays_end() {
+    for seed in SEEDS {
+        let mut model = phones_behind(LoadBalancer::Hashing, seed);
+        model.run(30 * MINUTE);
+
+        let resumptions = model.resumptions_within(10 * MINUTE);
+        assert!(resumptions.local * 100 >= resumptions.total() * 95, "{resumptions:?}");
+        assert_eq!((model.sleeper_moves, model.closes()), (0, 0));
+    }
+}
+
+#[test]
+fn with_uneven_affinity_balancing_and_following_do_not_undo_each_other() {
+    let mut model = phones_behind(LoadBalancer::Lopsided, 0);
+    model.run(60 * MINUTE);
+
+    // One phone in twenty logs in anew instead of resuming, always at its usual node. Only these cause further moves.
+    let sleeper_moves = model.sleeper_moves;
+    let resumptions = model.resumptions_within(60 * MINUTE);
+    let moves = resumptions.moved + model.sleeper_moves - sleeper_moves;
+    assert!(moves <= resumptions.total() / 20, "{moves} moves, {resumptions:?}");
+    assert!(resumptions.local * 3 >= resumptions.total() * 2, "{resumptions:?}");
+    assert_balanced(&model, Class::Sleeping);
+}
+
+#[test]
+fn without_affinity_sessions_rarely_follow_their_clients() {
+    for load_balancer in FAIR {
+        let mut model = phones_behind(load_balancer, 0);
+        model.run(30 * MINUTE);
+
+        // A new session moves half a time on average, and one phone in twenty logs in anew.
+        let resumptions = model.resumptions_within(30 * MINUTE);
+        assert!(resumptions.moved <= resumptions.total() / 20, "{resumptions:?}");
+    }
+}
+
+#[test]
+fn shrinking_ends_balanced_although_the_clients_cannot_be_moved_again() {
+    for (seed, load_balancer) in SEEDS.zip(FAIR) {
+        let mut model = cluster(Store::Embedded, 3, load_balancer, seed, &[(Habit::Busy, 300)]);
+        model.scale(6);
+        model.run(5 * MINUTE);
+
+        model.scale(4);
+        assert_balanced(&model, Class::Used);
     }
 }
 
@@ -217,7 +290,8 @@ fn small_and_even_clusters_and_single_nodes_are_left_alone() {
 
 #[test]
 fn a_large_node_closes_half_a_percent_a_second_and_moves_hundreds_of_sleepers() {
-    let node = |id, counts| NodeSessions { node: NodeId::new(id), work_share: 0.5, counts };
+    let node =
+        |id, counts| NodeSessions { node: NodeId::new(id), work_share: 0.5, takes_clients: true, counts };
     let own = node(1, PerClass { sleeping: 5_000, used: 0, idle: 5_000 });
     let survey =
         Survey { own, others: vec![node(2, PerClass::default())], pending: 0, cluster_sessions: 10_000 };
@@ -232,7 +306,8 @@ fn a_large_node_closes_half_a_percent_a_second_and_moves_hundreds_of_sleepers() 
 
 #[test]
 fn moving_sessions_do_not_make_a_cluster_count_as_small() {
-    let node = |id, counts| NodeSessions { node: NodeId::new(id), work_share: 0.5, counts };
+    let node =
+        |id, counts| NodeSessions { node: NodeId::new(id), work_share: 0.5, takes_clients: true, counts };
     let own = node(1, PerClass { sleeping: 0, used: 90, idle: 0 });
     let survey =
         Survey { own, others: vec![node(2, PerClass::default())], pending: 0, cluster_sessions: 210 };

@@ -30,7 +30,8 @@
 //! # Proposals and reads
 //!
 //! After a busy batch, a proposer lingers for up to 4 ms. Otherwise, clients that write in step would split into two alternating
-//! half-empty batches. For `routes`, the caller also waits until its command is applied locally.
+//! half-empty batches. For `routes`, the caller also waits until its command is applied locally. The leader may also hold
+//! proposals to `store`, and spaces its rounds by up to 25 ms while the replicas are short of CPU (`cluster/src/raft/holding.rs`).
 //!
 //! A linearizable read skips the quorum check if the leader is a voter and a quorum has confirmed it within `election_ms`. This
 //! assumes that clocks drift by at most 1 %, and that the leader's monotonic clock keeps running. It does while the process is

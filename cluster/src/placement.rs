@@ -16,6 +16,8 @@
 //! A spare has the weight 3, and a replica has 3 minus the number of spares. With PostgreSQL, all nodes have the same weight. A
 //! node that has permission to stop or is being removed has no share and does not count as a spare, unless only such nodes are
 //! up. A stopping node deals its sessions to the others, and offers them to nodes without a share only if all others refuse them.
+//! While a node of `cluster.client_nodes` is up and staying, sessions belong on those nodes instead, but rooms and jobs keep these
+//! shares.
 //!
 //! Each key, such as a room's address, goes to the node with the highest hash for it (rendezvous hashing). Replicas only compete
 //! for enough keys to fill their share. So an added spare never moves a key between two replicas, or between two other spares.

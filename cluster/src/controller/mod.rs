@@ -5,7 +5,7 @@
 //! voter, then leaves `routes`, and all nodes drop their links to it. A running node is first marked as retiring. It writes the
 //! entry itself once it is no longer a voter, and has replicated its files and handed over its sessions. If it stays down for a
 //! minute instead, the leader writes the entry. The leader removes a replica only while a non-voting node (a *spare*) is up to
-//! replace it.
+//! replace it. Nodes of `cluster.client_nodes` never get a seat, so they do not count.
 //!
 //! A removed node receives no more entries, so a node without a lease keeps asking whether it is still a member. Once a peer
 //! confirms from committed entries that the ID was removed and has left `routes`, no quorum depends on it. A process that has

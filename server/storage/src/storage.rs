@@ -1,9 +1,9 @@
 //! The handle of a node's store, independent of the backend.
 //!
 //! Bookkeeping (`Storage::run_unhurried`) waits up to 200 ms to piggyback on the node's next commit: message acknowledgements,
-//! push results and login times. Otherwise, under light load, it would need more commits than the messages themselves. The
-//! writers of a single server and of PostgreSQL do the same. Acknowledgements are committed immediately when their session ends
-//! or moves, or before its pending messages go to another device.
+//! push results, login times and, on a busy node, the stream counts that `<r/>` asks for. Otherwise, under light load, it would
+//! need more commits than the messages themselves. The writers of a single server and of PostgreSQL do the same. Acknowledgements
+//! are committed immediately when their session ends or moves, or before its pending messages go to another device.
 
 use std::path::Path;
 use std::pin::Pin;

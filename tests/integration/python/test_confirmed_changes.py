@@ -163,6 +163,7 @@ CASES = [
 ]
 
 
+# Promise 15.
 @pytest.mark.parametrize("case", CASES)
 def test_a_confirmed_change_counts_on_every_node(site, case):
     for node in site.cluster.nodes:
@@ -187,6 +188,7 @@ def test_a_login_with_a_token_and_its_resumption_take_one_read(site):
     until(lambda: cost() == 1, "the node reads once")
 
 
+# Promise 15.
 def test_confirmed_changes_count_when_the_leader_dies_before_its_followers_know_of_the_commit(site):
     leader = site.leader()
     survivors = [node for node in site.cluster.nodes if node is not leader]

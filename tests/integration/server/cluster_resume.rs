@@ -11,7 +11,7 @@ use althing_tests::resumable::{Resumable, SM};
 
 const RESUMPTIONS: usize = 30;
 
-/// Promise 16.
+/// Promise 16. Promise 33.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_second_resumption_in_a_row_at_another_node_ends_the_relay() {
     let cluster = TestCluster::start(3, "").await.unwrap();

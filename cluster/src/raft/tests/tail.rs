@@ -105,6 +105,7 @@ fn damage(file: &Path) {
     fs::write(file, vec![0; fs::read(file).unwrap().len()]).unwrap();
 }
 
+/// Promise 27.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_returns_after_an_outage_and_an_election_without_a_snapshot() {
     let site = Site::new().await;

@@ -8,8 +8,8 @@
 //! - **A stopping node deals used and sleeping sessions in proportion to each node's shortfall** in that class. A spare that
 //!   already has its target gets none. Idle sessions follow their clients, which the load balancer spreads evenly.
 //! - **A drained session does not follow its client to a node that is over its target** by more than 10 % and five sessions, if
-//!   balancing has moved it as a used one within a day. That node relays the connection. The same holds for a session from a
-//!   replica that has no share of the work.
+//!   balancing has moved it as a used one within a day. That node relays the connection until a later resumption moves the
+//!   session (`following`). The same holds for a session from a replica that has no share.
 //!
 //! With `cluster.balance = false` there are no reports, and sessions are dealt by share.
 

@@ -26,14 +26,15 @@
 //!
 //! # Resumption
 //!
-//! A resumed session stays on its node. It closes its old connection, and waits until all stanzas from it are recorded, so two
-//! connections never overlap. The session moves to the accepting node instead in these cases:
+//! A resumed session normally stays on its node. It closes its old connection, and waits until all stanzas from it are recorded, so
+//! two connections never overlap. The session moves to the accepting node instead in these cases:
 //!
 //! - The client uses BOSH, or its transport, device or rights have changed. A WebSocket client also moves once after a handover.
 //! - The old connection does not end within 1 s (8 s if a burst is buffered), or its stanzas are not recorded within 5 s.
 //! - Messages were left in the store while the client was away, or it owes receipts (`receipts.enabled`).
 //! - Its connection was closed for balance, or because its owner drained. So a rolling restart does not turn direct connections
-//!   into relayed ones. A used session does not follow its client to a replica that is giving way, or to a full node.
+//!   into relayed ones. `following` has the exceptions for sessions that balancing has moved.
+//! - The client keeps resuming at that node, and the move does not upset the balance (`following`).
 //!
 //! Before a session moves, its node waits up to `cluster.close_ms` plus 2 s for the client's stanzas to be delivered, so that
 //! later ones cannot overtake them. It then updates the route and transfers the state. If a session is lost in transit, its route

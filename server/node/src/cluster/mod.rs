@@ -10,6 +10,9 @@
 //! | the node is *crowded* | above 120 | at 110 |
 //! | another node is *underused* | below 65; sleeping sessions: 90 | at 80; sleeping sessions: 90 |
 //!
+//! Targets follow the shares of the work, except that idle sessions are spread evenly. While a node of `cluster.client_nodes` is up
+//! and staying, those nodes share all classes equally, and the others have no share.
+//!
 //! A deviation starts nothing unless it exceeds five sessions, 5 % of the mean, and three times the square root of the target,
 //! which chance explains. In a cluster with at most 200 sessions, each node keeps 100. Nothing moves while a node drains.
 //!

@@ -47,6 +47,7 @@ fn assert_at_rest(model: &mut Model) {
     assert!(model.states().iter().all(|state| *state == Balancing::Resting), "{:?}", model.states());
 }
 
+/// Promise 33.
 #[test]
 fn scaling_and_rollouts_end_balanced_and_at_rest() {
     for store in [Store::Embedded, Store::External] {
@@ -101,6 +102,7 @@ fn replicas_lose_their_busy_clients_with_one_close_each() {
     }
 }
 
+/// Promise 33.
 #[test]
 fn client_nodes_take_all_sessions_and_balancing_rests() {
     for store in [Store::Embedded, Store::External] {
@@ -171,6 +173,7 @@ fn with_address_affinity_relays_end() {
     }
 }
 
+/// Promise 33.
 #[test]
 fn with_uneven_affinity_balancing_and_following_do_not_undo_each_other() {
     let mut model = phones_behind(LoadBalancer::Lopsided, 0);
@@ -251,6 +254,7 @@ fn a_node_that_keeps_restarting_does_not_end_the_pauses() {
     assert!(model.closes() - before <= 30, "{}", model.closes() - before);
 }
 
+/// Promise 33.
 #[test]
 fn a_flapping_autoscaler_closes_a_busy_client_at_most_hourly() {
     for store in [Store::Embedded, Store::External] {

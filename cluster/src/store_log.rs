@@ -84,10 +84,9 @@ pub trait StoreLog: Send + Sync {
     /// [`StoreLogError::Unavailable`].
     async fn barrier(&self) -> Result<(), StoreLogError>;
 
-    /// Waits up to `max_wait` until this replica has applied the commands of this node that had their reply when the call began,
-    /// and so all that were committed before them. It sends no request. Returns `false` if the caller has to pass a
-    /// [`barrier`](Self::barrier) instead.
-    async fn wait_for_own_writes(&self, _max_wait: Duration) -> bool {
+    /// Waits up to `max_wait` to share the next [`barrier`](Self::barrier) of another read. Returns whether that has passed, with the
+    /// same guarantee for the caller.
+    async fn join_next_barrier(&self, _max_wait: Duration) -> bool {
         false
     }
 

@@ -125,8 +125,8 @@ impl StoreLog for ClusterStore {
         }
     }
 
-    async fn wait_for_own_writes(&self, max_wait: Duration) -> bool {
-        self.group.barrier.wait_for_index(self.group.proposer.committed_index(), max_wait).await
+    async fn join_next_barrier(&self, max_wait: Duration) -> bool {
+        self.group.barrier.join_next_request(max_wait).await
     }
 }
 

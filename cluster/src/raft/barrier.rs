@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::storage::RaftStateMachine;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::leader::{Leader, leased_read_index};
 use super::types::Group;
@@ -14,9 +15,9 @@ use crate::bugs::Bug;
 
 /// Maximum number of reads that wait for the next request. Further reads wait for a place in this queue.
 const QUEUE: usize = 4_096;
-/// Maximum number of reads that wait for an index without a request. The next one causes a request, which makes the leader send the
-/// entries for all of them. Each of them occupies one of a module's workers, so this must stay far below the number of those.
-const MAX_UNHURRIED: usize = 8;
+/// Maximum number of reads that wait for another one's request. The next one causes a request, and takes them along.
+/// Each of them occupies one of a module's workers, so this must stay far below the number of those.
+const MAX_JOINING: usize = 8;
 
 /// Tells a read that it may begin.
 type Waiter = oneshot::Sender<()>;
@@ -25,8 +26,8 @@ type Waiter = oneshot::Sender<()>;
 #[derive(Clone)]
 pub struct Barrier {
     waiters: mpsc::Sender<Waiter>,
-    /// The permits of the reads that wait for an index without a request.
-    unhurried: Arc<Semaphore>,
+    /// The reads that join the next request, but do not cause one.
+    joining: Arc<Mutex<Vec<Waiter>>>,
     /// Calls [`leased_read_index`].
     leased_index: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
     /// The index that the leader has named last.
@@ -46,13 +47,14 @@ impl Barrier {
         let raft = leader.raft.clone();
         let barrier = Barrier {
             waiters,
-            unhurried: Arc::new(Semaphore::new(MAX_UNHURRIED)),
+            joining: Arc::default(),
             leased_index: Arc::new(move || leased_read_index(&raft)),
             named: Arc::default(),
             applied: applied.clone(),
         };
 
         let named = Arc::clone(&barrier.named);
+        let joining = Arc::clone(&barrier.joining);
         let supervisor = leader.links.supervisor().clone();
         boxed::spawn(supervisor.finite("raft_reads", async move {
             let mut together = Vec::new();
@@ -61,6 +63,7 @@ impl Barrier {
                 if together.is_empty() {
                     continue;
                 }
+                together.append(&mut joining.lock());
 
                 // All these reads began before the request, so the reply is valid for each of them.
                 let index = if Bug::ReadWithoutLeader.is_active() { 0 } else { leader.read_index().await };
@@ -109,18 +112,22 @@ impl Barrier {
         tokio::time::timeout(deadline, all).await.unwrap_or(false)
     }
 
-    /// Returns `true` when this node has applied the committed entry `index`. It sends no request, so the entry arrives at the leader's
-    /// [own pace](super::pacing). Returns `false` if the caller has to [`pass`](Self::pass) instead: after `max_wait`, or immediately
-    /// if too many reads are waiting.
-    pub(crate) async fn wait_for_index(&self, index: u64, max_wait: Duration) -> bool {
-        if *self.applied.borrow() >= index {
-            return true;
+    /// As [`pass`](Self::pass), but waits for the request of another read instead of causing one. Returns `false` if the caller has to
+    /// pass by itself: after `max_wait`, or immediately on the leader, which needs no request.
+    pub(crate) async fn join_next_request(&self, max_wait: Duration) -> bool {
+        if (self.leased_index)().is_some() {
+            return false;
         }
 
-        let Ok(_permit) = self.unhurried.try_acquire() else { return false };
-        let mut applied = self.applied.clone();
-        let reached = async { applied.wait_for(|applied| *applied >= index).await.is_ok() };
-        tokio::time::timeout(max_wait, reached).await.unwrap_or(false)
+        let (waiter, passed) = oneshot::channel();
+        {
+            let mut joining = self.joining.lock();
+            if joining.len() >= MAX_JOINING {
+                return false;
+            }
+            joining.push(waiter);
+        }
+        matches!(tokio::time::timeout(max_wait, passed).await, Ok(Ok(())))
     }
 }
 

@@ -16,7 +16,7 @@
 //! | commands that wait for their batch | [`QUEUE`] | callers wait, up to their deadline   |
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use openraft::storage::RaftStateMachine;
@@ -120,7 +120,6 @@ struct Job<C: Group> {
 #[derive(Clone)]
 pub struct Proposer<C: Group> {
     jobs: mpsc::Sender<Job<C>>,
-    committed: Arc<AtomicU64>,
 }
 
 impl<C: Group> Proposer<C> {
@@ -134,17 +133,11 @@ impl<C: Group> Proposer<C> {
         on_batch: OnBatch,
     ) -> Self {
         let (jobs, queue) = mpsc::channel(QUEUE);
-        let committed = Arc::new(AtomicU64::new(0));
-        let own = Proposer { jobs, committed: Arc::clone(&committed) };
+        let own = Proposer { jobs };
         let supervisor = leader.links.supervisor().clone();
-        let worker = Worker { leader, answers, number: 0, committed, applied, on_batch };
+        let worker = Worker { leader, answers, number: 0, applied, on_batch };
         tokio::spawn(supervisor.finite("raft_writes", worker.run(queue, own.jobs.downgrade())));
         own
-    }
-
-    /// A node that has applied the log up to this index has all of its own commands that have got their reply.
-    pub(crate) fn committed_index(&self) -> u64 {
-        self.committed.load(Ordering::Acquire)
     }
 
     /// Proposes a command. Returns its reply when it is committed and, for `routes`, applied on this node. If the future
@@ -195,8 +188,6 @@ struct Worker<C: Group, M: RaftStateMachine<C>> {
     answers: OwnAnswers<C::R>,
     /// The number of the last batch.
     number: u64,
-    /// See [`Proposer::committed_index`].
-    committed: Arc<AtomicU64>,
     applied: Option<watch::Receiver<u64>>,
     on_batch: OnBatch,
 }
@@ -314,9 +305,6 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
             tracing::debug!(group = C::NAME, "batch abandoned: all its callers have timed out");
             return;
         };
-
-        // Before any caller has its reply. The index is 0 if this node has applied the batch already.
-        self.committed.fetch_max(index, Ordering::AcqRel);
 
         let took = began.elapsed();
         (self.on_batch)(count, took);

@@ -172,15 +172,12 @@ impl Storage {
         Q::answer(answer).ok_or_else(|| wrong_answer(name))
     }
 
-    /// As [`ask`](Self::ask), for a query that follows from a change of this node, and that no client is waiting for.
-    ///
-    /// The answer includes all changes that this node has completed, and so every change that any node had completed before one of
-    /// them began. In a cluster, it may lack later changes of other nodes, as if the query had been part of this node's last change.
-    /// In return, it waits briefly instead of sending a request to another node.
+    /// As [`ask`](Self::ask), for a query that no client is waiting for. In a cluster, it waits briefly to share the node's next
+    /// request to a replica, or to the leader.
     ///
     /// # Errors
     /// As [`ask`](Self::ask).
-    pub async fn ask_after_own_writes<Q: Asked>(&self, question: Q) -> Result<Q::Answer, StorageError> {
+    pub async fn ask_unhurried<Q: Asked>(&self, question: Q) -> Result<Q::Answer, StorageError> {
         let Engine::Replicated(store) = &self.engine else { return self.ask(question).await };
 
         // The intended waits would look like a slow store, so they are not timed.
@@ -191,9 +188,9 @@ impl Storage {
                 record_error(meter, error);
             }
             answer?
-        } else if store.wait_for_own_writes().await {
+        } else if store.join_next_barrier().await {
             delays::pause(Seam::Store).await;
-            measure(self.meter.as_deref(), Work::Read, Box::pin(store.ask_without_barrier(question.into())))
+            measure(self.meter.as_deref(), Work::Read, Box::pin(store.ask_after_barrier(question.into())))
                 .await?
         } else {
             return self.ask(question).await;

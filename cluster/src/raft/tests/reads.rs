@@ -1,25 +1,24 @@
-//! Tests of reads that cause no request of their own.
+//! Tests of linearizable reads that cause no request of their own.
 
 use super::*;
 use crate::raft::leader::leased_read_index;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_waits_for_its_own_write_sees_all_earlier_writes() {
+async fn a_read_that_joins_the_next_request_sees_all_earlier_writes() {
     let (nodes, _dirs, _ca) = cluster().await;
-    let leader = &nodes[keep_leader(&nodes).await];
-    let mut written = 0;
+    let leader = keep_leader(&nodes).await;
+    let follower = &nodes[(leader + 1) % nodes.len()];
+    let barrier = &follower.store_group.barrier;
+    assert!(!barrier.join_next_request(Duration::from_millis(50)).await, "it has caused a request");
 
-    for follower in nodes.iter().filter(|node| node.id != leader.id).cycle().take(6) {
-        for writer in [leader, follower] {
-            writer.store_group.proposer.propose(Urgency::Now, "row".into(), TIMEOUT).await.unwrap();
-            written += 1;
-        }
-
-        let barrier = &follower.store_group.barrier;
-        let index = follower.store_group.proposer.committed_index();
-        assert!(barrier.wait_for_index(index, TIMEOUT).await);
-        assert_eq!(follower.rows.0.lock().0.len(), written);
-        assert!(!barrier.wait_for_index(u64::MAX, Duration::ZERO).await);
+    for written in 1..=20 {
+        nodes[leader].store_group.proposer.propose(Urgency::Now, "row".into(), TIMEOUT).await.unwrap();
+        let joining = async {
+            assert!(barrier.join_next_request(TIMEOUT).await);
+            assert_eq!(follower.rows.0.lock().0.len(), written);
+        };
+        let ((), has_passed) = tokio::join!(biased; joining, barrier.pass(TIMEOUT));
+        assert!(has_passed);
     }
 }
 

@@ -245,7 +245,7 @@ pub trait Module: Send + Sync {
     /// Asks the device of this session to connect, without an alert for its user. The session ends soon, or has ended.
     fn wake(&self, _node: &Arc<NodeContext>, _session: &FullJid) {}
 
-    /// Called on the node that has stored a message, if a session of `account` has it. Must be cheap.
+    /// Called if a session of `account` has a stored message. Must be cheap.
     fn on_delivered(&self, _node: &Arc<NodeContext>, _account: &BareJid, _message: &Stanza) {}
 
     /// Called for presence from another server to an account or one of its resources, whether or not a session gets it. Privacy

@@ -15,6 +15,7 @@ use althing_base::metrics::Pushed;
 use althing_base::rules::alerts::is_alert_for;
 use althing_base::rules::push::{Notice, Urgency};
 use althing_base::runtime::rate_limit::Rate;
+use althing_cluster::raft::Urgency as ReadUrgency;
 use althing_cluster::task::DeviceState;
 use althing_engine::core::background::Job;
 use althing_engine::core::context::NodeContext;
@@ -32,7 +33,7 @@ use althing_storage::{PushMark, PushOutcome, PushResult};
 use super::Pushes;
 use super::confirmation::{Awaited, settle_when_received};
 use super::news::{News, RoomFacts, news_of};
-use super::registrations::{Freshness, Registered, Registrations};
+use super::registrations::{Registered, Registrations};
 use super::room_texts::{is_muted, unchecked};
 use super::sender::{MAX_CONVERSATIONS, enqueue};
 
@@ -186,8 +187,8 @@ async fn publish(mut waiting: Waiting) -> Effects {
     let unregistered = &node.state::<Pushes>().unregistered;
     let found = if matches!(services, Services::Absent { .. }) {
         unregistered.begin(account);
-        // This read follows every chat that this node has stored and delivered, and rarely finds a device to notify.
-        Registrations::read_with(node, account, Freshness::OwnWrites).await
+        // This read follows every delivered chat, and rarely finds a device to notify.
+        Registrations::read_with(node, account, ReadUrgency::Unhurried).await
     } else {
         Registrations::read(node, account).await
     };

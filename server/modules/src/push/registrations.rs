@@ -6,6 +6,7 @@ use tracing::warn;
 
 use althing_base::config::OidcSource;
 use althing_base::rules::push::{Channel, is_in_use};
+use althing_cluster::raft::Urgency;
 use althing_cluster::routes::Route;
 use althing_cluster::task::{DeviceState, Reception, SessionEnding};
 use althing_engine::auth::sign_on;
@@ -141,15 +142,6 @@ pub(super) async fn end_earlier_session(node: Arc<NodeContext>, session: FullJid
     }
 }
 
-/// The changes that a read of registrations has to include.
-#[derive(Clone, Copy)]
-pub(super) enum Freshness {
-    /// All that any node has confirmed.
-    Current,
-    /// Those up to a message that this node has just stored. A registration that was removed before it was sent is not notified.
-    OwnWrites,
-}
-
 /// Registrations of one account.
 pub(super) struct Registrations {
     pub(super) account: BareJid,
@@ -172,16 +164,16 @@ impl Registrations {
     /// The registrations of `account` that may be notified. It costs one request, and another if they depend on API keys or on
     /// single sign-on.
     pub(super) async fn read(node: &NodeContext, account: &BareJid) -> Result<Self, StorageError> {
-        Self::read_with(node, account, Freshness::Current).await
+        Self::read_with(node, account, Urgency::Now).await
     }
 
-    /// As [`read`](Self::read). Only the first request is affected by `freshness`.
+    /// As [`read`](Self::read). An unhurried read may wait for the node's next request to a replica.
     pub(super) async fn read_with(
         node: &NodeContext,
         account: &BareJid,
-        freshness: Freshness,
+        urgency: Urgency,
     ) -> Result<Self, StorageError> {
-        let found = Self::read_each_with(node, &[account], freshness).await?.pop();
+        let found = Self::read_each_with(node, &[account], urgency).await?.pop();
         Ok(found.unwrap_or_else(|| Self::of_rows(account, Vec::new(), 0)))
     }
 
@@ -190,13 +182,13 @@ impl Registrations {
         node: &NodeContext,
         accounts: &[&BareJid],
     ) -> Result<Vec<Self>, StorageError> {
-        Self::read_each_with(node, accounts, Freshness::Current).await
+        Self::read_each_with(node, accounts, Urgency::Now).await
     }
 
     async fn read_each_with(
         node: &NodeContext,
         accounts: &[&BareJid],
-        freshness: Freshness,
+        urgency: Urgency,
     ) -> Result<Vec<Self>, StorageError> {
         let storage = &node.storage;
         let mut queries = Vec::new();
@@ -209,9 +201,9 @@ impl Registrations {
         let mut all = Vec::new();
         let mut with_keys = Vec::new();
         let mut key_queries = Vec::new();
-        let answers = match freshness {
-            Freshness::Current => storage.ask(queries).await?,
-            Freshness::OwnWrites => storage.ask_after_own_writes(queries).await?,
+        let answers = match urgency {
+            Urgency::Now => storage.ask(queries).await?,
+            Urgency::Unhurried => storage.ask_unhurried(queries).await?,
         };
         for (index, ((page, inbox), status)) in answers.into_iter().enumerate() {
             let account = accounts[index];

@@ -117,10 +117,7 @@ async fn new_kinds_never_reach_a_node_of_an_earlier_release() {
         storage.ask((last(), vec![directory_passwords()])).await,
         unavailable("GetDirectoryPasswords")
     );
-    assert_eq!(
-        storage.ask_after_own_writes(directory_passwords()).await,
-        unavailable("GetDirectoryPasswords")
-    );
+    assert_eq!(storage.ask_unhurried(directory_passwords()).await, unavailable("GetDirectoryPasswords"));
     assert_eq!(cluster.members[0].tried.load(Ordering::SeqCst), 0);
     assert!(cluster.links.asked.lock().is_empty());
 }

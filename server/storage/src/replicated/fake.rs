@@ -124,11 +124,6 @@ impl StoreLog for Member {
         self.reach(index).await;
         Ok(())
     }
-
-    /// A write returns only when this replica has applied it.
-    async fn wait_for_own_writes(&self, _: Duration) -> bool {
-        true
-    }
 }
 
 /// The group as seen by a node without a replica.

@@ -1,12 +1,11 @@
-//! The store of a node in a cluster. Every change goes through the log of the store's Raft group, and reads are
-//! linearizable, whether or not the node has a replica. The only exception is
-//! [`ask_after_own_writes`](crate::Storage::ask_after_own_writes).
+//! The store of a node in a cluster. Every change goes through the log of the store's Raft group, and every read is
+//! linearizable, whether or not the node has a replica.
 //!
 //! | file     | content                                                            |
 //! |----------|--------------------------------------------------------------------|
 //! | `remote` | how a node reads from the replicas of other nodes                  |
 //! | `batches` | how it sends them several queries at once                         |
-//! | `unhurried` | how a read that can wait avoids a request of its own           |
+//! | `unhurried` | how a read that can wait joins the next request                |
 //! | `serve`  | how a node answers requests of other nodes                         |
 //! | `lag`    | whether the replica of this node is behind, so that others are used |
 //!

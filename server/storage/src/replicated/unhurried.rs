@@ -1,12 +1,8 @@
-//! Reads that no client is waiting for, and that follow a write of this node. They cause no request of their own.
+//! Lets a read that no client is waiting for join this node's next request to a replica, so that both share a task and a read barrier.
+//! On a node with a replica, they share only the barrier.
 //!
-//! A replica waits until it has applied this node's writes. A read barrier would cost a request to the leader, and make that send
-//! entries and commit indexes early.
-//!
-//! On a node without a replica, the read joins the next request to a replica, so that both share a task and a read barrier. It is
-//! even linearizable then, because the request is sent after the read began.
-//!
-//! If either way fails, for whatever reason, the query is sent as an ordinary read.
+//! Such a read is still linearizable, because the request is sent after the read began. If it gets no complete response, for whatever
+//! reason, it is sent as an ordinary read.
 
 use std::time::Duration;
 
@@ -21,9 +17,6 @@ use crate::{Answer, Query, ReadBatch, StorageBackend as _, StorageError};
 
 /// The longest time for which a read waits for the response to another one's request.
 const MAX_WAIT: Duration = Duration::from_millis(100);
-/// The longest time for which a read waits for this node's replica. Even a follower outside the quorum gets an entry and its commit
-/// index within this time.
-const MAX_REPLICA_WAIT: Duration = Duration::from_millis(250);
 /// Maximum number of waiting reads. The next one is sent immediately, and takes them along.
 const MAX_WAITING: usize = 8;
 /// Maximum number of queries in a waiting read, so that it hardly delays the read that it joins.
@@ -60,7 +53,7 @@ impl WaitingReads {
 }
 
 impl Replicated {
-    /// [`Storage::ask_after_own_writes`](crate::Storage::ask_after_own_writes) on a node without a current replica.
+    /// See [`Storage::ask_unhurried`](crate::Storage::ask_unhurried).
     pub(crate) async fn ask_unhurried(&self, query: Query) -> Result<Answer, StorageError> {
         self.check_open()?;
         query.check()?;
@@ -70,13 +63,13 @@ impl Replicated {
         }
     }
 
-    /// Waits until this node's replica has this node's writes. Returns `false` if the caller has to pass a barrier instead.
-    pub(crate) async fn wait_for_own_writes(&self) -> bool {
-        self.log.wait_for_own_writes(MAX_REPLICA_WAIT).await
+    /// Waits to share another read's barrier. Returns `false` if the caller has to pass one itself.
+    pub(crate) async fn join_next_barrier(&self) -> bool {
+        self.log.join_next_barrier(MAX_WAIT).await
     }
 
-    /// Reads this node's rows after [`wait_for_own_writes`](Self::wait_for_own_writes) has succeeded.
-    pub(crate) async fn ask_without_barrier(&self, query: Query) -> Result<Answer, StorageError> {
+    /// Reads this node's rows after [`join_next_barrier`](Self::join_next_barrier) has succeeded.
+    pub(crate) async fn ask_after_barrier(&self, query: Query) -> Result<Answer, StorageError> {
         self.check_open()?;
         query.check()?;
         let Some(rows) = self.current_replica() else { return self.ask(query).await };
@@ -183,22 +176,6 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lagging_replica_answers_with_its_own_writes_while_other_reads_wait_for_all() {
-        let cluster = Cluster::start(2);
-        let [other, node] = [0, 1].map(|index| Storage::replicated(cluster.nodes[index].clone()));
-        with_users(&other).await;
-        node.store_message(message(1, 0)).await.unwrap();
-        cluster.members[1].runs.send_replace(false);
-        other.store_message(message(2, 0)).await.unwrap();
-
-        let (current, ()) = tokio::join!(biased; node.ask(last(JULIET)), async {
-            assert_eq!(node.ask_after_own_writes(last(JULIET)).await, Ok(1));
-            cluster.members[1].runs.send_replace(true);
-        });
-        assert_eq!(current, Ok(2));
-    }
-
-    #[tokio::test]
     async fn waiting_reads_share_the_next_request_and_get_their_own_responses() {
         let (cluster, node) = cluster().await;
         let _clock = stop_clock();
@@ -206,14 +183,13 @@ mod tests {
 
         let answers = tokio::join!(
             biased;
-            node.ask_after_own_writes((nobody(), last(JULIET))),
-            node.ask_after_own_writes(nobody()),
+            node.ask_unhurried((nobody(), last(JULIET))),
+            node.ask_unhurried(nobody()),
             node.ask(last(JULIET)),
         );
         assert_eq!(answers, (Ok((0, 1)), Ok(0), Ok(1)));
 
-        let answers =
-            tokio::join!(biased; node.ask_after_own_writes(last(JULIET)), node.ask((nobody(), nobody())));
+        let answers = tokio::join!(biased; node.ask_unhurried(last(JULIET)), node.ask((nobody(), nobody())));
         assert_eq!(answers, (Ok(1), Ok((0, 0))));
         assert_eq!(cluster.links.asked.lock().len(), 2);
     }
@@ -223,7 +199,7 @@ mod tests {
         let (cluster, node) = cluster().await;
         let _clock = stop_clock();
         let reads = 4 * (MAX_WAITING + 1);
-        let answers = join_all((0..reads).map(|_| node.ask_after_own_writes(last(JULIET)))).await;
+        let answers = join_all((0..reads).map(|_| node.ask_unhurried(last(JULIET)))).await;
         assert_eq!(answers, vec![Ok(1); reads]);
         assert_eq!(cluster.links.asked.lock().len(), 4);
     }
@@ -231,14 +207,14 @@ mod tests {
     #[tokio::test]
     async fn a_waiting_read_is_answered_if_no_request_follows_or_that_fails_or_is_full() {
         let (cluster, node) = cluster().await;
-        assert_eq!(node.ask_after_own_writes(last(JULIET)).await, Ok(1));
+        assert_eq!(node.ask_unhurried(last(JULIET)).await, Ok(1));
 
         cluster.links.faults.lock().push_back("the link is broken".to_owned());
-        let answers = tokio::join!(biased; node.ask_after_own_writes(last(JULIET)), node.ask(last(JULIET)));
+        let answers = tokio::join!(biased; node.ask_unhurried(last(JULIET)), node.ask(last(JULIET)));
         assert_eq!(answers, (Ok(1), Ok(1)));
 
         let large = |count| vec![ReadNumbers { user: jid(JULIET), first: 1, last: 1 }; count];
-        let (waiting, first) = tokio::join!(biased; node.ask_after_own_writes(large(3)), node.ask(large(2)));
+        let (waiting, first) = tokio::join!(biased; node.ask_unhurried(large(3)), node.ask(large(2)));
         assert_eq!((waiting.unwrap().len(), first.unwrap().len()), (3, 2));
     }
 }

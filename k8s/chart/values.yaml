@@ -21,10 +21,12 @@ initialPods: 3
 # replicas of the store. They have the same settings as the other pods. It needs an image newer than 0.9.0.
 clientPods:
   # Adds the pods. Before you turn it off again, turn off `active`, and scale them to 0.
+  # Do the same before a `helm rollback` to a revision without them, and do not add them with an automatic rollback.
   enabled: false
   # Points the Services and the autoscaler at them, and restarts the other pods. Set it in a second upgrade, once they are ready.
   active: false
-  # The initial pod count: at least 3. With Argo CD, 0 stops the pods.
+  # The initial pod count: at least 3. Sessions move to these pods even before `active`, so they must carry the whole load.
+  # Helm starts at least as many as the first StatefulSet has. With Argo CD, 0 stops the pods.
   initialPods: 3
   # Their volumes hold only the node's identity and uploads in transit, and are deleted with the StatefulSet.
   volumeSize: 5Gi
@@ -157,7 +159,7 @@ autoscaling:
   # At least the replica count, which is 3 unless you raise it with `althing cluster replicas`.
   minPods: 3
   maxPods: 9
-  # Target utilization, as a percentage of the CPU request. It is the average of all pods: see "Autoscaling" in k8s/README.md.
+  # Target utilization, as a percentage of the CPU request. It is the average of the scaled set: see "Autoscaling" in k8s/README.md.
   cpuPercent: 70
   # Also add pods when they average this percentage of their connection limit; 60 is a good value. It needs a custom metrics
   # adapter, such as prometheus-adapter. 0: ignore connections.

@@ -22,8 +22,10 @@ revision that starts a set, but not if it is only recreated to expand its volume
 {{- if $clients.enabled -}}
 {{- $name := include "althing.clientSetName" . -}}
 {{- $second := dict "name" $name "component" "clients" "takesClients" (not (not $clients.active)) -}}
+{{- /* Sessions move to these pods as soon as they are up, so they start with the capacity of the first set. */ -}}
+{{- $present := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $first.name) -}}
 {{- /* After `helm upgrade --reuse-values`, values that the release did not have are missing. */ -}}
-{{- $_ := set $second "initialPods" (dig "initialPods" 3 $clients) -}}
+{{- $_ := set $second "initialPods" (max (dig "initialPods" 3 $clients) $present) -}}
 {{- $_ := set $second "volumeSize" ($clients.volumeSize | default "5Gi") -}}
 {{- $_ := set $second "isNew" (not (lookup "v1" "Service" .Release.Namespace (print $name "-headless"))) -}}
 {{- $sets = append $sets $second -}}

@@ -162,6 +162,13 @@ def test_no_upgrade_changes_the_number_of_client_pods(added):
     assert recreated["StatefulSet", CLIENTS]["spec"]["replicas"] == 8
 
 
+def test_the_client_pods_start_with_the_capacity_of_the_first_set():
+    nine = render_in([], {})
+    nine["StatefulSet", NAME]["spec"]["replicas"] = 9
+    added = upgrade(nine, {"clientPods": {"enabled": True}})
+    assert added["HorizontalPodAutoscaler", CLIENTS]["spec"]["minReplicas"] == 9
+
+
 def test_an_external_autoscaler_leaves_the_replicas_their_minimum():
     objects = render(ACTIVE | {"autoscaling": {"external": True}})
     assert [name for kind, name in objects if kind == "HorizontalPodAutoscaler"] == [NAME]

@@ -1,7 +1,13 @@
-"""Finds the most messages per second that a cluster serves under a CPU quota, with a p99 below 250 ms. Needs root.
+"""Finds the most messages per second that a cluster serves under a CPU quota, with a p99 below 250 ms. Needs root."""
 
-"Capacity" in docs/contributors/testing.md describes the method.
-"""
+# The load is that of `pods.py`: 1,000 users whose clock runs fast, with TLS, resumptions, push notifications and
+# presence. Messages are texts, receipts and markers, as their recipients count them.
+#
+# The quota has a period of 10 ms. It applies to each node, or with `--total` to all nodes and the database together.
+# Each step lasts 30 s, and the search bisects to 5 %. A step is sustained if the p99 of texts to connected phones is
+# below 250 ms, and that of resumptions below 2 s. A failed step in which the generator lagged is repeated.
+#
+# A run counts only if every message has arrived in the end, and is in the archives.
 
 import argparse
 import contextlib

@@ -21,11 +21,6 @@
 #   With `PODS="1 3"`, it also compares a single server.
 # - `RUNS` repeats all runs, so the builds alternate. The table has the medians, and the per-pod figures of the run with
 #   the median CPU time.
-#
-# With `QUOTA=10`, each size gets its own cluster, and after the measurement each pod is limited to that percentage of a
-# core. The load then rises in steps of 20 % until a client gets an error, or over 5 % of the messages and resumptions
-# take more than a second. The previous step is the cluster's capacity. Leave enough CPU for the database and the load
-# generator: the busiest pod should end near its quota.
 
 import argparse
 import gc

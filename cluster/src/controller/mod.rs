@@ -211,8 +211,10 @@ impl Controller {
     pub(crate) fn state(&self) -> ClusterState {
         let (metadata, states) = self.parts.table.metadata();
         let members = self.route_members.view().members;
-        let is_client_node = |name: &str| self.limits.client_nodes.as_ref().is_some_and(|it| it.is_client_node(name));
-        let client_nodes = members.iter().filter(|(_, it)| is_client_node(&it.name)).map(|(node, _)| *node).collect();
+        let is_client_node =
+            |name: &str| self.limits.client_nodes.as_ref().is_some_and(|it| it.is_client_node(name));
+        let client_nodes =
+            members.iter().filter(|(_, it)| is_client_node(&it.name)).map(|(node, _)| *node).collect();
 
         let mut state = ClusterState { members, metadata, states, client_nodes };
         state.extend_permissions(|node, leave| self.permits_process(node, leave));

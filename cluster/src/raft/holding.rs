@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn slow_disks_and_a_single_stall_space_no_rounds() {
+    async fn steadily_slow_disks_and_a_single_stall_space_no_rounds() {
         let mut history = History::default();
         history.record_submission(NodeId::new(1), 1, Instant::now());
         history.record_response(NodeId::new(1), false, Instant::now());

@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(kinds(|kind| kind.scope == LockScope::Fields(1)), "QY");
         assert_eq!(
             kinds(|kind| kind.scope == LockScope::Fields(2) && !kind.of_users),
-            "068ADEFGHLMOPW\u{a1}\u{a4}"
+            "068ADEFGHLMOPW\u{a1}\u{a4}\u{a6}"
         );
         assert_eq!(kinds(|kind| kind.scope == LockScope::Bucketed), "\x7f");
         assert_eq!(Lock::of_key(b"\x7f\0d\0a\0"), Lock::of_key(b"ud\0a\0"));

@@ -5,7 +5,7 @@
 #
 # The quota has a period of 10 ms. It applies to each node, or with `--total` to all nodes and the database together.
 # Each step lasts 30 s, and the search bisects to 5 %. A step is sustained if the p99 of texts to connected phones is
-# below 250 ms, and that of resumptions below 2 s. A failed step in which the generator lagged is repeated.
+# below 250 ms, and that of resumptions below 2 s. A step in which the generator lagged is discarded, and repeated.
 #
 # A run counts only if every message has arrived in the end, and is in the archives.
 

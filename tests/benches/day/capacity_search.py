@@ -10,7 +10,7 @@ from day.results import Latency
 MESSAGE_P99_MS = 250
 # A slower resumption would delay the text that its user is typing.
 RESUMPTION_P99_MS = TYPING_S * 1000
-# The generator's delay is part of each latency, so beyond this a failed step says nothing about the server.
+# A generator that lags more delays the messages, or offers less than the planned load. Its step says nothing.
 GENERATOR_P99_MS = 50
 # The search ends when a failed load is at most this many times a sustained one.
 PRECISION = 1.05
@@ -42,9 +42,10 @@ class Step:
 
     @property
     def verdict(self) -> Verdict:
-        if self.message.p99_ms < MESSAGE_P99_MS and self.resumption.p99_ms < RESUMPTION_P99_MS:
-            return Verdict.SUSTAINED
-        return Verdict.DISCARDED if self.generator_delay.p99_ms > GENERATOR_P99_MS else Verdict.FAILED
+        if self.generator_delay.p99_ms > GENERATOR_P99_MS:
+            return Verdict.DISCARDED
+        is_fast = self.message.p99_ms < MESSAGE_P99_MS and self.resumption.p99_ms < RESUMPTION_P99_MS
+        return Verdict.SUSTAINED if is_fast else Verdict.FAILED
 
     def __str__(self) -> str:
         nodes = " ".join(f"{percent:.1f}" for percent in self.node_percents)

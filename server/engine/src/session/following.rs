@@ -34,7 +34,7 @@ pub struct Arrival {
     pub has_burst: bool,
 }
 
-/// What a session remembers of its client's resumptions. It begins anew on each node.
+/// The history of a client's resumptions. It is reset when the session moves to another node.
 #[derive(Debug, Clone, Copy)]
 pub struct Following {
     /// The node that has accepted the last connection.

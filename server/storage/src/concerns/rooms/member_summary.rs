@@ -37,7 +37,7 @@ impl MemberSummary {
     }
 }
 
-/// What an affiliation adds to [`MemberSummary::members`].
+/// The amount that an affiliation adds to [`MemberSummary::members`].
 fn counted(affiliation: Affiliation) -> u32 {
     u32::from(affiliation >= Affiliation::Member)
 }

@@ -304,7 +304,7 @@ impl HandledCounter {
         self.begin_write()
     }
 
-    /// Somebody needs the stored number now, so a deferred write has to stop waiting.
+    /// The stored number is needed now, so a deferred write has to stop waiting.
     pub(super) fn forbid_deferral(&mut self) {
         self.deferral = Deferral::Forbidden;
     }

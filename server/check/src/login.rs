@@ -6,8 +6,8 @@ use anyhow::Context as _;
 
 use althing_base::runtime::random::{random_bytes, random_text};
 use althing_base::tls::trust::Trust;
-use althing_modules::upload::CHECK_USER_PREFIX;
 use althing_proto::sasl::Secret;
+use althing_upload::CHECK_USER_PREFIX;
 
 use super::checklist::Checklist;
 use super::client::{Client, limited};

@@ -67,7 +67,7 @@ modules! {
     pub pubsub: Some(pubsub::on_life_cycle),
     pub rooms: Some(rooms::on_life_cycle),
     room_search: None,
-    pub upload: None,
+    upload: None,
     pub proxy65: None,
     pub vcard: None,
     vcard4: None,

@@ -40,8 +40,9 @@ use althing_base::runtime::connections::{ByAddress, Connections};
 use althing_base::runtime::web_body;
 use althing_base::runtime::web_body::{CONNECTION_SEND_BYTES, SMALL_PIECE_BYTES, SendBudget, WebBody};
 use althing_engine::core::context::NodeContext;
+use althing_modules::invitations;
 use althing_modules::mode::Modes;
-use althing_modules::{invitations, upload};
+use althing_upload as upload;
 
 use super::socket::close;
 use super::{bans, bosh, refusals};

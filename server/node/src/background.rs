@@ -12,8 +12,9 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::{checks, senders};
 use althing_engine::session::recheck;
 use althing_engine::session::{announcements, sleepers};
-use althing_modules::{anonymous, block_lists, proxy65, pubsub, push, rooms, search_service, upload};
+use althing_modules::{anonymous, block_lists, proxy65, pubsub, push, rooms, search_service};
 use althing_services::{backup, directory, domains, events, history, isolation, retention, webhooks};
+use althing_upload as upload;
 
 use crate::ticks;
 

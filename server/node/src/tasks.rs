@@ -49,7 +49,7 @@ use althing_engine::session::reception;
 use althing_engine::session::transfer::handoff;
 use althing_engine::session::transfer::resume::hand_over;
 use althing_engine::session::{busiest, ending, forgetting, node_loss, overview, sleepers};
-use althing_modules::{figures_of_node, proxy65, rooms, upload};
+use althing_modules::{figures_of_node, proxy65, rooms};
 use althing_net::bosh::dispatch;
 use althing_net::connection::attach;
 use althing_net::relay::Relays;
@@ -60,6 +60,7 @@ use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_services::backup::making::CurrentBackup;
 use althing_services::retention;
+use althing_upload as upload;
 
 use crate::cluster::balance::latest_load;
 

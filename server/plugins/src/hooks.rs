@@ -21,13 +21,13 @@ use althing_engine::routing::filters::plugins::{Action, Decision, Hooks, recipie
 use althing_engine::routing::rooms::is_room;
 use althing_modules::rooms::subscriptions::MUCSUB;
 use althing_modules::rooms::trim_nick;
-use althing_modules::upload::{current_request, file_name};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::xml::Element;
 use althing_proto::xml::build::ElementExt;
 use althing_storage::GetRoomHead;
+use althing_upload::{current_request, file_name};
 
 use crate::handler::{Handler, Veto, type_of};
 use crate::manifest::Outage;

@@ -7,10 +7,10 @@ use tokio::runtime::Handle;
 use althing_base::config::OwnSettings;
 use althing_modules::rooms::operator::Change;
 use althing_modules::rooms::subscriptions::Subscriber;
-use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
 use althing_proto::roster::Subscription;
 use althing_storage::{Answer, Command, DiskFile, Imported, Query, Storage, StorageError};
+use althing_upload::Absence;
 
 use crate::settings::{HostSettings, ImportSettings};
 

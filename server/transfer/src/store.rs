@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use althing_base::runtime::clock;
 use althing_modules::rooms::export::ExportedSettings;
 use althing_modules::rooms::operator::Membership;
-use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{
@@ -18,6 +17,7 @@ use althing_storage::{
     ListUploadsOf, Paged, PluginHead, Provisioned, Provisioning, ReadRoomRows, RoomPart, UpdateImport,
     Upload, UploadId,
 };
+use althing_upload::Absence;
 
 use crate::observer::{Observer, Progress};
 use crate::server::{Action, Server};

@@ -160,7 +160,7 @@ async fn a_node_without_a_replica_keeps_no_files_and_backs_up_all_of_them() {
 async fn a_node_without_a_replica_deletes_nothing_in_a_common_directory() {
     let common = tempfile::tempdir().unwrap();
     let overlay = format!(
-        "[upload]\ndirectory = '{}'\n[log]\nfilter = 'info,althing_modules::upload=debug'\n",
+        "[upload]\ndirectory = '{}'\n[log]\nfilter = 'info,althing_upload=debug'\n",
         common.path().display()
     );
     let (cluster, _, spare) = with_a_spare(&overlay).await;

@@ -10,7 +10,6 @@ use althing_engine::auth::devices;
 use althing_engine::auth::sources::explain_login;
 use althing_engine::routing::background_writes;
 use althing_modules::rooms::operator as rooms;
-use althing_modules::upload::copy_restored;
 use althing_proto::jid::BareJid;
 use althing_services::acme;
 use althing_services::backup::awaited;
@@ -21,6 +20,7 @@ use althing_services::backup::space::DataDisk;
 use althing_storage::embedded::backup::LARGE_PART_BYTES;
 use althing_storage::{Query, RestoreRows};
 use althing_transfer::ImportSettings;
+use althing_upload::copy_restored;
 
 use super::gate::Gate;
 use super::protocol::{Answer, Request};

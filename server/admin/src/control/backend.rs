@@ -10,9 +10,9 @@ use futures_util::future::BoxFuture;
 use althing_check::setup::{CheckedSlot, UploadCheck};
 use althing_cluster::routes::Route;
 use althing_engine::core::context::NodeContext;
-use althing_modules::upload::{FileRestore, test_slot};
 use althing_proto::jid::{BareJid, FullJid};
 use althing_services::backup::source::BackupSources;
+use althing_upload::{FileRestore, test_slot};
 
 use super::gate::Gate;
 use super::members::Members;

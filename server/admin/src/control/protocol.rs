@@ -10,7 +10,6 @@ use althing_check::setup::{Setup, UploadCheck};
 use althing_cluster::cluster::RecoverySurvey;
 use althing_engine::auth::devices::DeviceList;
 use althing_modules::rooms::operator::{Change, RoomDetails, RoomPage};
-use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 use althing_services::acme::report::CertificatesReport;
@@ -19,6 +18,7 @@ use althing_services::backup::space::DataDisk;
 use althing_services::database::report::DatabaseReport;
 use althing_storage::{BackupRun, DiskFile};
 use althing_transfer::ImportSettings;
+use althing_upload::Absence;
 
 use super::status::ClusterStatus;
 use crate::operations::Operation;

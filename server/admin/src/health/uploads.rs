@@ -1,9 +1,9 @@
 //! The condition for uploaded files that housekeeping keeps, because the store has never known them.
 
 use althing_engine::core::context::NodeContext;
-use althing_modules::upload::{UnknownFiles, unknown_files};
 use althing_services::backup::writing::uploaded_files;
 use althing_services::conditions::{Condition, Severity, Topic};
+use althing_upload::{UnknownFiles, unknown_files};
 
 /// The condition of the node called `name`, if it has such files.
 pub(super) fn condition(node: &NodeContext, name: &str) -> Option<Condition> {

@@ -32,7 +32,7 @@ use althing_storage::{
 };
 
 use super::corrections::{CORRECTION, Version, versions_of};
-use crate::upload::RemovedMessage;
+use althing_upload::RemovedMessage;
 
 /// Maximum number of pages of a conversation that one search reads.
 const MAX_PAGES: usize = 10;

@@ -14,7 +14,7 @@ use althing_engine::session::forgetting;
 use althing_proto::jid::BareJid;
 use althing_storage::{GetAccount, LifeCycle, StorageError, current_cause, with_cause};
 
-use crate::upload::CHECK_USER_PREFIX;
+use althing_upload::CHECK_USER_PREFIX;
 
 /// Removes an account for an operator or administrator. First its sessions end on all nodes. Then its contacts are notified that
 /// the subscriptions have ended, and the account is deleted with all its data. Returns `false` if there is no such account.

@@ -92,7 +92,7 @@ use super::commands::{Command, CommandCall, Commands};
 use super::consent::Objections;
 use super::stored::Interruption;
 use crate::push::Text;
-use crate::upload::RemovedMessage;
+use althing_upload::RemovedMessage;
 pub use authors::OccupantIds;
 pub(super) use authors::{author_id, is_imported};
 pub(super) use bots::{BotCopy, appointees};

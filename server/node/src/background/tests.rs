@@ -25,7 +25,7 @@ use althing_engine::assembly::NodeParts;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::housekeeping::DELETING_JOBS;
 use althing_modules::rooms::operator;
-use althing_modules::{pubsub, rooms, upload};
+use althing_modules::{pubsub, rooms};
 use althing_proto::entropy::Entropy;
 use althing_proto::jid::BareJid;
 use althing_proto::pubsub::{NodeConfig, NodeOptions};
@@ -36,6 +36,7 @@ use althing_services::backup::{self, awaited};
 use althing_services::{events, rollback_copies};
 use althing_storage as store;
 use althing_storage::{EmbeddedOptions, Storage};
+use althing_upload as upload;
 
 use super::{Node, expire_rows, remove_guests};
 use crate::tasks::NodeExecutor;

@@ -217,7 +217,7 @@ impl Files {
     fn find_missing(&self) -> BoxFuture<'_, Option<String>> {
         Box::pin(async move {
             match self.0.upgrade() {
-                Some(node) => althing_modules::upload::lacks(&node).await,
+                Some(node) => althing_upload::lacks(&node).await,
                 None => Some("it stops".to_owned()),
             }
         })

@@ -24,13 +24,13 @@ use althing_cluster::priority;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::housekeeping;
 use althing_engine::core::jobs::{Job, Next, Scope};
-use althing_modules::upload::Absence;
 use althing_proto::time::Timestamp;
 use althing_storage::embedded::ChangeReader;
 use althing_storage::{
     BackupHead, BackupHistory, BackupRun, DiskFile, GetBackupHead, GetBackupHistory, ListAccounts,
     ListUploads, StorageError, SwapBackupHead, UploadId, UploadList, WasRestored,
 };
+use althing_upload::Absence;
 
 use super::destination::Destination;
 use super::file::{Head, Header, Trigger};

@@ -14,9 +14,9 @@ use althing_cluster::backoff::Backoff;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::housekeeping;
 use althing_engine::core::jobs::{Job, Next, Scope};
-use althing_modules::upload::Absence;
 use althing_proto::time::Timestamp;
 use althing_storage::{BackupHistory, BackupRun, ChangeBackupHistory, DiskFile};
+use althing_upload::Absence;
 
 use super::destination::Destination;
 use super::file::{Head, Trigger};

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::{BeginBackup, EndBackup, ReadBackup};
 use althing_engine::core::context::NodeContext;
-use althing_modules::upload::{Absence, read_for_backup};
 use althing_storage::{DiskFile, StorageError};
+use althing_upload::{Absence, read_for_backup};
 
 use super::file::{Head, PIECE_BYTES};
 use super::making::CurrentBackup;

@@ -13,9 +13,9 @@ use data_encoding::HEXLOWER;
 
 use althing_base::config::AgeRecipients;
 use althing_cluster::platform;
-use althing_modules::upload::Absence;
 use althing_proto::time::Timestamp;
 use althing_storage::{BackupRun, DiskFile, UploadId, UploadList};
+use althing_upload::Absence;
 
 use super::bucket::Bucket;
 use super::destination::{Destination, ENCRYPTED_SUFFIX, MANIFEST_SUFFIX};

@@ -18,9 +18,9 @@ use tracing::info;
 use althing_base::config::{Backend, Config};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::jobs::{Job, Next, Scope};
-use althing_modules::upload;
 use althing_storage::Engine;
 use althing_storage::postgres::{MAX_TABLE_BYTES, table_sizes};
+use althing_upload as upload;
 
 use self::final_size::{FinalSize, Retention};
 use self::trend::{Forecast, Trend};

@@ -24,7 +24,6 @@ use althing_admin::control::restore::GET_SETTINGS;
 use althing_base::config::{AgeRecipients, Config, bucket_address};
 use althing_base::runtime::clock;
 use althing_base::runtime::random::random_bytes;
-use althing_modules::upload::Absence;
 use althing_services::backup::destination::{Destination, has_credentials_in_environment};
 use althing_services::backup::failure::Failure;
 use althing_services::backup::file::{Head, Totals, Trigger};
@@ -32,6 +31,7 @@ use althing_services::backup::settings::Settings;
 use althing_services::backup::writing::{Options, Source, Stage, Written, conclude, uploaded_files};
 use althing_storage::{BackupRun, DiskFile};
 pub(super) use althing_transfer::share;
+use althing_upload::Absence;
 
 use super::connection::Connection;
 use super::console::Format;

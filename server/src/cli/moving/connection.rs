@@ -12,10 +12,10 @@ use althing_admin::operations::rooms::subscribers::{AddRoomSubscribers, RoomSubs
 use althing_admin::operations::sessions::EndSessions;
 use althing_base::config::OwnSettings;
 use althing_modules::rooms::subscriptions::Subscriber;
-use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
 use althing_storage::{self as storage, Command, DiskFile, GroupName, Imported, Query};
 use althing_transfer::{Action, ImportSettings, Observer, Server, Store};
+use althing_upload::Absence;
 
 use crate::cli::OTHER_ANSWER;
 use crate::cli::account_access::AccountSource;

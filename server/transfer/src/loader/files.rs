@@ -5,11 +5,11 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use althing_base::runtime::clock;
-use althing_modules::upload::{imported_file, imported_id};
 use althing_moving::model::{EmbeddedFile, Origin, Position, UploadedFile};
 use althing_proto::jid::BareJid;
 use althing_services::backup::file::PIECE_BYTES;
 use althing_storage::{DiskFile, GetImportState, GetUploads, ImportAction, ImportState, Upload, UploadId};
+use althing_upload::{imported_file, imported_id};
 
 use super::{Loader, Note};
 use crate::account::DAY;

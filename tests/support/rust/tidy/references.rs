@@ -113,6 +113,7 @@ fn is_metric(word: &str) -> bool {
         "althing_base",
         "althing_sources",
         "althing_engine",
+        "althing_upload",
         "althing_modules",
         "althing_net",
         "althing_services",

@@ -3,8 +3,8 @@
 mod takedown;
 
 use althing_engine::routing::filters::plugins::{Action, Decision, decide};
-use althing_modules::upload::{FileError, delete_file, grant_slot};
 use althing_proto::stanza::StanzaCondition;
+use althing_upload::{FileError, delete_file, grant_slot};
 
 use super::values::check_text;
 use crate::operations::prelude::*;

@@ -1,7 +1,7 @@
 //! Finds and deletes the files of any owner.
 
-use althing_modules::upload::{FilePage, OwnedFile, delete_file, find_file, list_files};
 use althing_storage::{IN_BUCKET, UploadId};
+use althing_upload::{FilePage, OwnedFile, delete_file, find_file, list_files};
 
 use crate::operations::parse_address;
 use crate::operations::prelude::*;

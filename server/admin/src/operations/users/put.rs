@@ -5,11 +5,11 @@ use tracing::info;
 use althing_engine::auth::policy::{self, Ability};
 use althing_engine::auth::sources::source_of;
 use althing_engine::auth::{self, CreateError, KeptSessions, PasswordChange, holds};
-use althing_modules::upload::CHECK_USER_PREFIX;
 use althing_modules::{AccountLimitError, AccountPermit, permit_account};
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::sasl::{Credentials, Secret};
 use althing_storage::{Account, CreateAccount, Hold, ListDeletions};
+use althing_upload::CHECK_USER_PREFIX;
 
 use super::holds::enable;
 use super::{ClearedHolds, no_account};

@@ -16,13 +16,13 @@
 //!
 //! # Adding a component
 //!
-//! `tests.rs` has a small component, and `server/modules/src/upload/service.rs` a real one.
+//! `tests.rs` has a small component, and `server/upload/src/service.rs` a real one.
 //!
 //! 1. `receive` takes stanzas from a queue and returns effects. It may wait, since it delays only its own domain. Stanzas that it
 //!    leaves in the queue are passed to the next call.
 //! 2. `description` and `items` answer service discovery. Only `receive` is required.
 //! 3. Start it on each node with `components::host::start(node, domain, component)`, in a task that
-//!    `server/node/src/background.rs` starts. `run` in `server/modules/src/upload/mod.rs` is a good example. If several nodes
+//!    `server/node/src/background.rs` starts. `run` in `server/upload/src/lib.rs` is a good example. If several nodes
 //!    serve the domain, each user is served by one of them.
 
 pub mod attach;

@@ -17,7 +17,7 @@ use super::rights::reason_in;
 use super::{
     Handled, Incoming, MAX_ID_BYTES, Room, bad_request, filtered, limit_size, require, text_element,
 };
-use crate::upload::RemovedMessage;
+use althing_upload::RemovedMessage;
 
 /// XEP-0422, which XEP-0425 used before version 0.3.
 pub(super) const FASTENING: &str = "urn:xmpp:fasten:0";

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use althing_modules::upload::Absence;
 use althing_proto::time::Timestamp;
 use althing_storage::{DiskFile, UploadId};
+use althing_upload::Absence;
 
 use super::{Server, Shipper};
 use crate::backup::repository::chain::{ChainEnd, FileList};

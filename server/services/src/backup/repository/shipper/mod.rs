@@ -23,9 +23,9 @@ use tracing::warn;
 
 use althing_base::config::{AgeRecipients, Backup};
 use althing_cluster::backoff::Backoff;
-use althing_modules::upload::Absence;
 use althing_proto::time::Timestamp;
 use althing_storage::{BackupHead, BackupRun, DiskFile, UploadId, UploadList};
+use althing_upload::Absence;
 
 use super::chain::Setup;
 use super::names::{FileFolder, Hash};

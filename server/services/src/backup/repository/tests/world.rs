@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 
 use althing_cluster::store_log::Replica as _;
-use althing_modules::upload::Absence;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::embedded::backup::changes::{backed_up_rows, decode_rows};
@@ -23,6 +22,7 @@ use althing_storage::{
     BackupHead, BackupRun, Command, DiskFile, DropUploads, EmbeddedOptions, RecordUpload, Reply, Storage,
     SwapBackupHead, Upload, UploadId, UploadList,
 };
+use althing_upload::Absence;
 
 use crate::backup::destination::Entry as Object;
 use crate::backup::file::{Head, Header};

@@ -34,12 +34,13 @@ const MAX_LINKS: usize = 16;
 const MAX_PAGES: usize = 10;
 
 /// A message that was replaced by a tombstone.
-pub(crate) struct RemovedMessage {
-    pub(crate) author: BareJid,
+pub struct RemovedMessage {
+    /// Its author, whose files can be deleted with it.
+    pub author: BareJid,
     /// The room in which it was posted.
-    pub(crate) room: Option<BareJid>,
+    pub room: Option<BareJid>,
     /// The message as it was.
-    pub(crate) original: ArchivedMessage,
+    pub original: ArchivedMessage,
 }
 
 /// PURE: the paths of this server's files that a message shares: as out-of-band data (XEP-0066), or as its whole body.
@@ -58,7 +59,7 @@ fn linked_paths(message: &ArchivedMessage) -> Vec<String> {
 
 impl RemovedMessage {
     /// Deletes the files that were uploaded for the message. Its tombstone must be committed.
-    pub(crate) async fn delete_files(&self, node: &NodeContext) {
+    pub async fn delete_files(&self, node: &NodeContext) {
         for path in linked_paths(&self.original) {
             if let Err(error) = Box::pin(self.delete_file(node, &path)).await {
                 warn!(jid = %self.author, %error, "cannot delete the file of a removed message: it remains until it expires");

@@ -97,7 +97,7 @@ impl Site {
 
     async fn new(change: impl FnOnce(&mut Config)) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let mut node = crate::testing::context();
+        let mut node = althing_engine::testing::context();
         let files = Files::new(directory.path().to_owned());
         node.add_state(Uploads::new(files, None));
         node.stream_secret.set([1; 32]).unwrap();

@@ -174,7 +174,8 @@ pub fn file_name(text: &str) -> String {
     }
     let ending = name.rfind('.').map_or("", |dot| &name[dot..]);
     let ending = if ending.len() <= MAX_ENDING { ending } else { "" };
-    format!("{}{ending}", super::super::truncate_to_bytes(&name, MAX_UPLOAD_TEXT - ending.len()))
+    let stem = &name[..name.floor_char_boundary(MAX_UPLOAD_TEXT - ending.len())];
+    format!("{stem}{ending}")
 }
 
 /// The path of a file.

@@ -485,6 +485,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_single_server_lacks_nothing() {
-        assert_eq!(lacks(&Arc::new(crate::testing::context())).await, None);
+        let directory = tempfile::tempdir().unwrap();
+        let mut node = althing_engine::testing::context();
+        node.add_state(crate::Uploads::new(crate::Files::new(directory.path().to_owned()), None));
+
+        assert_eq!(lacks(&Arc::new(node)).await, None);
     }
 }

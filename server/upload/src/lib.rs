@@ -84,10 +84,9 @@ use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::module::Apply;
 use althing_engine::routing::components::host;
 
-use super::{Module, Spec};
 use admission::Admission;
 pub use applications::{FileError, delete_file, grant_slot};
-pub(crate) use attachments::RemovedMessage;
+pub use attachments::RemovedMessage;
 pub use backup::{Absence, FileRestore, copy_restored, read_for_backup};
 use bucket::Bucket;
 pub use check::{CHECK_USER_PREFIX, test_slot};
@@ -110,33 +109,19 @@ use service::Service;
 pub use slot::{PATH, file_name};
 use writer::DiskLedger;
 
-/// The module.
-pub(super) const MODULE: Upload = Upload;
-
 /// Pause before a service that has ended starts again, for example with a changed configuration.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-pub(super) struct Upload;
+/// Adds the state of uploads to a node that is starting.
+pub fn start(config: &Config, state: &mut State) -> anyhow::Result<()> {
+    state.add(Uploads::new(Files::new(config.upload_directory()), Bucket::read(&config.upload)?));
+    Ok(())
+}
 
-impl Module for Upload {
-    fn spec(&self) -> Spec {
-        Spec {
-            name: "upload",
-            document: "XEP-0363",
-            version: "1.2.0",
-            title: "HTTP File Upload, also in the namespace before version 0.3",
-        }
-    }
-
-    fn start(&self, config: &Config, state: &mut State) -> anyhow::Result<()> {
-        state.add(Uploads::new(Files::new(config.upload_directory()), Bucket::read(&config.upload)?));
-        Ok(())
-    }
-
-    fn reload(&self, config: &Config) -> anyhow::Result<Apply> {
-        let bucket = Bucket::read(&config.upload)?.map(Arc::new);
-        Ok(Box::new(move |node| node.state::<Uploads>().bucket.store(bucket)))
-    }
+/// Reads the bucket's settings and credentials again.
+pub fn reload(config: &Config) -> anyhow::Result<Apply> {
+    let bucket = Bucket::read(&config.upload)?.map(Arc::new);
+    Ok(Box::new(move |node| node.state::<Uploads>().bucket.store(bucket)))
 }
 
 /// The state of the module.

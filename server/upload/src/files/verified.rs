@@ -16,8 +16,8 @@ use althing_cluster::durable::{create_private, if_exists};
 use althing_storage::UploadId;
 
 use super::Files;
-use crate::upload::checksums::{self, BLOCK_BYTES, Checksums};
-use crate::upload::slot;
+use crate::checksums::{self, BLOCK_BYTES, Checksums};
+use crate::slot;
 
 /// The folder with the checksums, and the beginning of the names in it.
 const CHECKSUM_FOLDER: &str = "checksums.d";

@@ -126,6 +126,8 @@ fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     state.add(ActiveRules::new(Rules::load(config)?, metrics));
     state.add(ActiveHooks::default());
     state.add(crate::core::why::Ring::default());
+    state.add(crate::core::why::acknowledgements::Acknowledgements::default());
+    state.add(crate::core::why::Departures::default());
     state.add(HeavyShare::new(workers(config), tokio::time::Instant::now()));
     state.add(ComponentRegistry::new(component_config(config)?));
 

@@ -43,12 +43,12 @@ use althing_engine::session::pressure::Pressure;
 use althing_engine::session::transfer::{handover, resume};
 use althing_engine::session::workload::{LOGIN_WORK, Pace};
 use althing_modules as modules;
-use althing_proto::jid::BareJid;
-use althing_proto::sasl::{SaslCondition, Secret, TlsInfo};
+use althing_proto::jid::{BareJid, FullJid};
+use althing_proto::sasl::{Mechanism, SaslCondition, Secret, TlsInfo};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::stream::management::Count;
 use althing_proto::stream::{
-    Action, CredentialsReply, Input, PasswordVerdict, ResumeError, Resumption, SessionFeatures,
+    Action, CredentialsReply, Framing, Input, PasswordVerdict, ResumeError, Resumption, SessionFeatures,
     StreamMachine, Transport,
 };
 use althing_proto::time::Timestamp;
@@ -138,6 +138,8 @@ struct Connection {
     claimant: LoginUser,
     /// The account that has authenticated.
     account: Option<BareJid>,
+    /// The mechanism of its last login.
+    mechanism: Option<Mechanism>,
     /// Whether the cause of a refusal is recorded, so that the stream error that follows needs no record.
     is_refusal_recorded: bool,
     token: ConnectionToken,
@@ -186,6 +188,7 @@ impl Connection {
             peer,
             port,
             claimant: LoginUser::default(),
+            mechanism: None,
             account: None,
             is_refusal_recorded: false,
             token: ConnectionToken::default(),
@@ -227,7 +230,7 @@ impl Connection {
             | Listener::ApiTls
             | Listener::ComponentTls
             | Listener::ServerTls => {
-                let accepted = login::accept_tls(&node, tcp, listener, time_limit);
+                let accepted = login::accept_tls(&node, tcp, listener, None, time_limit);
                 let accepted = BurstThrottle::here(&node.metrics.turns).each(accepted).await;
                 let (stream, info) =
                     accepted.inspect_err(|error| tls::record_failure(&node, source.ip(), None, error))?;
@@ -414,6 +417,17 @@ impl Connection {
         Ok(())
     }
 
+    /// Records for `althing why` that the connection has got the session `jid`.
+    fn record_login(&self, reason: Reason, jid: &FullJid) {
+        let transport = match self.machine.framing() {
+            Framing::Tcp => "TCP",
+            Framing::WebSocket => "WebSocket",
+            Framing::Bosh => "BOSH",
+        };
+        let detail = [self.mechanism.map_or("SASL", Mechanism::name), " over ", transport].concat();
+        Device { jid, address: Some(self.peer) }.record(&self.node, reason, Some(&detail));
+    }
+
     /// Performs the actions of the state machine during the login.
     async fn perform(&mut self, mut actions: VecDeque<Action>) -> io::Result<()> {
         while let Some(action) = actions.pop_front() {
@@ -501,6 +515,7 @@ impl Connection {
                         .await;
                     let result = bound.map(|(session, binding)| {
                         self.node.metrics.session_set_up(self.began.elapsed().as_secs_f64());
+                        self.record_login(Reason::LoggedIn, &session.jid);
                         self.session = Some(session);
                         binding
                     });
@@ -516,6 +531,7 @@ impl Connection {
                     let result = bound.map(|(session, _)| {
                         self.node.metrics.session_set_up(self.began.elapsed().as_secs_f64());
                         let jid = session.jid.clone();
+                        self.record_login(Reason::LoggedIn, &jid);
                         self.session = Some(session);
                         jid
                     });
@@ -525,6 +541,7 @@ impl Connection {
                 Action::LoginEnded { mechanism, failure } => {
                     if failure.is_none() {
                         self.tap.set_authenticated();
+                        self.mechanism = mechanism;
                     }
                     let who = std::mem::take(&mut self.claimant);
                     login::ended(&self.node, self.peer, &who, mechanism, failure);
@@ -557,6 +574,9 @@ impl Connection {
                             Device { jid: &jid, address: Some(self.peer) },
                             error,
                         );
+                    }
+                    if let Ok(resumption) = &result {
+                        self.record_login(Reason::Resumed, &resumption.jid);
                     }
                     self.machine.handle(Input::Resumed(result), self.node.now(), &mut more);
                 }
@@ -692,8 +712,8 @@ impl Connection {
         };
         let time_limit = self.machine.deadline().map_or(NEVER, |deadline| deadline.since(self.node.now()));
         timeout(time_limit, skip_whitespace(&mut tcp)).await??;
-        let accepted = login::accept_tls(&self.node, tcp, Listener::C2s, time_limit).await;
         let domain = self.machine.domain().map(|domain| &**domain);
+        let accepted = login::accept_tls(&self.node, tcp, Listener::C2s, domain, time_limit).await;
         let (stream, info) =
             accepted.inspect_err(|error| tls::record_failure(&self.node, self.peer, domain, error))?;
         self.socket = Socket::Tls(stream);

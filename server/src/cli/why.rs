@@ -22,7 +22,7 @@ pub(super) struct WhyArgs {
     /// A user, a room, a remote domain or an IP address; if omitted, list failed handshakes and logins
     #[arg(value_name = "USER|ROOM|IP")]
     subject: Option<String>,
-    /// Show only what also concerns this address or domain, and where its messages to the user are
+    /// Show only what also concerns this address or domain, and where their messages are
     #[arg(long = "with", value_name = "JID")]
     peer: Option<String>,
     /// Show only what happened within this time, such as 30m or 2h
@@ -45,7 +45,7 @@ fn text(explanation: &Explanation, has_peer: bool) -> String {
     }
 
     if explanation.truncated {
-        lines.push("Only the newest records are shown. Narrow the search with --with.".to_owned());
+        lines.push("Some older records are not shown. Narrow the search with --with.".to_owned());
     }
     let mut day = String::new();
     for record in &explanation.records {
@@ -62,8 +62,11 @@ fn text(explanation: &Explanation, has_peer: bool) -> String {
         lines.push("Omit --with to see logins, disconnects and push notifications too.".to_owned());
     }
 
-    lines.push(String::new());
-    lines.extend(explanation.nodes.iter().map(|node| node.text.clone()));
+    let nodes = Vec::from_iter(explanation.notable_nodes().map(|node| node.text.clone()));
+    if !nodes.is_empty() {
+        lines.push(String::new());
+        lines.extend(nodes);
+    }
 
     // Resources, nicknames and device names are chosen by users.
     lines.iter().map(|line| Printable(line).to_string()).collect::<Vec<_>>().join("\n")
@@ -117,7 +120,9 @@ pub(super) fn reasons_markdown() -> String {
 fn heading(topic: Topic) -> &'static str {
     match topic {
         Topic::Stanza => "Refused and dropped stanzas",
-        Topic::Stream => "Disconnects",
+        Topic::Delivery => "Delivered messages",
+        Topic::Call => "Calls",
+        Topic::Stream => "Logins and disconnects",
         Topic::Login => "Failed logins",
         Topic::Connection => "Failed connections",
         Topic::Push => "Push notifications",

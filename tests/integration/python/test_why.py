@@ -151,17 +151,20 @@ def test_a_string_in_a_record_cannot_control_the_terminal(node):
     text = node.run("why", ann.jid)
     assert "forged" in text and "\x9b" not in text and "\u202e" not in text and "\n12:00:00" not in text
 
+    output = node.run("why", ann.jid, "--json")
+    assert "forged" in output and output.isascii()
+
 
 def test_the_present_state_explains_a_complaint(node):
     ann, ben = add_user(node, "ann"), add_user(node, "ben")
-    assert {"never_logged_in", "no_sessions", "no_push", "nothing_pending"} <= findings(why(node, ben.jid)).keys()
+    assert findings(why(node, ben.jid)).keys() == {"never_logged_in", "no_sessions", "no_push"}
 
     sender = connect(node, ann)
     for _ in range(10):
         chat(sender, ben.jid)
     found = eventually(lambda: findings(why(node, ben.jid, "--with", ann.jid)), lambda it: "quota" in it, "the quota")
     assert f"Pending from {ann.jid}: 10 messages" in found["pending"]
-    assert "nothing_pending" in findings(why(node, ben.jid, "--with", f"boss@{DOMAIN}"))
+    assert "pending" not in findings(why(node, ben.jid, "--with", f"boss@{DOMAIN}"))
 
     laptop = connect(node, ben, "laptop", priority=-1)
     rule = "<item action='deny' order='1'><message/></item>"
@@ -188,7 +191,7 @@ def test_a_chat_at_another_device_is_explained(node):
     assert found["unacknowledged"].startswith("phone: It has not yet acknowledged 1 message")
 
     phone.send("<a xmlns='urn:xmpp:sm:3' h='1'/>")
-    until(lambda: "nothing_pending" in findings(why(node, ben.jid, "--with", ann.jid)), "the chat is acknowledged")
+    until(lambda: "pending" not in findings(why(node, ben.jid, "--with", ann.jid)), "the chat is acknowledged")
 
 
 # Promise 31.
@@ -211,7 +214,29 @@ def test_any_node_shows_the_records_of_all_and_names_the_one_that_is_down(tmp_pa
 
         # The records of both nodes name the account.
         until(lambda: first.execute("user", "delete", ann.jid, "--yes", code=None).returncode == 0, "a quorum")
-        assert reasons(why(second, ben.jid)) == ["no_account"]
+        assert [reason for reason in reasons(why(second, ben.jid)) if reason != "logged_in"] == ["no_account"]
+
+        # No member list names a node that was removed.
+        first.run("cluster", "remove", "node-2")
+        is_removed = lambda: len(Api(second).get("/v1/cluster")["members"]) == 2
+        until(is_removed, "the node is no member")
+        assert [bool(member["left"]) for member in why(second, ben.jid)["nodes"]] == [False, False, True]
+        assert "node-2 left the cluster at" in second.run("why", ben.jid)
+
+
+# Promise 31.
+def test_a_notice_to_many_users_does_not_erase_its_first_refusal(node):
+    shop, ben = add_user(node, "shop"), add_user(node, "ben")
+    sender = connect(node, shop)
+    block(connect(node, ben), shop.jid)
+    chat(sender, ben.jid)
+    until_reason(node, ben.jid, "sender_blocked")
+
+    for number in range(300):
+        sender.chat(f"{number}-{shop.jid}", "notice")
+    until_reason(node, f"299-{shop.jid}", "no_account")
+    explanation = why(node, ben.jid)
+    assert "sender_blocked" in reasons(explanation) and explanation["nodes"][0]["incomplete_until"] is None
 
 
 def test_without_a_subject_it_lists_failed_logins(node):
@@ -278,6 +303,12 @@ def test_each_use_is_logged_and_audited(node):
     audited = lambda: [event["data"] for event in node.rows("events", "--kind", "audit")]
     until(lambda: any(it["operation"] == "explain" and ann.jid in it["targets"] for it in audited()), "the record")
 
+    # A read is no change.
+    console = Console(node)
+    console.get("/console/user", user=ann.jid)
+    assert ann.jid not in console.get("/console/audit").text
+    assert ann.jid in console.get("/console/audit", reads="on").text
+
 
 # Promise 31.
 def test_a_domain_cannot_probe_for_the_blocks_of_another(node):
@@ -302,6 +333,11 @@ def test_a_domain_cannot_probe_for_the_blocks_of_another(node):
 
     theirs = key_for(node, SCOPES, "--domain", OTHER).get("/v1/why", subject=ben.jid)
     assert {"sender_blocked", "recipient_blocked"} <= set(reasons(theirs))
+
+    # Neither does the arrival of a message tell them apart.
+    connect(node, cy)
+    until(lambda: reasons(why(node, ann.jid, "--with", cy.jid)) == ["written"], "the chat arrives")
+    assert reasons(own.get("/v1/why", subject=ann.jid, peer=cy.jid)) == []
 
 
 def test_a_domain_sees_occupants_of_other_domains_by_nickname(node):

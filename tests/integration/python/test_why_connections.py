@@ -53,7 +53,8 @@ def source():
 
 
 def records(node, subject):
-    return json.loads(node.run("why", subject, "--json"))["records"]
+    """The records of a user, room or address, without the successful logins."""
+    return [row for row in json.loads(node.run("why", subject, "--json"))["records"] if row["reason"] != "logged_in"]
 
 
 def until_record(node, subject, reason):
@@ -317,7 +318,15 @@ def test_a_stanza_that_is_too_large_names_the_limit(node):
     account = node.add_user()
     photo = f"<vCard xmlns='vcard-temp'><PHOTO><BINVAL>{'A' * 300_000}</BINVAL></PHOTO></vCard>"
     assert outcome(session(node, account, bind2()).ask("set", photo)) == "policy-violation"
-    assert "at most 262144 bytes" in until_record(node, account.jid, "refused")["detail"]
+    record = until_record(node, account.jid, "refused")
+    assert "at most 262144 bytes" in record["detail"] and "limits.stanza_bytes (now 262144)" in record["explanation"]
+
+
+def test_a_file_that_is_too_large_names_the_limit(node):
+    account = node.add_user()
+    request = f"<request xmlns='urn:xmpp:http:upload:0' filename='a.jpg' size='{1 << 40}'/>"
+    assert outcome(session(node, account, bind2()).ask("get", request, f"upload.{DOMAIN}")) == "not-acceptable"
+    assert "104857600 bytes); see upload.max_file_bytes" in until_record(node, account.jid, "refused")["explanation"]
 
 
 def test_an_account_over_its_rate_limit_is_shown_as_slowed_down(tmp_path):
@@ -325,4 +334,5 @@ def test_an_account_over_its_rate_limit_is_shown_as_slowed_down(tmp_path):
         account = limited.add_user()
         client = session(limited, account, bind2())
         client.chat(account.jid, *["hello"] * 120)
-        assert until_record(limited, account.jid, "throttled")["from"] == client.jid
+        record = until_record(limited, account.jid, "throttled")
+        assert record["from"] == client.jid and "limits.account_stanzas_per_second (now 100)" in record["fix"]

@@ -114,6 +114,11 @@ def records(node, user):
     return explanation["records"]
 
 
+def findings(node, *words):
+    (explanation,) = node.rows("why", *words)
+    return {finding["finding"]: finding["text"] for finding in explanation["findings"]}
+
+
 def record_of(node, user, id):
     """The only record about the stanza with this id."""
     found = lambda: [row for row in records(node, user) if row["id"] == id]
@@ -205,12 +210,14 @@ def test_an_address_that_cannot_be_reached(node, to, reason):
 def test_quotas_and_limits(node):
     ann, ben = online(node), node.add_user()
     ids = [send(ann, ben.jid) for _ in range(6)]
-    assert record_of(node, ben.jid, ids[-1])["reason"] == "inbox_full"
+    row = record_of(node, ben.jid, ids[-1])
+    assert row["reason"] == "inbox_full" and "offline.messages (now 5)" in row["fix"]
     assert record_of(node, ben.jid, send(ann, ben.jid, kind="headline"))["reason"] == "recipient_offline"
 
     ids = [send(ann, node.add_user().jid) for _ in range(3)]
     row = record_of(node, ann.bare, ids[-1])
     assert (row["reason"], row["detail"]) == ("stranger_limit", "offline.strangers_per_hour")
+    assert "(offline.strangers_per_hour, now 3)" in row["explanation"]
 
 
 def test_a_room_names_its_reason(node):
@@ -273,6 +280,16 @@ def test_remote_servers(tmp_path):
         ann = online(near, near.add_user(Account("ann@near.test", "password")))
         ben = far.add_user(Account("ben@far.test", "password"))
         unreachable = send(ann, "cy@down.test")
+        queued = until(lambda: findings(near, ann.bare).get("queued"), "the chat is queued")
+        assert "down.test" in queued and "1 message" in queued and "5 s (federation.message_timeout_s)" in queued
+        assert "queued" in findings(near, ann.bare, "--with", "cy@down.test") and "queued" in findings(
+            near, "down.test"
+        )
+        assert "queued" not in findings(near, ann.bare, "--with", "dee@down.test")
+
+        ann.send(f"<message to='{ben.jid}' type='chat'><reject xmlns='urn:xmpp:jingle-message:0' id='1'/></message>")
+        declined = lambda: [row["from"] for row in records(far, ben.jid) if row["reason"] == "call_declined"]
+        until(lambda: declined() == [ann.jid], "the remote server knows who declined")
 
         refused = send(ann, ben.jid, "swear-word")
         assert record_of(far, ben.jid, refused)["reason"] == "filter_refused"

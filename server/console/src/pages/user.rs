@@ -17,8 +17,8 @@ use althing_engine::auth::policy::{self, Ability};
 use althing_proto::jid::BareJid;
 
 use super::parts::{
-    Names, hint, if_read, listing, more, post_form, room_link, shared_link, shown_once, time, unknown_action,
-    user_link, word,
+    Names, hint, if_read, listing, more, post_form, report_or, room_link, shared_link, shown_once, time,
+    unknown_action, user_link, word,
 };
 use super::why;
 use crate::prelude::*;
@@ -147,15 +147,21 @@ fn hold_forms(visit: &Visit, user: &str, holds: &[UserHold]) -> Html {
         (false, _) => None,
     };
     let disable = match has_source_hold {
-        true => form(user, "disable", "Keep disabled")
-            .confirm(format!("Keep {user} disabled, even if the directory or identity provider accepts them again?")),
-        false => form(user, "disable", "Disable")
-            .confirm(format!("Disable {user}? Their sessions will be closed, and their login tokens and reset link revoked. Their data will be kept.")),
+        true => disable_form(user, "Keep disabled").confirm(format!(
+            "Keep {user} disabled, even if the directory or identity provider accepts them again?"
+        )),
+        false => disable_form(user, "Disable"),
     };
     html! {
         @if let Some(enable) = enable { (enable.dialog(visit)) }
-        @if !has_operator_hold { (disable.command("althing user disable {user}").dialog(visit)) }
+        @if !has_operator_hold { (disable.dialog(visit)) }
     }
+}
+
+pub(super) fn disable_form(user: &str, label: &str) -> Form {
+    form(user, "disable", label)
+        .confirm(format!("Disable {user}? Their sessions will be closed, and their login tokens and reset link revoked. Their data will be kept."))
+        .command("althing user disable {user}")
 }
 
 fn summary(visit: &Visit, account: &User, name: Html) -> Html {
@@ -216,6 +222,8 @@ fn waiting(delivery: &UserDelivery) -> Html {
             h3 { "Waiting messages: " (delivery.waiting) }
             (listing(&["From", "Received", "Waiting for", "Expires"], rows, ""))
             @if delivery.messages.len() < delivery.waiting as usize { p { "These are the oldest " (delivery.messages.len()) "." } }
+        } @else {
+            (hint("No messages are waiting."))
         }
     }
 }
@@ -315,8 +323,8 @@ fn offer_transfer(visit: &Visit, user: &str, owned: &[OwnedItem], back: &str) ->
     Reply::page(format!("Delete {user}"), ui::card("Ownership", content))
 }
 
-/// Enables an account. Returns the notice, which names the holds that were cleared and what may still refuse the account.
-async fn enable(visit: &Visit, user: String) -> Result<String, Error> {
+/// Enables an account. The notice names the holds that were cleared and what may still refuse the account.
+async fn enable(visit: &Visit, user: String, back: &str) -> Answer {
     let is_administrator = visit.may_at("clear_holds", &user);
     let put = PutUser {
         user,
@@ -325,17 +333,22 @@ async fn enable(visit: &Visit, user: String) -> Result<String, Error> {
         is_administrator,
         ..PutUser::default()
     };
-    let holds = visit.run(put).await?.holds;
+    let stored = visit.run(put).await?;
+    let holds = stored.holds;
     let cleared = holds.summary().map(|summary| format!(" ({summary})")).unwrap_or_default();
-    let mut sentences = vec![format!("User enabled{cleared}.")];
+    let mut sentences = vec![match stored.changed {
+        true => format!("User enabled{cleared}."),
+        false => "There was no hold to clear.".to_owned(),
+    }];
     sentences.extend(holds.warnings.iter().map(|warning| format!("Warning: {warning}.")));
-    Ok(sentences.join(" "))
+    let notice = sentences.join(" ");
+    Ok(Reply::done_if(stored.changed, back, &notice, &notice))
 }
 
 pub(super) async fn act(visit: Visit) -> Answer {
     let visit = &visit;
     let user = visit.field("user");
-    let here = url("/console/user", &[("user", &user)]);
+    let here = report_or(visit, url("/console/user", &[("user", &user)]));
     let silent = || Error::unavailable("a node is not responding, so a session may still be open: try again");
 
     let notice = match visit.field("task").as_str() {
@@ -349,27 +362,45 @@ pub(super) async fn act(visit: Visit) -> Answer {
                     return Ok(offer_transfer(visit, &user, &owned, &here));
                 }
             }
-            visit.run(DeleteUser { user }).await?;
+            let is_deleted = visit.run(DeleteUser { user }).await?.changed;
             let notice = "User deleted. To undo this, run `althing restore --user USER BACKUP`.";
-            return Ok(Reply::done(url("/console/users", &[]), notice));
+            return Ok(Reply::done_if(
+                is_deleted,
+                url("/console/users", &[]),
+                notice,
+                "There is no such user.",
+            ));
         }
-        "enable" => return Ok(Reply::done(here, enable(visit, user).await?)),
+        "enable" => return enable(visit, user, &here).await,
         "disable" => {
             let only = Some(UserAction::Change);
-            visit.run(PutUser { user, disabled: Some(true), only, ..PutUser::default() }).await?;
+            if !visit.run(PutUser { user, disabled: Some(true), only, ..PutUser::default() }).await?.changed {
+                return Ok(Reply::unchanged(here, "The user was already disabled."));
+            }
             "User disabled."
         }
         "kick" => {
             let resource = Some(visit.raw("resource"));
             let reached = visit.run(EndSessions { user, resource, reason: None }).await?;
+            if reached.sessions == 0 && reached.unanswered == 0 {
+                return Ok(Reply::unchanged(here, "The session had already ended."));
+            }
             (reached.unanswered == 0).then_some("Session ended.").ok_or_else(silent)?
         }
         "remove-push" => {
-            visit.run(RemovePush { user, id: Some(visit.field("id")) }).await?;
+            if visit.run(RemovePush { user, id: Some(visit.field("id")) }).await?.removed == 0 {
+                return Ok(Reply::unchanged(here, "The user has no such push registration."));
+            }
             "Push registration removed."
         }
         "test-push" => {
             let results = visit.run(TestPush { user }).await?.results;
+            if results.is_empty() {
+                return Ok(Reply::unchanged(
+                    here,
+                    "No notification was sent, because the user has no push registration.",
+                ));
+            }
             let failed = results.iter().find(|result| result.outcome != PushTestOutcome::Delivered);
             if let Some(PushTestResult { service, response, .. }) = failed {
                 return Err(Error::conflict(format!(
@@ -380,6 +411,9 @@ pub(super) async fn act(visit: Visit) -> Answer {
         }
         "revoke" => {
             let revoked = visit.run(RevokeDevices { user, device: Some(visit.field("device")) }).await?;
+            if revoked.devices == 0 && revoked.sessions == 0 && revoked.unanswered == 0 {
+                return Ok(Reply::unchanged(here, "The user has no such device."));
+            }
             (revoked.unanswered == 0).then_some("Device revoked.").ok_or_else(silent)?
         }
         _ => return Err(unknown_action()),

@@ -37,11 +37,11 @@ fn timeline(explanation: &Explanation) -> Html {
     });
 
     html! {
-        (listing(&["Time", "Event", "Reason"], rows, "Nothing was recorded. Refused and dropped messages, failed logins and disconnects appear here."))
+        (listing(&["Time", "Event", "Reason"], rows, "Nothing was recorded. Logins, disconnects, calls, and delivered or refused messages appear here."))
         @if explanation.truncated || explanation.records.len() > MAX_ROWS {
             (hint("These are the newest records. Run `althing why` to see more."))
         }
-        @for node in &explanation.nodes {
+        @for node in explanation.notable_nodes() {
             @if node.state == WhyNodeState::Answered && node.incomplete_until.is_none() {
                 (hint(&node.text))
             } @else {

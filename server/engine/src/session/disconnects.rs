@@ -21,7 +21,7 @@ pub struct Device<'a> {
 }
 
 impl Device<'_> {
-    /// Records a disconnection. Those that are part of normal operation stay out of the log.
+    /// Records a login or a disconnection. Those that are part of normal operation stay out of the log.
     pub fn record(self, node: &NodeContext, reason: Reason, detail: Option<&str>) {
         let mut event = Event::of(reason, self.jid);
         if let Some(address) = self.address {
@@ -32,7 +32,9 @@ impl Device<'_> {
         }
 
         match reason {
-            Reason::ConnectionLost
+            Reason::LoggedIn
+            | Reason::Resumed
+            | Reason::ConnectionLost
             | Reason::ResumedElsewhere
             | Reason::SessionReplaced
             | Reason::ResumptionExpired

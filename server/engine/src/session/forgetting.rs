@@ -20,6 +20,7 @@ const SESSION_END_DELAY: Duration = Duration::from_secs(2);
 /// Removes the records in which `account` is a party, and its load figures, on this node.
 pub fn forget_here(node: &Arc<NodeContext>, account: &BareJid) {
     node.why().forget(|record| record.involves(account.as_str()));
+    node.forget_arrivals(account.as_str());
     busiest::forget(node, account);
 
     // Its sessions can end after the deletion, and each leaves a record.

@@ -9,6 +9,7 @@
 //! limit until the client has caught up.
 
 pub(crate) mod alerts;
+mod arrivals;
 mod attachment;
 mod carbon_copies;
 mod stored;

@@ -8,6 +8,7 @@
 //! | `stored.rs` | reads a room, its archive and its vCard from the store, and commits its steps |
 //! | `search.rs` | looks up the message that a stanza retracts, and the users that it invites |
 //! | `text_searches.rs` | runs full-text searches outside the task of their room |
+//! | `read_positions.rs` | stores the read positions for the markers that a room has not archived |
 //! | `private_copies.rs` | stores private messages in the accounts of their receivers |
 //! | `bot_access.rs` | keeps bots out of encrypted groups and of closed archives |
 //! | `bot_copies.rs` | stores the messages that address a bot in its inbox |
@@ -26,6 +27,7 @@
 //! | `operator.rs` | lists, inspects and changes rooms for operators |
 //! | `ownership.rs` | finds the rooms that have no other owner than one user |
 //! | `purge.rs` | removes all messages of one user |
+//! | `reported.rs` | looks up reported messages and their authors |
 //! | `erasure.rs` | removes one user from all rows of a room |
 //! | `export.rs` | PURE: the settings of a room for an export |
 //!
@@ -70,6 +72,8 @@ pub mod ownership;
 mod private_copies;
 mod publisher;
 pub mod purge;
+mod read_positions;
+pub(crate) mod reported;
 mod room;
 mod search;
 mod stored;
@@ -294,7 +298,9 @@ pub(super) fn check_joined_limit(
     if rooms.len() < limit || rooms.contains(&to.to_bare()) {
         return Ok(());
     }
-    let text = format!("a client can be in {limit} rooms at most: leave another one first");
+    let text = format!(
+        "a client can be in {limit} rooms at most (rooms.joined_per_session): leave another one first"
+    );
     Err(StanzaError::new(StanzaCondition::ResourceConstraint, text))
 }
 

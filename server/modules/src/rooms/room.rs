@@ -8,6 +8,7 @@
 //! | `visibility.rs` | which occupants of a large room the others see |
 //! | `presence.rs` | entering, leaving, nicknames (§7.2, §7.6, §7.14) |
 //! | `messages.rs` | messages to all, the subject, the history and the archive (§7.4, §8.1) |
+//! | `signals.rs` | the markers, receipts and chat states that only their sender gets |
 //! | `posts.rs` | messages of applications, whose senders need not be in the room |
 //! | `commands.rs` | slash commands and their replies |
 //! | `retraction.rs` | retraction by the author or a moderator (XEP-0424, XEP-0425) |
@@ -17,6 +18,7 @@
 //! | `invitations.rs` | invitations and their refusals (§7.8.2) |
 //! | `forwarding.rs` | requests to occupants, their answers, and errors (§17.4) |
 //! | `rights.rs` | roles and affiliations (§8 to §10) |
+//! | `voice.rs` | mutes and read-only rooms |
 //! | `staff.rs` | the owners and admins in the configuration form (§10.2) |
 //! | `applications.rs` | requests for voice and registration (§7.10, §7.13) |
 //! | `lifecycle.rs` | creation, configuration and destruction (§10) |
@@ -50,6 +52,7 @@ mod journal;
 mod lifecycle;
 mod mentions;
 mod messages;
+mod mute_requests;
 mod non_posts;
 mod notes;
 mod notices;
@@ -63,9 +66,11 @@ mod refusals;
 mod remote;
 mod retraction;
 mod rights;
+mod signals;
 mod staff;
 mod subscribers;
 mod visibility;
+mod voice;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -118,8 +123,10 @@ pub(super) use remote::MAX_OUTBOX_EVENT_BYTES;
 use remote::{OutboxLoad, RemoteClients};
 pub(super) use retraction::{Retracted, retracted_id, tombstone_of};
 pub use rights::{Hat, Membership};
+pub(super) use signals::ReadMark;
 pub(super) use subscribers::subscribed_user;
 use subscribers::subscription_request;
+pub use voice::Mute;
 
 /// A step takes no further request when it has this many bytes of stored events, bytes of all events, changed rows, reads or
 /// mentions.
@@ -240,6 +247,7 @@ pub(super) struct Step {
     /// The number of messages to all occupants.
     pub(super) messages: u64,
     pub(super) mentions: Vec<Mention>,
+    pub(super) read_marks: Vec<ReadMark>,
     /// The messages that alert followers.
     pub(super) texts: Vec<Text>,
     /// The events for subscribers, which the commit stores.
@@ -266,6 +274,7 @@ struct Draft {
     fan_out: fan_out::FanOutDraft,
     changed_members: BTreeSet<BareJid>,
     changed_occupants: BTreeSet<String>,
+    changed_mutes: BTreeSet<BareJid>,
     events: Vec<Event>,
     bytes: usize,
     stored_bytes: usize,
@@ -275,6 +284,7 @@ struct Draft {
     reads: Vec<Read>,
     messages: u64,
     mentions: Vec<Mention>,
+    read_marks: Vec<ReadMark>,
     /// The nickname of each new or changed follower; `None` for one who has left.
     followers: BTreeMap<BareJid, Option<String>>,
     texts: Vec<Text>,
@@ -302,6 +312,9 @@ pub(super) struct Room {
     /// The tombstone of the destroyed room with this address.
     tombstone: Option<RoomTombstone>,
     members: BTreeMap<BareJid, Membership>,
+    mutes: BTreeMap<BareJid, Mute>,
+    /// Whether the mutes are read, and all nodes know them.
+    stores_mutes: bool,
     /// The members who have a subscription.
     subscribers: BTreeSet<BareJid>,
     /// Their sessions that are in the room, but have no connection.
@@ -355,6 +368,8 @@ impl Room {
             listing: None,
             tombstone: rows.tombstone,
             members: BTreeMap::new(),
+            mutes: BTreeMap::new(),
+            stores_mutes: false,
             subscribers: BTreeSet::new(),
             disconnected: HashSet::new(),
             unlisted: None,
@@ -489,10 +504,10 @@ impl Room {
             return Err(self.absence());
         }
         match (stanza.kind(), incoming.nick()) {
-            _ if is_post => self.check_speaker(stanza.element(), self.author(sender)?.1),
+            _ if is_post => self.check_speaker(incoming, self.author(sender)?.1),
             (_, Some(nick)) => self.private_parties(incoming, nick).map(drop),
             (Kind::Message(MessageType::Groupchat), None) => {
-                self.check_speaker(stanza.element(), self.speaker(sender)?.1)
+                self.check_speaker(incoming, self.speaker(sender)?.1)
             }
             _ if stanza.element().has_child("x", ns::DATA_FORMS) => Ok(()),
             _ => self.check_invitation_sender(incoming),
@@ -568,7 +583,7 @@ impl Room {
         }
         let limit = cost.traffic.per_minute(limits);
         let text = format!(
-            "you are sending too fast: this room accepts {limit} such stanzas a minute from each user"
+            "you are sending too fast: this room accepts {limit} such stanzas a minute from each user (rooms.messages_per_minute)"
         );
         Err(StanzaError::new(StanzaCondition::ResourceConstraint, text))
     }
@@ -631,7 +646,7 @@ impl Room {
         draft.stored_bytes >= STEP_STORED_BYTES
             || draft.bytes >= STEP_BYTES
             || draft.changes.len() + draft.changed_members.len() + draft.changed_occupants.len() >= STEP_ROWS
-            || draft.followers.len() >= STEP_ROWS
+            || draft.followers.len() + draft.changed_mutes.len() >= STEP_ROWS
             || draft.reads.len() >= STEP_READS
             || draft.mentions.len() + draft.bot_copies.len() >= STEP_MENTIONS
             || draft.outbox_load.is_full()
@@ -651,6 +666,10 @@ impl Room {
             }
             match self.reviews.pop_front() {
                 Some(review) => self.review(review),
+                None if self.settings.restores_voice => {
+                    self.settings.restores_voice = false;
+                    self.draft.has_new_settings = true;
+                }
                 None if self.may_show_more => self.refill_place(),
                 None if self.is_abandoned() => self.delete_next_row(),
                 None => return,
@@ -663,6 +682,7 @@ impl Room {
         !self.reviews.is_empty()
             || !self.retracted.is_empty()
             || !self.notices.is_empty()
+            || self.settings.restores_voice
             || self.may_show_more
             || self.is_abandoned()
             || self.head.deleted_messages < self.head.messages.start
@@ -719,6 +739,7 @@ impl Room {
             reads: draft.reads,
             messages: draft.messages,
             mentions: draft.mentions,
+            read_marks: draft.read_marks,
             texts: draft.texts,
             fan_out: draft.fan_out.events,
             withholding: draft.fan_out.withholding,
@@ -754,6 +775,12 @@ impl Room {
                 user,
                 value,
                 outlasts_account: member.is_some_and(Membership::is_banned),
+            });
+        }
+        for user in std::mem::take(&mut draft.changed_mutes) {
+            changes.push(match self.mutes.get(&user) {
+                Some(mute) => mute.to_change()?,
+                None => RoomChange::Mute(user, None),
             });
         }
         for nick in std::mem::take(&mut draft.changed_occupants) {

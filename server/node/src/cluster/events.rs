@@ -52,7 +52,8 @@ pub(crate) async fn follow(node: Arc<NodeContext>, cluster: Arc<Cluster>) {
                     match state {
                         NodeState::Up(_) => info!(member, "another node is up"),
                         NodeState::Down(LAST_INCARNATION) => {
-                            info!(member, sessions, "another node was removed")
+                            info!(member, sessions, "another node was removed");
+                            node.record_departure(ended.node, member);
                         }
                         NodeState::Down(_) if ended.is_orderly => {
                             info!(member, "another node has shut down cleanly")

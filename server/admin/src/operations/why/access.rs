@@ -40,6 +40,8 @@ fn owner_of(reason: Reason) -> Owner {
         | Reason::OccupantBanned
         | Reason::OccupantNotMember
         | Reason::OccupantOfDestroyedRoom => Owner::Both,
+        // The caller was told the same.
+        Reason::CallAnswered | Reason::CallDeclined => Owner::Both,
 
         Reason::RecipientBlocked | Reason::OwnPrivacyListDenied => Owner::From,
         Reason::SenderBlocked
@@ -51,6 +53,8 @@ fn owner_of(reason: Reason) -> Owner {
         | Reason::RecipientBusy
         | Reason::TooLargeToStore
         | Reason::InboxFull => Owner::To,
+        // A message that is not among these would reveal a block.
+        Reason::Acknowledged | Reason::Written => Owner::To,
 
         _ if reason.topic() == Topic::Stanza => Owner::Neither,
         // This is the session, the account or the room that the record is about.

@@ -1,4 +1,4 @@
-//! What is true of an account now, and would explain why a message has not arrived.
+//! What is true of an account now, and would explain why a message has not arrived. What is as it should be has no finding.
 
 use althing_base::rules::delivery_rules::top_priority;
 use althing_cluster::routes::Route;
@@ -30,7 +30,7 @@ pub struct WhyFinding {
     pub text: String,
 }
 
-fn finding(name: &str, text: impl Into<String>) -> WhyFinding {
+pub(super) fn finding(name: &str, text: impl Into<String>) -> WhyFinding {
     WhyFinding { finding: name.to_owned(), text: text.into() }
 }
 
@@ -119,14 +119,14 @@ pub(super) async fn of_account(
             "The account is in auth.blocked_accounts, so no client can log in.",
         ));
     }
-    found.extend(about_sessions(&sessions, denies_messages(&lists)));
+    found.extend(about_sessions(&sessions));
     found.extend(about_push(&delivery, &sessions, account.disabled));
     found.extend(about_lists(&lists));
     found.extend(about_quota(&delivery, node.config().offline.quota()));
 
     match peer {
         Some(peer) => found.extend(Box::pin(about_peer(call, user, peer, &sessions)).await?),
-        None => found.push(about_inbox(&delivery)),
+        None => found.extend(about_inbox(&delivery)),
     }
     Ok(found)
 }
@@ -154,11 +154,9 @@ fn about_access(account: &User, sessions: &[Session]) -> Vec<WhyFinding> {
     found
 }
 
-fn about_sessions(sessions: &[Session], has_privacy_rules: bool) -> Vec<WhyFinding> {
+fn about_sessions(sessions: &[Session]) -> Vec<WhyFinding> {
     // RFC 6121 §8.5.2.1.1: only the sessions with the highest priority get messages to the account, and none if it is negative.
     let top = top_priority(sessions.iter().filter_map(|session| session.route.priority));
-    let is_receiving =
-        |session: &Session| session.is_connected() && top.is_some() && session.route.priority == top;
 
     let mut found = Vec::new();
     if !sessions.iter().any(Session::is_connected) {
@@ -166,12 +164,6 @@ fn about_sessions(sessions: &[Session], has_privacy_rules: bool) -> Vec<WhyFindi
             "no_sessions",
             "No client is connected. New messages wait for the next connection.",
         ));
-    } else if sessions.iter().any(is_receiving) {
-        let text = match has_privacy_rules {
-            true => "A client is connected, but gets only the messages that the user's privacy list allows.",
-            false => "A client is connected and receives new messages immediately.",
-        };
-        found.push(finding("connected", text));
     } else if top.is_none() {
         let text = "A client is connected, but has sent no presence or a negative priority. It gets only what is sent to its full address.";
         found.push(finding("not_receiving", text));
@@ -272,15 +264,12 @@ fn about_quota(delivery: &UserDelivery, quota: InboxQuota) -> Option<WhyFinding>
     Some(finding("quota", text))
 }
 
-fn about_inbox(delivery: &UserDelivery) -> WhyFinding {
-    let Some(oldest) = delivery.messages.first() else {
-        let text = "No messages are waiting. A missing message was either acknowledged by a client, expired, or was stopped by a block or filter.";
-        return finding("nothing_pending", text);
-    };
-    finding("pending", format!("Pending: {}.", describe_pending(delivery.waiting as usize, oldest.time.0)))
+fn about_inbox(delivery: &UserDelivery) -> Option<WhyFinding> {
+    let pending = describe_pending(delivery.waiting as usize, delivery.messages.first()?.time.0);
+    Some(finding("pending", format!("Pending: {pending}.")))
 }
 
-fn describe_pending(count: usize, oldest: Timestamp) -> String {
+pub(super) fn describe_pending(count: usize, oldest: Timestamp) -> String {
     match count {
         1 => format!("1 message from {}", describe_time(oldest)),
         _ => format!("{count} messages, the oldest from {}", describe_time(oldest)),
@@ -309,13 +298,10 @@ async fn about_peer(
     }
 
     let Pending { entries, is_complete } = pending_from(call.node, user, peer).await?;
-    found.push(match entries.first() {
-        Some(oldest) => finding("pending", format!("Pending from {peer}: {}.", describe_pending(entries.len(), oldest.stamp))),
-        None => finding(
-            "nothing_pending",
-            format!("No message from {peer} is waiting. Any that the server accepted was handed to a client, or has expired."),
-        ),
-    });
+    if let Some(oldest) = entries.first() {
+        let pending = describe_pending(entries.len(), oldest.stamp);
+        found.push(finding("pending", format!("Pending from {peer}: {pending}.")));
+    }
     if !is_complete {
         let text = format!("Only the oldest {} pending messages were searched.", MAX_INBOX_PAGES * MAX_PAGE);
         found.push(finding("pending_truncated", text));
@@ -359,26 +345,14 @@ async fn pending_from(node: &NodeContext, user: &BareJid, peer: &BareJid) -> Res
     Ok(Pending { entries, is_complete: false })
 }
 
-/// How far a session has acknowledged the peer's messages. `None` if it gets none.
+/// The peer's messages that a session has not acknowledged, if any.
 fn about_acknowledgements(session: &Session, entries: &[InboxEntry]) -> Option<WhyFinding> {
     let resource = &session.resource;
     let is_owed = |entry: &&InboxEntry| entry.sessions.iter().any(|owed| owed.bind == session.route.index);
     let owed: Vec<_> = entries.iter().filter(is_owed).collect();
 
-    if let Some(oldest) = owed.first() {
-        let pending = describe_pending(owed.len(), oldest.stamp);
-        return Some(finding(
-            "unacknowledged",
-            format!("{resource}: It has not yet acknowledged {pending}."),
-        ));
-    }
-    let is_available = session.route.priority.is_some_and(|priority| priority >= 0);
-    is_available.then(|| {
-        finding(
-            "acknowledged",
-            format!("{resource}: It has acknowledged all of this peer's messages that were sent to it."),
-        )
-    })
+    let pending = describe_pending(owed.len(), owed.first()?.stamp);
+    Some(finding("unacknowledged", format!("{resource}: It has not yet acknowledged {pending}.")))
 }
 
 /// The messages that wait for devices without a session (`offline.per_device`). The store knows these devices only by a hash.

@@ -1,14 +1,18 @@
-//! `althing why`: what is true of an account now, and what the nodes have refused, dropped or ended (promise 31).
+//! `althing why`: what is true of an account now, and what has happened to it on all nodes (promise 31).
 //!
 //! | file       | content                                              |
 //! |------------|------------------------------------------------------|
 //! | `findings` | the present state that would explain a complaint     |
+//! | `outbound` | the messages that are queued for remote servers      |
+//! | `limits`   | adds their values to configuration keys in texts     |
 //! | `query`    | one node's answer: the selected records, with texts  |
 //! | `access`   | which records a caller may see, and how much of them |
 //! | `timeline` | joins the answers of all nodes                       |
 
 mod access;
 mod findings;
+mod limits;
+mod outbound;
 mod query;
 mod timeline;
 
@@ -22,6 +26,7 @@ use althing_cluster::task::RecallRecords;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::timers::scaled;
 use althing_proto::jid::{BareJid, Jid};
+use althing_proto::time::Timestamp;
 use althing_storage::GetAccount;
 
 use super::prelude::*;
@@ -44,7 +49,7 @@ const PAGE_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Explain what happened to a user, a room or an IP address
 ///
-/// Returns the present state that would explain a complaint, and what the nodes remember having refused, dropped or ended.
+/// Returns the present state that would explain a complaint, and what the nodes remember of it.
 /// It contains no message text. The key also needs the scope `diagnostics:read`, and `rooms:read` for a room. IP addresses,
 /// and the list of failed handshakes and logins, need the scope `all`. Each call is logged.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -68,12 +73,19 @@ pub struct Explanation {
     pub subject: Option<String>,
     /// What is true now.
     pub findings: Vec<WhyFinding>,
-    /// What has happened, oldest first. These are the newest 500 records at most.
+    /// What has happened, oldest first. At most 500 records; old routine ones are left out first.
     pub records: Vec<WhyRecord>,
     /// Whether older records were left out. Narrow the request with `peer`.
     pub truncated: bool,
-    /// All members of the cluster, and how far back each remembers.
+    /// The present and recent members of the cluster, and how far back each remembers.
     pub nodes: Vec<WhyNode>,
+}
+
+impl Explanation {
+    /// The nodes that a reader has to know about: those with a gap, or all if there is no record.
+    pub fn notable_nodes(&self) -> impl Iterator<Item = &WhyNode> {
+        self.nodes.iter().filter(|node| !node.complete || self.records.is_empty())
+    }
 }
 
 /// Events with the same parties, reason and detail. The resources, `id`, `address` and `node` are those of the latest.
@@ -81,7 +93,7 @@ pub struct Explanation {
 pub struct WhyRecord {
     /// The name of the reason, such as `sender_blocked`. Later releases add names.
     pub reason: String,
-    /// What it is about: `stanza`, `stream`, `login`, `connection`, `push` or `room`.
+    /// What it is about: `stanza`, `delivery`, `call`, `stream`, `login`, `connection`, `push` or `room`.
     pub topic: String,
     /// The rule, plug-in, list, limit or error. Empty if there is none.
     pub detail: String,
@@ -130,6 +142,12 @@ pub struct WhyNode {
     pub since: Option<Time>,
     /// It has discarded some records up to this time for lack of space. They need not concern the subject.
     pub incomplete_until: Option<Time>,
+    /// When it left the cluster with its records. Null for a member.
+    #[serde(default)]
+    pub left: Option<Time>,
+    /// Whether it has all its records of the requested period.
+    #[serde(default)]
+    pub complete: bool,
     /// The same as a sentence.
     pub text: String,
 }
@@ -242,13 +260,26 @@ impl Operation for Explain {
         let findings = match &subject {
             _ if self.is_for_page => Vec::new(),
             Subject::Account(user) if created.is_some() => {
-                Box::pin(findings::of_account(call, user, peer.as_ref())).await?
+                let mut found = Box::pin(findings::of_account(call, user, peer.as_ref())).await?;
+                found.extend(Box::pin(outbound::of_account(call.node, user, peer.as_ref())).await?);
+                found
             }
             Subject::Account(_) => vec![findings::no_account()],
-            Subject::Other(jid) => vec![findings::not_local(jid)],
+            Subject::Other(jid) => {
+                // The records need no store, so they are shown during its outage too.
+                let queued =
+                    tokio::time::timeout(PAGE_REPLY_TIMEOUT, Box::pin(outbound::of_domain(call.node, jid)))
+                        .await;
+                let queued = queued.ok().and_then(Result::ok).flatten();
+                std::iter::once(findings::not_local(jid)).chain(queued).collect()
+            }
             Subject::Room(_) | Subject::Network(_) | Subject::Failures => Vec::new(),
         };
-        Ok(Explanation { subject: subject.name(), findings, ..timeline::join(answers) })
+
+        let millis_ago =
+            |seconds: u64| call.node.now().as_millis().saturating_sub(seconds.saturating_mul(1000));
+        let start = self.since_s.map(|seconds| Timestamp::from_millis(millis_ago(seconds)));
+        Ok(Explanation { subject: subject.name(), findings, ..timeline::join(answers, start) })
     }
 }
 
@@ -266,6 +297,7 @@ fn log_use(call: &Call<'_>, subject: &Subject) {
 
 /// The response of one member.
 struct Answer {
+    id: String,
     name: String,
     /// `None` if the member is unreachable.
     recollection: Option<Recollection>,
@@ -285,7 +317,7 @@ async fn ask_all(call: &Call<'_>, query: &Query, timeout: Duration) -> Result<Ve
             } else {
                 ask_other(call.node, &member, task, timeout).await
             };
-            Answer { name: member.name, recollection }
+            Answer { id: member.id, name: member.name, recollection }
         });
     }
     Ok(join_all(asking).await)

@@ -11,12 +11,15 @@ use serde::{Deserialize, Serialize};
 
 use althing_base::runtime::rate_limit::network;
 use althing_engine::core::context::NodeContext;
-use althing_engine::core::why::{Party, Reason, Record, Topic};
+use althing_engine::core::why::{Party, Reason, Recalled, Record, Topic};
+use althing_proto::jid::{self, Jid};
 use althing_proto::stanza::{Kind, MessageType};
 use althing_proto::time::Timestamp;
 
+use super::WhyRecord;
 use super::access::{Viewer, domain_of};
-use super::{MAX_RECORDS, WhyRecord};
+use super::limits::Limits;
+use super::timeline::truncate;
 use crate::operations::values::Time;
 
 /// The subject of a query.
@@ -52,7 +55,29 @@ pub(super) struct Recollection {
     pub(super) retention_s: u64,
     /// The node has no records from before this time.
     pub(super) since: Timestamp,
+    /// The latest of `gaps`.
     pub(super) incomplete_until: Option<Timestamp>,
+    /// A node of 0.9.0 omits this and `departed`.
+    #[serde(default)]
+    pub(super) gaps: Vec<Discarded>,
+    #[serde(default)]
+    pub(super) departed: Vec<Departed>,
+}
+
+/// Records of one type that a node has discarded for lack of space.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Discarded {
+    pub(super) what: String,
+    pub(super) until: Timestamp,
+}
+
+/// A node that has left the cluster.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Departed {
+    pub(super) id: String,
+    /// The id, if the name was no longer known.
+    pub(super) name: String,
+    pub(super) time: Timestamp,
 }
 
 /// Executes the task `RecallRecords`.
@@ -69,28 +94,61 @@ impl Query {
         let now = node.now();
         let is_recent =
             |time: Timestamp| self.since_s.is_none_or(|since| now.since(time) <= Duration::from_secs(since));
-        let recalled = node.recall(|record| is_recent(record.last) && self.is_about(record));
+        let mut recalled = node.recall(|record| is_recent(record.last) && self.is_about(record));
+        for arrivals in self.recall_arrivals(node, &is_recent) {
+            recalled.records.extend(arrivals.records);
+            recalled.gaps.extend(arrivals.gaps);
+        }
+        recalled.records.sort_by_key(|record| record.last);
+        recalled.gaps.dedup();
 
         // The peer is compared after access control, so that it cannot reveal a hidden party.
         let config = node.config();
         let visible = recalled.records.into_iter().filter_map(|record| self.viewer.view(&config, record));
         let has_peer = |record: &Record| self.peer.as_deref().is_none_or(|peer| involves(record, peer));
-        let selected: Vec<Record> = visible.filter(has_peer).collect();
-        let omitted = selected.len().saturating_sub(MAX_RECORDS);
+        let mut selected: Vec<Record> = visible.filter(has_peer).collect();
+        let is_truncated = truncate(&mut selected, |record| record.reason.is_everyday());
 
         let retention_s = config.why.retention().as_secs();
         let oldest = Timestamp::from_millis(now.as_millis().saturating_sub(retention_s.saturating_mul(1000)));
+        let gaps = recalled.gaps.into_iter().filter(|gap| gap.until > oldest && is_recent(gap.until));
+        let gaps = Vec::from_iter(gaps.map(|gap| Discarded { what: gap.what.to_owned(), until: gap.until }));
+        let departures = node.departures().into_iter().filter(|departure| is_recent(departure.time));
+        let departed =
+            departures.map(|it| Departed { id: it.node.to_string(), name: it.name, time: it.time });
+
+        let limits = Limits::of(&config);
         Recollection {
-            records: selected[omitted..]
+            records: selected
                 .iter()
-                .map(|record| self.describe(record, &config.node.name))
+                .map(|record| self.describe(record, &config.node.name, &limits))
                 .collect(),
-            is_truncated: omitted > 0,
+            is_truncated,
             started: node.started,
             retention_s,
             since: oldest.max(node.started),
-            incomplete_until: recalled.incomplete_until.filter(|until| *until > oldest && is_recent(*until)),
+            incomplete_until: gaps.iter().map(|gap| gap.until).max(),
+            gaps,
+            departed: departed.collect(),
         }
+    }
+
+    /// The messages that have reached the subject's devices and, from the subject, those of the peer.
+    fn recall_arrivals(&self, node: &NodeContext, is_recent: &dyn Fn(Timestamp) -> bool) -> Vec<Recalled> {
+        let About::Jid(subject) = &self.about else { return Vec::new() };
+        let Ok(subject) = jid::parse(subject) else { return Vec::new() };
+        let peer = self.peer.as_deref().and_then(|peer| jid::parse(peer).ok());
+
+        let is_wanted = |first, last| is_recent(last) && self.created.is_none_or(|created| first >= created);
+        let is_account = |jid: &Jid| jid.node().is_some() && node.serves(jid.domain().as_str());
+        let mut recalled = Vec::new();
+        if is_account(&subject) {
+            recalled.push(node.recall_arrivals(&subject, peer.as_ref(), &is_wanted));
+        }
+        if let Some(peer) = peer.filter(|peer| is_account(peer) && *peer != subject) {
+            recalled.push(node.recall_arrivals(&peer, Some(&subject), &is_wanted));
+        }
+        recalled
     }
 
     fn is_about(&self, record: &Record) -> bool {
@@ -103,7 +161,7 @@ impl Query {
         }
     }
 
-    fn describe(&self, record: &Record, node: &str) -> WhyRecord {
+    fn describe(&self, record: &Record, node: &str, limits: &Limits) -> WhyRecord {
         let reason = record.reason;
         let detail = if record.detail.is_empty() { "(unknown)" } else { record.detail.as_str() };
         WhyRecord {
@@ -122,8 +180,8 @@ impl Query {
             last: Time(record.last),
             node: node.to_owned(),
             summary: self.summarize(record),
-            explanation: reason.explanation().replace("{}", detail),
-            fix: reason.fix().replace("{}", detail),
+            explanation: limits.annotate(&reason.explanation().replace("{}", detail)),
+            fix: limits.annotate(&reason.fix().replace("{}", detail)),
         }
     }
 
@@ -143,7 +201,13 @@ impl Query {
 
         let what = match record.reason.topic() {
             Topic::Stanza if record.reason == Reason::UploadFailed => format!("upload{}", name("of", from)),
-            Topic::Stanza => format!("{}{}{}", noun_of(record.kind), name("from", from), name("to", to)),
+            Topic::Stanza | Topic::Delivery => {
+                format!("{}{}{}", noun_of(record.kind), name("from", from), name("to", to))
+            }
+            Topic::Call => {
+                let device = from.map(|device| format!(" by {}", full_name(device))).unwrap_or_default();
+                return format!("call{} {}{device}", name("with", to), record.reason.outcome());
+            }
             Topic::Stream => format!("session{}", name("of", from)),
             // The requested domain matters only if the account is unknown.
             Topic::Login if from.is_some() => format!("login{}", name("of", from)),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use althing_engine::core::why::{Reason, Topic};
 use althing_proto::time::Timestamp;
 
-use super::query::Recollection;
+use super::query::{Departed, Recollection};
 use super::{Answer, Explanation, MAX_RECORDS, WhyNode, WhyNodeState, WhyRecord};
 use crate::operations::values::Time;
 
@@ -15,18 +15,22 @@ const MERGE_WINDOW: Duration = Duration::from_hours(1);
 /// Two records of one stanza are at most this far apart.
 const SAME_STANZA_WINDOW: Duration = Duration::from_secs(10);
 
-/// The records and nodes of an explanation. It has no subject and no findings yet.
-pub(super) fn join(answers: Vec<Answer>) -> Explanation {
-    let mut nodes = Vec::new();
+/// The records and nodes of an explanation. It has no subject and no findings yet. `start` is the beginning of the requested
+/// period, if there is one.
+pub(super) fn join(mut answers: Vec<Answer>, start: Option<Timestamp>) -> Explanation {
+    let departed = take_departed(&mut answers);
+    let mut nodes = Vec::from_iter(departed.iter().map(describe_departure));
     let mut records = Vec::new();
     let mut truncated = false;
-    for Answer { name, recollection } in answers {
+    for Answer { id, name, recollection } in answers {
         match recollection {
             Some(recollection) => {
-                nodes.push(describe_memory(name, &recollection));
+                nodes.push(describe_memory(name, &recollection, start));
                 truncated |= recollection.is_truncated;
                 records.extend(recollection.records);
             }
+            // A removed node stays a member for a moment.
+            None if departed.iter().any(|node| node.id == id) => {}
             None => nodes.push(describe_silence(name)),
         }
     }
@@ -34,10 +38,35 @@ pub(super) fn join(answers: Vec<Answer>) -> Explanation {
 
     let mut records = merge(without_general(records));
     records.sort_by_key(|record| record.last.0);
-    let omitted = records.len().saturating_sub(MAX_RECORDS);
-    records.drain(..omitted);
+    let is_everyday = |record: &WhyRecord| Reason::from_name(&record.reason).is_some_and(Reason::is_everyday);
+    truncated |= truncate(&mut records, is_everyday);
 
-    Explanation { subject: None, findings: Vec::new(), records, truncated: truncated || omitted > 0, nodes }
+    Explanation { subject: None, findings: Vec::new(), records, truncated, nodes }
+}
+
+/// Keeps [`MAX_RECORDS`] of `records`, which are ordered by time. Everyday ones go first, so that the logins of a whole office
+/// do not hide its one failure. Returns whether any were removed.
+pub(super) fn truncate<T>(records: &mut Vec<T>, is_everyday: impl Fn(&T) -> bool) -> bool {
+    let mut excess = records.len().saturating_sub(MAX_RECORDS);
+    let is_truncated = excess > 0;
+    records.retain(|record| {
+        let is_removed = excess > 0 && is_everyday(record);
+        excess -= usize::from(is_removed);
+        !is_removed
+    });
+    records.drain(..excess);
+    is_truncated
+}
+
+/// The nodes that any member has seen leave, each once.
+fn take_departed(answers: &mut [Answer]) -> Vec<Departed> {
+    let recollections = answers.iter_mut().filter_map(|answer| answer.recollection.as_mut());
+    let mut departed = Vec::from_iter(recollections.flat_map(|it| std::mem::take(&mut it.departed)));
+
+    // A report with the node's name comes before one without.
+    departed.sort_by_key(|node| (node.id.clone(), node.name == node.id, node.time));
+    departed.dedup_by(|later, earlier| later.id == earlier.id);
+    departed
 }
 
 fn bare(jid: Option<&str>) -> Option<&str> {
@@ -73,7 +102,8 @@ fn without_general(records: Vec<WhyRecord>) -> Vec<WhyRecord> {
 
 fn is_same_event(one: &WhyRecord, other: &WhyRecord) -> bool {
     let is_about = |topic: Topic| one.topic == topic.name();
-    let differs_in_device = is_about(Topic::Stream) && one.from != other.from;
+    let differs_in_device = (is_about(Topic::Stream) || is_about(Topic::Call)) && one.from != other.from
+        || is_about(Topic::Delivery) && one.to != other.to;
     let differs_in_address =
         (is_about(Topic::Login) || is_about(Topic::Connection)) && one.address != other.address;
 
@@ -117,7 +147,7 @@ pub(super) fn describe_time(time: Timestamp) -> String {
     format!("{} {} UTC", time.to_date(), time.to_time_of_day())
 }
 
-fn describe_memory(name: String, recollection: &Recollection) -> WhyNode {
+fn describe_memory(name: String, recollection: &Recollection, start: Option<Timestamp>) -> WhyNode {
     let Recollection { started, retention_s, since, incomplete_until, .. } = *recollection;
     let mut text = match retention_s {
         0 => format!("{name} keeps no records, because why.retention_s is 0."),
@@ -127,13 +157,19 @@ fn describe_memory(name: String, recollection: &Recollection) -> WhyNode {
         _ => format!("{name} remembers everything since {} (why.retention_s).", describe_time(since)),
     };
     if let Some(until) = incomplete_until {
+        let gaps =
+            recollection.gaps.iter().map(|gap| format!("{} up to {}", gap.what, describe_time(gap.until)));
+        let mut missing = Vec::from_iter(gaps).join("; ");
+        if missing.is_empty() {
+            missing = format!("records up to {}", describe_time(until));
+        }
         text = format!(
-            "{name} has records since {}, but ran out of space: some up to {} may be missing.",
-            describe_time(since),
-            describe_time(until)
+            "{name} has records since {}, but ran out of space. Some of these are missing: {missing}.",
+            describe_time(since)
         );
     }
 
+    let covers_period = start.map_or(since > started, |start| since <= start);
     WhyNode {
         name,
         state: WhyNodeState::Answered,
@@ -141,12 +177,40 @@ fn describe_memory(name: String, recollection: &Recollection) -> WhyNode {
         retention_s: Some(retention_s),
         since: Some(Time(since)),
         incomplete_until: incomplete_until.map(Time),
+        left: None,
+        complete: retention_s > 0 && covers_period && incomplete_until.is_none(),
         text,
     }
 }
 
 fn describe_silence(name: String) -> WhyNode {
-    let state = WhyNodeState::Unreachable;
-    let text = format!("{name} did not answer, so its records are missing.");
-    WhyNode { name, state, started: None, retention_s: None, since: None, incomplete_until: None, text }
+    WhyNode {
+        text: format!("{name} did not answer, so its records are missing."),
+        name,
+        state: WhyNodeState::Unreachable,
+        started: None,
+        retention_s: None,
+        since: None,
+        incomplete_until: None,
+        left: None,
+        complete: false,
+    }
+}
+
+fn describe_departure(Departed { name, time, .. }: &Departed) -> WhyNode {
+    let text = format!("{name} left the cluster at {}, and took its records along.", describe_time(*time));
+    WhyNode { left: Some(Time(*time)), text, ..describe_silence(name.clone()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn everyday_records_are_left_out_before_older_failures() {
+        let mut records = Vec::from_iter(0..MAX_RECORDS + 3);
+        assert!(truncate(&mut records, |number| [5, 7].contains(number)));
+        assert_eq!((records.len(), &records[..6]), (MAX_RECORDS, &[1, 2, 3, 4, 6, 8][..]));
+        assert!(!truncate(&mut records, |_| true));
+    }
 }

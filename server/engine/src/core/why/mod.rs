@@ -1,4 +1,4 @@
-//! Why something happened to a user (promise 31): what this node has refused, dropped or ended, and the reason.
+//! Why something happened to a user (promise 31): what this node has refused, dropped or ended, and what went right.
 //!
 //! The code that decides reports an [`Event`] with one call:
 //!
@@ -6,20 +6,27 @@
 //! node.record(Event::stanza(Reason::FilterDropped, &stanza).detail(rule));
 //! ```
 //!
-//! | file      | content                                                |
-//! |-----------|--------------------------------------------------------|
-//! | `reasons` | each reason, with its explanation and fix              |
-//! | `record`  | an event, and what is remembered of it                 |
-//! | `log`     | rate-limited lines in the default log                  |
-//! | `ring`    | the bounded memory for records                         |
-//! | `stanzas` | which stanzas and error texts are recorded             |
+//! | file               | content                                       |
+//! |--------------------|-----------------------------------------------|
+//! | `reasons`          | each reason, with its explanation and fix     |
+//! | `record`           | an event, and what is remembered of it        |
+//! | `log`              | rate-limited lines in the default log         |
+//! | `ring`, `shares`   | the bounded memory for records                |
+//! | `stanzas`          | which stanzas and error texts are recorded    |
+//! | `calls`            | the steps of calls                            |
+//! | `acknowledgements` | which device has acknowledged whose messages  |
+//! | `departures`       | the nodes that have left with their records   |
 //!
 //! Records stay in the node's memory. They contain no message text, password or unknown user name.
 
+pub(crate) mod acknowledgements;
+mod calls;
+mod departures;
 mod log;
 pub(crate) mod reasons;
 mod record;
 mod ring;
+mod shares;
 mod stanzas;
 
 use std::sync::Arc;
@@ -27,13 +34,16 @@ use std::time::Duration;
 
 use althing_base::runtime::rate_limit::network;
 
+pub use departures::Departure;
+pub(crate) use departures::Departures;
 pub(crate) use log::FailureLog;
 pub use reasons::{Reason, Topic};
 pub use record::{Event, Party, Record};
-pub use ring::{Recalled, Ring};
+pub use ring::{Gap, Recalled, Ring};
 pub use stanzas::{describe_answer, describe_error, describe_invalid};
 
 use super::context::NodeContext;
+use acknowledgements::Acknowledgements;
 use ring::Cause;
 
 const EXPIRY_INTERVAL: Duration = Duration::from_mins(1);
@@ -96,7 +106,10 @@ impl NodeContext {
     fn expire_records(&self) {
         let retention = self.config().why.retention();
         let now = self.now();
-        self.why().forget(|record| now.since(record.last) >= retention);
+        let is_expired = |time| now.since(time) >= retention;
+        self.why().forget(|record| is_expired(record.last));
+        self.state::<Acknowledgements>().expire(is_expired);
+        self.state::<Departures>().expire(is_expired);
     }
 
     /// The memory for this node's records.

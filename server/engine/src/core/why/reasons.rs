@@ -7,7 +7,11 @@ use althing_base::metrics::Dropped;
 pub enum Topic {
     /// A stanza was refused or dropped.
     Stanza,
-    /// A session was disconnected or has ended.
+    /// A message has reached a device.
+    Delivery,
+    /// A step of a call.
+    Call,
+    /// A session has begun, was disconnected or has ended.
     Stream,
     /// A login was refused.
     Login,
@@ -24,6 +28,8 @@ impl Topic {
     pub const fn name(self) -> &'static str {
         match self {
             Topic::Stanza => "stanza",
+            Topic::Delivery => "delivery",
+            Topic::Call => "call",
             Topic::Stream => "stream",
             Topic::Login => "login",
             Topic::Connection => "connection",
@@ -94,10 +100,15 @@ impl Reason {
     }
 
     /// Whether this happens to healthy phones all day. On a large node, such records would displace those of failures.
-    pub(crate) const fn is_everyday(self) -> bool {
+    pub const fn is_everyday(self) -> bool {
+        if matches!(self.topic(), Topic::Delivery | Topic::Call) {
+            return true;
+        }
         matches!(
             self,
-            Reason::ConnectionLost
+            Reason::LoggedIn
+                | Reason::Resumed
+                | Reason::ConnectionLost
                 | Reason::ResumedElsewhere
                 | Reason::SessionReplaced
                 | Reason::Rebalanced
@@ -172,7 +183,7 @@ reasons! {
             "Send it while the recipient is online, or upload the content as a file.";
         InboxFull = "inbox_full": "was not delivered",
             "Too many messages were waiting for the recipient. Senders who are not contacts can use only a part of that quota.",
-            "The recipient has to log in and receive them. The quotas are in the configuration section offline.";
+            "The recipient has to log in and receive them. The quotas are offline.messages, offline.bytes, offline.sender_percent and offline.strangers_percent.";
         StorageFull = "storage_full": "was refused",
             "The server's disks or its database were nearly full.",
             "Run althing health, and free or add space.";
@@ -208,7 +219,37 @@ reasons! {
             "";
     }
 
+    Delivery {
+        Acknowledged = "acknowledged": "was acknowledged",
+            "The device confirmed that it has {}.",
+            "";
+        Written = "written": "was sent",
+            "The server wrote {} to the connection, but the app does not acknowledge what it receives.",
+            "If it is missing, use an app with stream management (XEP-0198).";
+    }
+
+    Call {
+        CallStarted = "call_started": "was started",
+            "The caller's app asked the other user's devices to ring.",
+            "";
+        CallAnswered = "call_answered": "was answered",
+            "This device took the call.",
+            "If it had no sound, run althing check calls.";
+        CallDeclined = "call_declined": "was declined",
+            "This device reported that {}, which stops the others ringing.",
+            "";
+        CallCancelled = "call_cancelled": "was cancelled",
+            "This device reported that {}.",
+            "";
+    }
+
     Stream {
+        LoggedIn = "logged_in": "logged in",
+            "The app used {}.",
+            "";
+        Resumed = "resumed": "resumed its session",
+            "The app used {}.",
+            "";
         Conflict = "conflict": "disconnected",
             "Another connection logged in with the same resource, \"{}\".",
             "If this repeats, two devices or browser tabs share the resource. Give each its own, or let the server choose one.";
@@ -235,7 +276,7 @@ reasons! {
             "Check the device's network. Raise these limits if its link is slow.";
         Throttled = "throttled": "was slowed down",
             "The account exceeded its rate limit, or its share of a busy node. Its stanzas had to wait, and none was lost.",
-            "Look for the account in althing stats --top. If this is honest use, raise limits.account_stanzas_per_second.";
+            "Look for the account in althing stats --top. If this is honest use, raise limits.account_stanzas_per_second or limits.account_bytes_per_second.";
         MalformedXml = "malformed_xml": "disconnected",
             "The app sent invalid XML ({}), for example a text with an unescaped \"&\" or \"<\".",
             "Update the app, or report this to its developer.";
@@ -244,7 +285,7 @@ reasons! {
             "The app should omit \"from\". Report this to its developer.";
         StreamLimit = "stream_limit": "disconnected",
             "The app exceeded a size limit: {}.",
-            "Send large content as a file upload, or raise the limit in the section [limits].";
+            "Send large content as a file upload, or raise the limit, such as limits.stanza_bytes.";
         ProtocolViolation = "protocol_violation": "disconnected",
             "The app violated the XMPP protocol ({}).",
             "Update the app, or report this to its developer.";
@@ -297,7 +338,7 @@ reasons! {
             "Single sign-on has suspended the account.",
             "The user has to sign in at the identity provider again.";
         LoginThrottled = "login_throttled": "failed",
-            "There were too many failed logins for this account or from this address.",
+            "The failed logins exceeded auth.wrong_passwords_per_account_burst or auth.wrong_passwords_per_ip_burst.",
             "Look for a device that retries an old password. The limit lifts automatically.";
         LoginUnavailable = "login_unavailable": "failed",
             "The server could not complete the login: {}.",

@@ -165,7 +165,7 @@ impl<'a> Event<'a> {
         self.actor.map(bare).hash(hasher);
 
         // A help desk asks about one device.
-        if self.reason.topic() == Topic::Stream {
+        if matches!(self.reason.topic(), Topic::Stream | Topic::Call) {
             self.from.map(Jid::as_str).hash(hasher);
         }
     }
@@ -181,7 +181,7 @@ pub struct Party {
 }
 
 impl Party {
-    fn new(jid: &Jid) -> Party {
+    pub(super) fn new(jid: &Jid) -> Party {
         Party { bare: cut(bare(jid), MAX_BARE_JID_BYTES).to_owned(), resource: resource(jid).to_owned() }
     }
 
@@ -269,7 +269,7 @@ pub(super) fn bare(jid: &Jid) -> &str {
     jid.as_str().split_once('/').map_or(jid.as_str(), |(bare, _)| bare)
 }
 
-fn resource(jid: &Jid) -> &str {
+pub(super) fn resource(jid: &Jid) -> &str {
     cut(jid.resource().map_or("", |resource| resource.as_str()), MAX_RESOURCE_BYTES)
 }
 

@@ -52,13 +52,31 @@ pub fn describe_answer(config: &Config, answer: &Stanza, condition: StanzaCondit
     }
 
     let text = if has_own_text(config, answer) { error_text(answer) } else { None };
-    Some(describe(condition, text.as_deref()))
+    let detail = describe(condition, text.as_deref());
+    match upload_limit(config, answer, condition) {
+        Some(key) => Some(format!("{detail}; see {key}")),
+        None => Some(detail),
+    }
+}
+
+/// The configuration key for which the upload service refuses a slot with this error (XEP-0363 §6).
+fn upload_limit(config: &Config, answer: &Stanza, condition: StanzaCondition) -> Option<&'static str> {
+    if !is_from_upload(config, answer) {
+        return None;
+    }
+    if answer.element().get_child("error", ns::CLIENT)?.has_child("file-too-large", ns::UPLOAD) {
+        return Some("upload.max_file_bytes");
+    }
+    (condition == StanzaCondition::ResourceConstraint).then_some("upload.max_bytes_per_user")
 }
 
 /// The detail for the answer to an element that is no valid stanza. The text names an exceeded limit; others may quote the element.
 pub fn describe_invalid(answer: &Stanza, condition: StanzaCondition) -> String {
-    let text = if condition == StanzaCondition::PolicyViolation { error_text(answer) } else { None };
-    describe(condition, text.as_deref())
+    if condition != StanzaCondition::PolicyViolation {
+        return describe(condition, None);
+    }
+    let error = describe(condition, error_text(answer).as_deref());
+    format!("{error}; see limits.stanza_bytes, limits.depth, limits.attributes and limits.children")
 }
 
 fn error_text(answer: &Stanza) -> Option<String> {

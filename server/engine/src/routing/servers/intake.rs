@@ -255,6 +255,7 @@ impl Shared {
         }
         routing.is_started = true;
         let stanza = routing.stanza.clone();
+        self.node.record_call(&stanza);
 
         let is_request = matches!(stanza.kind(), Kind::Iq(IqType::Get | IqType::Set));
         let is_for_domain =

@@ -59,13 +59,18 @@ impl Session {
 
         let entry = self.choose_entry(stanza);
         self.admit_burst(stanza);
-        let pushed = match self.inbox_id(stanza) {
+        let inbox_id = self.inbox_id(stanza);
+        if let Some(id) = inbox_id {
+            self.outbox.expect_arrival(&self.node, self.state.jid(), id, stanza);
+        }
+        let pushed = match inbox_id {
             Some(id) if self.state.gives_receipts() => self.push_for_receipt(entry, stanza, bytes, id),
             Some(id) => self.outbox.push_stored(entry, bytes, id, || self.acknowledger()),
             // A client that sends receipts confirms only the message itself.
             None if !self.state.gives_receipts()
                 && let Some(id) = message_entry::id_of_copied(stanza, self.state.account()) =>
             {
+                self.outbox.expect_arrival(&self.node, self.state.jid(), id, stanza);
                 self.outbox.push_copy(entry, bytes, id)
             }
             None => {
@@ -469,6 +474,7 @@ impl Session {
             }
         };
 
+        self.node.record_call(&stanza);
         let packet = Packet::new(rights.restrict(&config, stanza), Pass::Outbound);
         pipeline::run(&self.node.modules, &packet, &self.view())
     }

@@ -51,6 +51,7 @@ impl Session {
         };
         if let Some(id) = id {
             self.receipts.received(id);
+            self.outbox.record_receipt(id);
             self.acknowledge_out_of_order(id);
         }
     }
@@ -96,6 +97,8 @@ impl Session {
         match self.receipts.due(self.node.now(), repeat, validity) {
             Due::TooOld => self.give_up("a receipt is overdue"),
             Due::Again(ids) if !ids.is_empty() => {
+                // Those that are gone get a receipt below, which is not the client's. The others are written anew.
+                self.outbox.forget_arrivals(&ids);
                 let reader = Reader::new(&self.node, &self.state);
                 actix_rt::spawn(async move {
                     // If the store does not answer, a later check tries again.

@@ -138,6 +138,7 @@ impl Session {
         let bounds = &self.node.bounds;
         let metric = self.node.metrics.streams.unacknowledged();
         let window = (bounds.unacked_stanzas.clone(), bounds.unacked_bytes.clone());
+        self.outbox.expect_arrivals(&self.node, self.state.jid(), &unsent.0);
         self.received = Some(self.outbox.resume(counts, unsent, window, metric));
         self.record();
     }

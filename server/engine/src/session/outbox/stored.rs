@@ -14,9 +14,11 @@ use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 use althing_storage::DeviceId;
 
+use super::arrivals::Arrivals;
 use super::carbon_copies::{CarbonCopies, CopyState};
 use super::{Full, Outbox, Piece};
 use crate::core::context::NodeContext;
+use crate::core::why::Reason;
 use crate::session::transfer::handover::UnacknowledgedStanza;
 
 /// Acknowledges messages of one session in the store.
@@ -63,6 +65,8 @@ pub(super) struct StoredInFlight {
     writing: RefCell<VecDeque<(usize, StoredAs)>>,
     copies: RefCell<CarbonCopies>,
     pub(super) written: Cell<usize>,
+    /// Boxed, because many sessions never get a message.
+    pub(super) arrivals: RefCell<Option<Box<Arrivals>>>,
 }
 
 impl StoredInFlight {
@@ -87,7 +91,7 @@ impl StoredInFlight {
         let written = self.written.get() + count;
         self.written.set(written);
         while let Some(stored) = self.take_written(written) {
-            self.arrived(Some(stored));
+            self.arrived(Some(stored), Reason::Written);
         }
     }
 
@@ -101,8 +105,14 @@ impl StoredInFlight {
         })
     }
 
-    /// Records that the client has received a stanza.
-    pub(super) fn arrived(&self, stored: Option<StoredAs>) {
+    /// Records that the client has received a stanza. `reason` says whether it has acknowledged that.
+    pub(super) fn arrived(&self, stored: Option<StoredAs>, reason: Reason) {
+        if let Some(StoredAs::Pending(id) | StoredAs::Copy(id)) = stored
+            && let Some(arrivals) = &mut *self.arrivals.borrow_mut()
+        {
+            arrivals.record(id, reason);
+        }
+
         let id = match stored {
             None => return,
             Some(StoredAs::Pending(id)) => id,
@@ -158,7 +168,7 @@ impl Outbox {
         let Some(state) = self.stored.copies.borrow().state(id) else { return false };
         self.stored.acknowledger.borrow_mut().get_or_insert_with(acknowledger);
         match state {
-            CopyState::Received => self.stored.arrived(Some(StoredAs::Pending(id))),
+            CopyState::Received => self.stored.arrived(Some(StoredAs::Pending(id)), Reason::Acknowledged),
             CopyState::Sent => self.stored.unreceived.borrow_mut().extend([id]),
         }
         true

@@ -16,6 +16,7 @@ use althing_proto::xml::Element;
 
 use super::{Full, Outbox, Piece, State, StoredAs};
 use crate::core::context::Bound;
+use crate::core::why::Reason;
 use crate::session::stream::ack_pacer::{AckPacer, RequestKind};
 use crate::session::stream::acknowledgements::ReceivedStanzas;
 use crate::session::stream::resend_buffer::SentStanzas;
@@ -281,13 +282,13 @@ impl Outbox {
         managed.change(|sent| {
             sent.acknowledged(handled, Instant::now(), |stanza: UnacknowledgedStanza| {
                 stanzas += 1;
-                self.stored.arrived(StoredAs::of(&stanza));
+                self.stored.arrived(StoredAs::of(&stanza), Reason::Acknowledged);
             })
         })?;
         let end = managed.sent.acknowledged_to;
         let covered = managed.stored_behind.partition_point(|(position, _)| *position <= end);
         for (_, stored) in managed.stored_behind.drain(..covered) {
-            self.stored.arrived(Some(stored));
+            self.stored.arrived(Some(stored), Reason::Acknowledged);
         }
         if was_full || !managed.sent.is_settled() {
             // The writer can continue, or has to ask for the next acknowledgement.
@@ -346,7 +347,7 @@ impl Outbox {
             (usize::try_from(quota).unwrap_or(usize::MAX) / INBOX_DIVISOR).min(MAX_STORED_BEHIND_WINDOW / 2);
         let excess = managed.stored_behind.len().saturating_sub(kept);
         for (_, stored) in managed.stored_behind.drain(..excess) {
-            self.stored.arrived(Some(stored));
+            self.stored.arrived(Some(stored), Reason::Written);
         }
     }
 

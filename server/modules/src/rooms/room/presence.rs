@@ -15,6 +15,7 @@ use althing_proto::xml::{Element, name};
 
 use super::lifecycle::Phase;
 use super::occupants::{Cause, Device, Occupant};
+use super::voice::VOICE;
 use super::{Handled, Incoming, Room, Sender, filtered, limit_size, require};
 
 /// Maximum size of a presence in bytes. Each new occupant gets those of all others at once.
@@ -49,7 +50,7 @@ pub fn trim_nick(nick: &str) -> &str {
 impl Room {
     /// The content of a presence that the others get (§17.3).
     fn reflected_presence(&self, incoming: &Incoming<'_>) -> Element {
-        let reserved = [ns::MUC, ns::MUC_USER, ns::OCCUPANT_ID, ns::HATS, ns::DELAY, JOIN_ONLY];
+        let reserved = [ns::MUC, ns::MUC_USER, ns::OCCUPANT_ID, ns::HATS, ns::DELAY, JOIN_ONLY, VOICE];
         let is_reserved = |child: &Element| reserved.iter().any(|namespace| child.has_ns(*namespace));
         let hides_status =
             self.settings.options.occupant_rules.forbids_visitor_status && self.is_visitor(incoming);
@@ -202,7 +203,11 @@ impl Room {
         let sender = &incoming.sender;
         let nick = address.resource().as_str();
         let has_capacity = !self.facts.is_node_full || !self.occupants.is_empty();
-        require(has_capacity, StanzaCondition::ResourceConstraint, "the server has too many rooms in use")?;
+        require(
+            has_capacity,
+            StanzaCondition::ResourceConstraint,
+            "the server has too many rooms in use (rooms.per_node)",
+        )?;
         // Before the password is checked, so that it limits guesses too.
         self.limit_rate(incoming)?;
 

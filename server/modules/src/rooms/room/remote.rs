@@ -168,14 +168,22 @@ impl Room {
         let limits = &self.facts.config.rooms;
         let condition = StanzaCondition::ResourceConstraint;
         let has_capacity = !self.facts.is_node_half_full || !self.occupants.is_empty();
-        require(has_capacity, condition, "the server has too many rooms in use")?;
+        require(has_capacity, condition, "the server has too many rooms in use (half of rooms.per_node)")?;
         let others = self.remote.by_domain.get(client.domain().as_str());
         let used: usize = others.into_iter().flatten().map(units).sum();
         let has_capacity = used + units(client) <= limits.remote_clients_per_domain;
-        require(has_capacity, condition, "the room has too many users from your server")?;
+        require(
+            has_capacity,
+            condition,
+            "the room has too many users from your server (rooms.remote_clients_per_domain)",
+        )?;
         let has_capacity = (others.is_some() || self.remote.by_domain.len() < limits.remote_domains)
             && self.remote.address_bytes + client.as_str().len() <= MAX_ADDRESSES_BYTES;
-        require(has_capacity, condition, "the room has too many users from other servers")
+        require(
+            has_capacity,
+            condition,
+            "the room has too many users from other servers (rooms.remote_domains)",
+        )
     }
 
     /// Limits the stanzas of another server that no rate of an occupant covers: those of users outside the room, whose names cost

@@ -222,8 +222,16 @@ impl Room {
             || self.occupant_of(&sender.jid).is_some_and(|occupant| occupant.role == Role::Moderator)
     }
 
-    /// §5.1.2.
+    /// The role with which a user enters.
     pub(super) fn default_role(&self, user: &BareJid) -> Role {
+        match self.role_by_affiliation(user) {
+            Role::Participant if self.is_silenced(user) => Role::Visitor,
+            role => role,
+        }
+    }
+
+    /// §5.1.2.
+    pub(super) fn role_by_affiliation(&self, user: &BareJid) -> Role {
         let options = &self.settings.options;
         match self.affiliation(user) {
             Affiliation::Owner | Affiliation::Admin => Role::Moderator,
@@ -235,7 +243,6 @@ impl Room {
             {
                 Role::Visitor
             }
-            Affiliation::Member if self.subscription_of(user).is_some_and(|it| it.is_muted) => Role::Visitor,
             Affiliation::Member | Affiliation::None => Role::Participant,
         }
     }
@@ -372,6 +379,7 @@ impl Room {
         // §9.6, §9.7.
         let is_allowed = own >= Affiliation::Admin || role != Role::Moderator && current != Role::Moderator;
         require(is_allowed, StanzaCondition::Forbidden, "only admins can appoint and remove moderators")?;
+        self.check_voice_change(target, current, role)?;
         Ok(RoleChange { nick: nick.to_owned(), role, reason: reason_in(item)? })
     }
 
@@ -475,7 +483,11 @@ impl Room {
             }
         }
         let has_capacity = added == 0 || self.members.len() + added <= self.facts.config.rooms.affiliations;
-        require(has_capacity, StanzaCondition::ResourceConstraint, "the room has too many members and bans")
+        require(
+            has_capacity,
+            StanzaCondition::ResourceConstraint,
+            "the room has too many members and bans (rooms.affiliations)",
+        )
     }
 
     pub(super) fn apply_affiliations(&mut self, changes: &[AffiliationChange], actor: Option<&str>) {
@@ -528,6 +540,10 @@ impl Room {
 
         if *affiliation != Affiliation::None {
             self.put_member(member.clone());
+        }
+        if *affiliation >= Affiliation::Admin {
+            self.delete_mute(user);
+            self.set_subscription_muted(user, false);
         }
         if member.subscription.is_none() {
             self.queue_unsubscribed_notice(subscriber);

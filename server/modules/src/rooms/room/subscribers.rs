@@ -239,7 +239,11 @@ impl Room {
         let has_capacity = requester != Requester::User
             || self.members.len() < config.rooms.affiliations / 2
             || users.iter().all(|user| self.has_affiliation(user));
-        require(has_capacity, StanzaCondition::ResourceConstraint, "the room has too many members")?;
+        require(
+            has_capacity,
+            StanzaCondition::ResourceConstraint,
+            "the room has too many members (half of rooms.affiliations)",
+        )?;
         let added = users.iter().filter(|user| !self.subscribers.contains(**user)).count();
         let limit = config.rooms.subscribers;
         if added > 0 && self.subscribers.len() + added > limit {
@@ -252,7 +256,8 @@ impl Room {
     fn add_subscriber(&mut self, Subscriber { user, nick, nodes }: Subscriber, requester: Requester) {
         let present = self.roles_of(&user);
         // Subscribing must not be a way around a moderator's decision.
-        let is_muted = self.default_role(&user) > Role::Visitor
+        let is_muted = !self.mutes.contains_key(&user)
+            && self.default_role(&user) > Role::Visitor
             && present.iter().any(|(_, role)| *role == Role::Visitor);
         let is_new = self.affiliation(&user) < Affiliation::Member;
 
@@ -331,22 +336,34 @@ impl Room {
         ended.iter().for_each(|user| self.end_subscription(user));
     }
 
-    /// Gives an occupant or subscriber the role that a moderator has chosen. A kick ends a subscription, and a mute stays with it.
+    /// Gives an occupant or subscriber the role that a moderator has chosen. A kick ends a subscription, and a mute lasts.
     pub(super) fn impose_role(&mut self, nick: &str, role: Role, cause: &Cause<'_>) {
-        let subscriber = self.user_named(nick).ok().filter(|user| self.subscribers.contains(*user)).cloned();
-        let is_occupant = self.occupants.contains_key(nick);
-        self.set_role(nick, role, cause);
-        let Some(user) = subscriber else { return };
-        if !is_occupant {
-            // The subscriber may be in the room under other nicknames. A moderator among them has to be named itself.
-            for (nick, _) in self.roles_of(&user).into_iter().filter(|(_, role)| *role < Role::Moderator) {
-                self.set_role(&nick, role, cause);
+        let Ok(user) = self.user_named(nick).cloned() else { return };
+        let concerns_all_nicks = self.record_voice(&user, role) || !self.occupants.contains_key(nick);
+        if role != Role::None {
+            self.set_subscription_muted(&user, role == Role::Visitor);
+        }
+
+        let highest = if self.settings.options.is_read_only { Role::Visitor } else { Role::Participant };
+        self.set_role(nick, if role == Role::Moderator { role } else { role.min(highest) }, cause);
+        if concerns_all_nicks {
+            // The user may be in the room under other nicknames. A moderator among them has to be named itself.
+            for (other, current) in self.roles_of(&user) {
+                if other != nick && current < Role::Moderator {
+                    self.set_role(&other, role.min(highest), cause);
+                }
             }
         }
         if role == Role::None {
             self.end_subscription(&user);
-        } else if let Some(mut member) = self.take_member(&user) {
-            member.subscription.iter_mut().for_each(|it| it.is_muted = role == Role::Visitor);
+        }
+    }
+
+    pub(super) fn set_subscription_muted(&mut self, user: &BareJid, is_muted: bool) {
+        if self.subscription_of(user).is_some_and(|it| it.is_muted != is_muted)
+            && let Some(mut member) = self.take_member(user)
+        {
+            member.subscription.iter_mut().for_each(|it| it.is_muted = is_muted);
             self.put_member(member);
         }
     }

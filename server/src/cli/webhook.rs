@@ -116,7 +116,8 @@ fn print_list(webhooks: Vec<WebhookStatus>, format: Format) -> anyhow::Result<()
             .eq(althing_storage::EventKinds::ALL.iter().map(EventKind::name));
         let events = if is_all { "all".to_owned() } else { webhook.events.join(",") };
         let age = webhook.oldest.map(|Time(oldest)| format!(" ({} s)", clock::now().since(oldest).as_secs()));
-        let lag = format!("{}{}", webhook.lag, age.unwrap_or_default());
+        let bound = if webhook.lag_is_exact { "" } else { "up to " };
+        let lag = format!("{bound}{}{}", webhook.lag, age.unwrap_or_default());
         let state = state_of(&webhook);
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         vec![

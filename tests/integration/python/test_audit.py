@@ -1,4 +1,4 @@
-"""Each command that changes or exports data is in the audit log, with its targets and its outcome."""
+"""Each command that changes or exports data is in the audit log, with its targets, its changes and its outcome."""
 
 import signal
 
@@ -6,6 +6,7 @@ import pytest
 
 from harness.api import API, Api, create_key
 from harness.client import session
+from harness.console import Console
 from harness.endpoint import Account
 from harness.node import Cluster, Node
 from harness.wait import until
@@ -25,7 +26,7 @@ COMMANDS = [
     (f"user revoke {ANN} --all", f"revoke_devices ok {ANN}"),
     (f"user remove-push {ANN} --all", f"remove_push ok {ANN}"),
     (f"push test {ANN}", f"test_push ok {ANN}"),
-    ("user purge-sent spam.test", "purge_pending_messages ok localhost"),
+    ("user purge-sent spam.test", "purge_pending_messages ok localhost spam.test"),
     ("spam block spam.test", "block_server ok spam.test"),
     ("spam purge spam.test", "purge_spam ok spam.test"),
     ("spam unblock spam.test", "unblock_server ok spam.test"),
@@ -49,6 +50,8 @@ COMMANDS = [
     (f"room hats {ROOM} {ANN} urn:example:a=A", f"set_room_hats ok {ROOM} {ANN}"),
     (f"room affiliate {ROOM} {ANN} none", f"remove_room_member ok {ROOM} {ANN}"),
     (f"room kick {ROOM} absent", f"kick_occupant not-found {ROOM} absent"),
+    (f"room mute {ROOM} {ANN}", f"mute_room_user ok {ROOM} {ANN}"),
+    (f"room unmute {ROOM} {ANN}", f"unmute_room_user ok {ROOM} {ANN}"),
     (f"room show {ROOM}",),
     (f"export - --room {ROOM}", f"export ok {ROOM}"),
     (f"room destroy {ROOM}", f"destroy_room ok {ROOM}"),
@@ -112,6 +115,35 @@ def test_each_changing_command_is_recorded_once(node):
         words = [node.directory / word if word.endswith((".xml", ".backup")) else word for word in command.split()]
         node.execute(*words, code=None, stdin=SECRET)
     assert records(node, "reload") == [record for _, *written in COMMANDS for record in written]
+
+
+def test_a_record_says_what_changed_and_for_whom(node):
+    expected = [
+        (f"user add {ANN} --password-stdin", ["created"]),
+        (f"user passwd {ANN} --password-stdin", []),
+        (f"user passwd {ADMIN.jid} --password-stdin", ["password"]),
+        (f"user disable {ANN}", ["disabled"]),
+        (f"user enable {ANN}", ["enabled"]),
+        ("user disable nobody@localhost", ["disabled"]),
+        (f"room create {ROOM} --owner {ADMIN.jid}", ["created", f"{ADMIN.jid}=owner"]),
+        (f"room set {ROOM} --password-stdin", ["roomsecret"]),
+        (f"room set {ROOM} moderatedroom=true roomname={SECRET}", ["moderatedroom=true", "roomname"]),
+        (f"room set {ROOM} {SECRET}=true", []),
+        (f"room affiliate {ROOM} {ANN} outcast", [f"{ANN}=outcast"]),
+        ("domain settings localhost max_accounts=50", ["max_accounts=50"]),
+        ("api-key create app --scope users:read", ["scope=users:read"]),
+        ("group create change:password", []),
+    ]
+    for command, _ in expected:
+        node.execute(*command.split(), code=None, stdin=SECRET)
+    Api(node).delete(f"/v1/rooms/{ROOM}/authors/eve@example.net/messages")
+    records(node, "purge_room_messages")
+
+    found = [event["data"] for event in node.rows("events", "--kind", "audit")[1:]]
+    assert [one["changes"] for one in found[: len(expected)]] == [changes for _, changes in expected]
+    assert found[-1]["targets"] == [ROOM, "eve@example.net"]
+    page = Console(node).get("/console/audit").text
+    assert "<bdi>disabled</bdi>" in page and "<bdi>password</bdi>" in page and SECRET not in page + str(found)
 
 
 def test_each_changing_ad_hoc_command_is_recorded_once(node):

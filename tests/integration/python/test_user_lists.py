@@ -164,6 +164,9 @@ def test_the_console_shows_and_finds_people_by_name(node):
         assert [item["user"] for item in api.items("/v1/users", search="MUL", limit=limit)] == everyone
     for search, expected in (("müller an", [anna]), ("k1", [anna]), (anna, [anna]), ("ller", []), ("*", [])):
         assert listed(console.get("/console/users", search=search)) == expected, search
+    api.put(f"/v1/users/k1@{DOMAIN}", {})
+    for search, expected in (("k1@PLAIN", [anna]), ("k1@example", []), ("k1@", [f"k1@{DOMAIN}", anna])):
+        assert listed(console.get("/console/users", search=search)) == expected, search
     assert api.request("GET", "/v1/users?search=a&prefix=a").error == "invalid"
     assert listed(log_in(node, "help_desk").get("/console/users", search="Müller")) == []
 

@@ -96,6 +96,19 @@ def test_an_endpoint_that_was_down_gets_all_and_the_operator_sees_the_lag(chat):
     until(lambda: chat.node.metric("althing_webhook_lag_seconds") == 0, "the lag is gone")
 
 
+def test_the_lag_counts_only_the_subscribed_events(chat):
+    chat.node.run("events", "enable", "audit")
+    chat.send("one")
+    for _ in range(3):
+        chat.api.put(f"/v1/users/{chat.ann}", {})
+    (last,) = chat.send("two")
+    until(lambda: last in chat.node.run("events", "--kind", "message", "--json"), "both events are in the log")
+    chat.node.run("events", "disable", "audit")
+
+    status = chat.status()
+    assert (status["lag"], status["lag_is_exact"]) == (2, True)
+
+
 def test_only_2xx_succeeds_and_a_repetition_has_the_same_id(chat):
     answers = iter([307, None, 410])
     with chat.receiver as receiver:

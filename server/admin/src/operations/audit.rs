@@ -15,6 +15,7 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::core::store_retry;
 use althing_engine::core::timers::scaled;
 use althing_proto::jid::{self, BareJid};
+use althing_services::events::AUDIT_CHANGE_PREFIX;
 use althing_storage::{
     AuditedAction, EventKind, GetEventSwitch, RecordAction, RecordFailedAction, StorageError,
 };
@@ -31,7 +32,7 @@ const MAX_WAITING_RECORDS: usize = 1_024;
 /// How long unfinished work and failures are remembered, so that repeated calls do not flood the log, and how many.
 const REPEAT_INTERVAL: Duration = Duration::from_mins(1);
 const MAX_REMEMBERED: usize = 256;
-/// Maximum number of targets in a record, and of characters of each.
+/// Maximum number of targets and of changes in a record, and of characters of each.
 const MAX_TARGETS: usize = 32;
 const MAX_TARGET_CHARS: usize = 512;
 
@@ -95,6 +96,7 @@ pub(crate) struct Record(Mutex<Option<Draft>>);
 struct Draft {
     node: Arc<NodeContext>,
     action: AuditedAction,
+    changes: Vec<String>,
     cause: Option<String>,
     is_forced: bool,
     console_roles: ConsoleRoles,
@@ -110,7 +112,14 @@ impl Draft {
             targets: Vec::new(),
         };
         let console_roles = ConsoleRoles::default();
-        Draft { node: Arc::clone(node), action, cause: None, is_forced: false, console_roles }
+        Draft {
+            node: Arc::clone(node),
+            action,
+            changes: Vec::new(),
+            cause: None,
+            is_forced: false,
+            console_roles,
+        }
     }
 }
 
@@ -186,10 +195,24 @@ impl Record {
 
     pub(crate) fn name_target(&self, target: &dyn Display) {
         if let Some(Draft { action, .. }) = self.0.lock().as_mut() {
-            let target: String = target.to_string().chars().take(MAX_TARGET_CHARS).collect();
-            if action.targets.len() < MAX_TARGETS && !action.targets.contains(&target) {
-                action.targets.push(target);
-            }
+            // A group or a nickname must not pose as a change.
+            let target = target.to_string();
+            let is_ambiguous = target.starts_with(AUDIT_CHANGE_PREFIX);
+            add_once(&mut action.targets, &if is_ambiguous { format!("\"{target}\"") } else { target });
+        }
+    }
+
+    /// See [`Call::name_change`](super::Call::name_change).
+    pub(crate) fn name_change(&self, change: &dyn Display) {
+        if let Some(Draft { changes, .. }) = self.0.lock().as_mut() {
+            add_once(changes, &format!("{AUDIT_CHANGE_PREFIX}{change}"));
+        }
+    }
+
+    /// Forgets the changes that were named so far.
+    pub(super) fn clear_changes(&self) {
+        if let Some(Draft { changes, .. }) = self.0.lock().as_mut() {
+            changes.clear();
         }
     }
 
@@ -212,10 +235,11 @@ impl Record {
 
     /// Starts writing the record, if one is needed.
     pub(crate) fn submit(&mut self, outcome: Outcome) -> Option<JoinHandle<()>> {
-        let Draft { node, mut action, cause, is_forced, console_roles } = self.0.get_mut().take()?;
+        let Draft { node, mut action, changes, cause, is_forced, console_roles } = self.0.get_mut().take()?;
         if let Some(role) = console_roles.acting(&node.config(), &action.targets) {
             role_name(role).clone_into(&mut action.role);
         }
+        action.targets.extend(changes);
 
         let failure = if let Outcome::Failed(kind) = outcome { Some(kind) } else { None };
         let audit = node.state::<Audit>();
@@ -240,6 +264,13 @@ impl Record {
                 give_up(&node, &error);
             }
         })))
+    }
+}
+
+fn add_once(entries: &mut Vec<String>, entry: &str) {
+    let entry: String = entry.chars().take(MAX_TARGET_CHARS).collect();
+    if entries.len() < MAX_TARGETS && !entries.contains(&entry) {
+        entries.push(entry);
     }
 }
 

@@ -32,6 +32,20 @@ impl Call<'_> {
         self.audit.name_target(&target);
     }
 
+    /// Says what the operation changes, for the audit log, if its name leaves that open: `disabled`, `affiliation=admin`. The
+    /// rules of [`name_target`](Self::name_target) apply.
+    pub(crate) fn name_change(&self, change: impl Display) {
+        self.audit.name_change(&change);
+    }
+
+    /// Replaces the changes named so far by those of `changes` that are paired with `true`.
+    pub(super) fn set_changes(&self, changes: &[(&str, bool)]) {
+        self.audit.clear_changes();
+        for (change, _) in changes.iter().filter(|(_, applies)| *applies) {
+            self.name_change(change);
+        }
+    }
+
     /// Parses the address of an account that the operation reads, changes or acts as. The account need not exist.
     ///
     /// # Errors

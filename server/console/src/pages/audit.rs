@@ -1,10 +1,12 @@
-//! The audit log, the newest change first.
+//! The audit log, the newest record first. Reads of diagnostic records have their own list, since each user's page is one.
 
 use serde_json::Value;
 
 use althing_storage::{EventCursor, EventKind};
 
+use althing_admin::operations::Operation;
 use althing_admin::operations::events::{ListEventKinds, ListEvents, SwitchEventKinds};
+use althing_admin::operations::why::Explain;
 use althing_services::events::{self, Bounds, Event};
 
 use super::parts::{hint, listing, more, post_form, time, unknown_action};
@@ -39,7 +41,9 @@ async fn read_before(visit: &Visit, bounds: Bounds, mut end: u64) -> Result<(Vec
             width = ((end - start) / 2).max(1);
             continue;
         }
-        found.extend(batch.items.into_iter().rev().filter(|event| number_of(&event.cursor) <= end));
+        let is_listed =
+            |event: &Event| number_of(&event.cursor) <= end && is_read(event) == visit.flag("reads");
+        found.extend(batch.items.into_iter().rev().filter(is_listed));
         (end, width) = (start, width.saturating_mul(8));
     }
     if let Some(next) = found.get(PAGE_ROWS) {
@@ -47,6 +51,10 @@ async fn read_before(visit: &Visit, bounds: Bounds, mut end: u64) -> Result<(Vec
         found.truncate(PAGE_ROWS);
     }
     Ok((found, end))
+}
+
+fn is_read(event: &Event) -> bool {
+    event.data.get("operation").is_some_and(|operation| operation == Explain::SPEC.name)
 }
 
 fn number_of(cursor: &str) -> u64 {
@@ -64,18 +72,31 @@ async fn show(visit: Visit) -> Answer {
 
     let rows = records.iter().map(|event| {
         let text = |name: &str| event.data.get(name).and_then(Value::as_str).unwrap_or_default();
-        let targets = event.data.get("targets").and_then(Value::as_array).into_iter().flatten();
+        let list = |name: &str| event.data.get(name).and_then(Value::as_array).into_iter().flatten();
         html! {
             td { (time(Some(event.time))) }
             td { (text("caller")) " " small { (text("role").replace('_', " ")) } }
-            td { code { (text("operation")) } }
-            td { @for target in targets.filter_map(Value::as_str) { div { (target) } } }
+            td { code { (text("operation")) } @for change in list("changes").filter_map(Value::as_str) { div { bdi { (change) } } } }
+            td { @for target in list("targets").filter_map(Value::as_str) { div { (target) } } }
             td { (text("outcome")) }
             td.name { (text("node")) }
         }
     });
     let older = (end > bounds.first.number).then(|| end.to_string());
     let enable = post_form("/console/audit", "enable", "Turn on").command("althing events enable audit");
+
+    let (title, other_list) = match visit.flag("reads") {
+        true => ("Reads", html! { a href="/console/audit" { "Show changes" } }),
+        false => (
+            "Changes",
+            html! { a href="/console/audit?reads=on" { "Show who has read what happened to a user or room" } },
+        ),
+    };
+    let if_empty = match older {
+        Some(_) => "Nothing was found so far. The search continues on the next page.",
+        None if visit.flag("reads") => "No reads have been recorded.",
+        None => "No changes have been recorded.",
+    };
 
     Ok(Reply::page(
         SECTION.title,
@@ -86,9 +107,10 @@ async fn show(visit: Visit) -> Answer {
                     (enable.button(visit))
                 }))
             }
-            (ui::card("Changes", html! {
-                (listing(&["Time", "Who", "Operation", "Targets", "Outcome", "Node"], rows, "No changes have been recorded."))
-                (more(visit, "/console/audit", &[], "end", older.as_deref()))
+            (ui::card(title, html! {
+                (listing(&["Time", "Who", "Operation", "Targets", "Outcome", "Node"], rows, if_empty))
+                (more(visit, "/console/audit", &["reads"], "end", older.as_deref()))
+                p.actions { (other_list) }
             }))
         },
     ))

@@ -54,8 +54,7 @@ async fn show(visit: Visit) -> Answer {
     match visit.field("search").split_once('@') {
         Some((prefix, domain)) => {
             search.prefix = Some(prefix.to_owned());
-            search.domain =
-                visit.domains("list_users").into_iter().find(|known| known.eq_ignore_ascii_case(domain));
+            search.domain_prefix = Some(domain.to_owned());
         }
         None => search.search = visit.optional("search"),
     }

@@ -54,8 +54,10 @@ fn describe(visit: &Visit, webhook: &WebhookStatus) -> Html {
         (webhook.events.join(", "))
         @if !webhook.events_off.is_empty() { " " (ui::badge(Tone::Warning, "turned off")) " " (webhook.events_off.join(", ")) }
     };
-    let lag =
-        html! { (webhook.lag) " events" @if webhook.oldest.is_some() { ", since " (time(webhook.oldest)) } };
+    let lag = html! {
+        @if !webhook.lag_is_exact { "up to " }
+        (webhook.lag) " events" @if webhook.oldest.is_some() { ", since " (time(webhook.oldest)) }
+    };
 
     html! {
         (ui::facts(vec![
@@ -103,11 +105,17 @@ async fn act(visit: Visit) -> Answer {
             None => "The endpoint accepted the test.",
         },
         "replay" => {
-            visit.run(ReplayWebhook { name, after: None }).await?;
+            let position = visit.run(ReplayWebhook { name, after: None }).await?;
+            if position.cursor == position.previous {
+                return Ok(Reply::unchanged(here, "There are no earlier events to resend."));
+            }
             "Resending events."
         }
         "skip" => {
-            visit.run(SkipWebhookEvents { name, count: None }).await?;
+            let position = visit.run(SkipWebhookEvents { name, count: None }).await?;
+            if position.cursor == position.previous {
+                return Ok(Reply::unchanged(here, "No events were pending."));
+            }
             "Events skipped."
         }
         "remove" => {

@@ -1,5 +1,6 @@
 //! The event log for applications: reads it on any node, and maintains it on one. `docs/developers/events.md` describes what holds.
 
+mod backlog;
 mod cutoffs;
 pub mod presence;
 mod render;
@@ -19,7 +20,8 @@ use althing_storage::{
     StorageError,
 };
 
-pub use render::Event;
+pub use backlog::{Backlog, backlog};
+pub use render::{AUDIT_CHANGE_PREFIX, Event};
 pub use upkeep::{flush, run};
 
 /// How often a node asks for the end of the log while readers wait.
@@ -72,14 +74,6 @@ pub struct Bounds {
     pub first: EventCursor,
     /// The place after the newest event.
     pub last: EventCursor,
-}
-
-impl Bounds {
-    /// The number of events of all kinds that a reader at `cursor` has still to pass.
-    pub fn lag(&self, cursor: EventCursor) -> u64 {
-        let passed = if cursor.epoch == self.last.epoch { cursor.number } else { 0 };
-        self.last.number.saturating_sub(passed.max(self.first.number))
-    }
 }
 
 /// The part of the log that has all events of these kinds.

@@ -16,6 +16,9 @@ use super::Filter;
 use crate::conditions::SENDER_RESOURCE;
 use crate::values::{Time, payload_of};
 
+/// Marks the entries of [`AuditedAction::targets`] that say what has changed. Earlier releases can thus read the row.
+pub const AUDIT_CHANGE_PREFIX: &str = "change:";
+
 /// An event, in the JSON format of CloudEvents 1.0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Event {
@@ -157,7 +160,12 @@ fn describe(fact: &Fact) -> (Option<BareJid>, Value) {
 }
 
 fn audited(AuditedAction { operation, role, caller, node, targets }: &AuditedAction, outcome: &str) -> Value {
-    json!({ "operation": operation, "role": role, "caller": caller, "node": node, "targets": targets, "outcome": outcome })
+    let changes = Vec::from_iter(targets.iter().filter_map(|entry| entry.strip_prefix(AUDIT_CHANGE_PREFIX)));
+    let targets = Vec::from_iter(targets.iter().filter(|entry| !entry.starts_with(AUDIT_CHANGE_PREFIX)));
+    json!({
+        "operation": operation, "role": role, "caller": caller, "node": node,
+        "targets": targets, "changes": changes, "outcome": outcome,
+    })
 }
 
 impl Filter {

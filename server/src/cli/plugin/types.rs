@@ -63,7 +63,7 @@ fn event_fields(name: &str) -> String {
         "room.joined" | "room.left" => "room: string; user: string; nick: string",
         "report.filed" => "id: string; reporter: string | null; reported: string; reason: string",
         "audit.action" => {
-            "operation: string; role: string; caller: string; node: string; targets: string[]; outcome: string"
+            "operation: string; role: string; caller: string; node: string; targets: string[]; changes: string[]; outcome: string"
         }
         _ => "[field: string]: any",
     };

@@ -90,6 +90,17 @@ impl Operation for PutDomain {
         let is_isolated =
             self.isolated.filter(|wanted| may_change && *wanted != known.config.is_isolated(&name));
         let changed = old.as_ref() != Some(&new) || is_isolated.is_some();
+        let former = old.clone().unwrap_or_else(|| with_defaults(&name));
+        call.set_changes(&[
+            ("created", is_new),
+            ("rooms", former.rooms != new.rooms),
+            ("pubsub", former.pubsub != new.pubsub),
+            ("upload", former.upload != new.upload),
+            ("admins", former.admins != new.admins),
+            ("retention_days", former.retention_days != new.retention_days),
+            ("isolated=true", is_isolated == Some(true)),
+            ("isolated=false", is_isolated == Some(false)),
+        ]);
 
         if changed {
             check(&known, &new)?;
@@ -104,13 +115,12 @@ impl Operation for PutDomain {
         }
 
         // Data that another domain has left at an address must not get new owners.
-        let before = old.clone().unwrap_or_else(|| with_defaults(&name));
         let is_foreign =
             |before: &str, address: &str| before != address && !address.ends_with(&format!(".{name}"));
-        if is_foreign(&before.rooms, &new.rooms) && has_rooms(node, &new.rooms).await? {
+        if is_foreign(&former.rooms, &new.rooms) && has_rooms(node, &new.rooms).await? {
             return Err(Error::conflict(format!("{} has rooms of another domain", new.rooms)));
         }
-        if is_foreign(&before.pubsub, &new.pubsub) && has_nodes(node, &new.pubsub).await? {
+        if is_foreign(&former.pubsub, &new.pubsub) && has_nodes(node, &new.pubsub).await? {
             return Err(Error::conflict(format!("{} has nodes of another domain", new.pubsub)));
         }
 

@@ -106,6 +106,9 @@ impl Operation for PutDomainSettings {
         let node = call.node;
         let domain = call.domain(&self.domain)?.as_str().to_owned();
         let values = self.into_values()?;
+        for (name, value) in &values {
+            call.name_change(format_args!("{name}={}", value.as_deref().unwrap_or("default")));
+        }
         let changed = node.storage.run(ChangeDomainSettings { domain: domain.clone(), values }).await?;
         if changed {
             tracing::info!(domain, "domain settings changed by {}", call.caller.role);

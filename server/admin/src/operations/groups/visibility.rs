@@ -58,6 +58,7 @@ impl Operation for SetGroupVisibility {
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         call.name_target(&self.group);
+        call.name_change(if self.visible { "visible" } else { "hidden" });
         let key = find(call, &self.group, self.domain.as_deref()).await?;
         need_members(call, &key).await?;
         match set_visible(call.node, &key, self.visible).await {

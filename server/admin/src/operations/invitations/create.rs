@@ -105,12 +105,17 @@ impl Operation for CreateInvitation {
         }
         for group in &mut draft.groups {
             *group = find_for_invitee(call, group, draft.domain.domain().as_str()).await?;
+            call.name_change(format_args!("group={group}"));
         }
         for room in team.iter().flat_map(|team| &team.rooms) {
             check_room(call, room, &draft.domain).await?;
         }
         if wants_admin && draft.contact.is_none() {
             draft.contact = find_administrator(call, &draft.domain).await?;
+        }
+
+        if let Some(contact) = &draft.contact {
+            call.name_change(format_args!("contact={contact}"));
         }
 
         let user = draft.user.clone();
@@ -126,6 +131,10 @@ impl Operation for CreateInvitation {
         let jid = invitation.user.as_ref().map(|user| user.as_str());
         let role = &call.caller.role;
         tracing::info!(jid, invitation = id_of(&invitation.hash), "invitation created by {role}");
+        call.name_change(format_args!("invitation={}", id_of(&invitation.hash)));
+        if let Some(team) = &team {
+            call.name_change(format_args!("max_uses={}", team.max_uses));
+        }
         let invitation = Invitation::new(invitation, team, node.now());
         Ok(NewInvitation { url: links.page, uri: links.uri, invitation })
     }

@@ -48,6 +48,9 @@ impl Operation for CreateKey {
         if scopes.is_empty() {
             return Err(Error::invalid("a key needs at least one scope"));
         }
+        for scope in &scopes {
+            call.name_change(format_args!("scope={}", scope.name()));
+        }
         check_bases(&scopes)?;
         let is_useless = |scope: &&Scope| scope.is_for_whole_server() && **scope != Scope::All;
         if !domains.is_empty()

@@ -96,6 +96,7 @@ impl People<'_> {
 
     async fn deactivate(&self, user: &BareJid) -> Result<(), Error> {
         let ended = holds::set(self.call.node, user, Hold::Scim).await?;
+        self.call.name_change("disabled");
         self.call.name_target(format_args!("hold:{}", Hold::Scim.name()));
         let role = &self.call.caller.role;
         tracing::info!(jid = %user, "account deactivated by {role}");
@@ -118,6 +119,7 @@ impl People<'_> {
         })
         .await?;
         holds::clear(self.call.node, user, &[Hold::Scim]).await?;
+        self.call.name_change("enabled");
         self.call.name_target(format_args!("hold:{}", Hold::Scim.name()));
         let role = &self.call.caller.role;
         tracing::info!(jid = %user, "account reactivated by {role}");

@@ -54,7 +54,7 @@ pub struct PluginStatus {
     pub settings: BTreeMap<String, String>,
     /// The names of its secret settings.
     pub secrets: Vec<String>,
-    /// The number of events in the log after the last one that it has handled, including other types.
+    /// The number of pending events of its types; an upper bound if there are too many to count.
     pub lag: u64,
     /// The event types that it handles but that are disabled, and so never occur.
     pub events_off: Vec<String>,
@@ -115,7 +115,10 @@ async fn describe(call: &Call<'_>, head: PluginHead, reports: &Reports) -> Resul
 
     let kinds = description.event_kinds();
     let cursor = read_cursor(call.node, head.id).await?;
-    let bounds = events::bounds(call.node, kinds).await?;
+    let lag = match cursor {
+        Some(cursor) if !kinds.is_empty() => events::backlog(call.node, kinds, cursor).await?.events,
+        _ => 0,
+    };
     let switch = call.node.storage.ask(GetEventSwitch).await?;
 
     Ok(PluginStatus {
@@ -132,7 +135,7 @@ async fn describe(call: &Call<'_>, head: PluginHead, reports: &Reports) -> Resul
         handlers: description.labels(),
         settings,
         secrets: secret_names,
-        lag: if kinds.is_empty() { 0 } else { cursor.map_or(0, |cursor| bounds.lag(cursor)) },
+        lag,
         events_off: kinds.without(switch).iter().map(|kind| kind.name().to_owned()).collect(),
         nodes: reports.iter().map(|(node, reports)| node_state(&head, node, reports)).collect(),
         name: head.name,

@@ -52,6 +52,12 @@ impl Operation for PutPlugin {
     async fn run(self, call: &Call<'_>) -> Result<PluginStatus, Error> {
         check_name(&self.name)?;
         call.name_target(&self.name);
+        call.set_changes(&[
+            ("code", self.source.is_some() || self.bundled.is_some()),
+            ("settings", !self.settings.is_empty() || self.reset_settings),
+            ("secrets", !self.secrets.is_empty()),
+            ("domains", self.domains.is_some()),
+        ]);
 
         let heads = all(call).await?;
         let Some(before) = heads.iter().find(|head| head.name == self.name) else {

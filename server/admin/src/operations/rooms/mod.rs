@@ -1,5 +1,6 @@
 //! Chat rooms (XEP-0045), their members and occupants.
 
+mod changes;
 mod destroy;
 mod form;
 mod get;
@@ -8,6 +9,7 @@ mod list;
 mod list_members;
 mod list_occupants;
 mod list_of_user;
+mod mutes;
 mod options;
 mod purge;
 mod put;
@@ -42,6 +44,7 @@ pub(crate) use list_members::GetRoomAffiliation;
 pub use list_members::ListRoomMembers;
 pub use list_occupants::{ListOccupants, Occupant, OccupantRole};
 pub use list_of_user::ListUserRooms;
+pub use mutes::{ListRoomMutes, MuteRoomUser, RoomMute, UnmuteRoomUser};
 pub use options::{PrivateMessageSenders, RoomOptionChanges, RoomOptions};
 pub use purge::{PreviewRoomPurge, PurgeRoomMessages, PurgedRoomMessages};
 pub use put::{NewRoomMember, PutRoom, StoredRoom};
@@ -59,6 +62,9 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<RemoveRoomMember>(),
     Entry::of::<ListOccupants>(),
     Entry::of::<KickOccupant>(),
+    Entry::of::<MuteRoomUser>(),
+    Entry::of::<ListRoomMutes>(),
+    Entry::of::<UnmuteRoomUser>(),
     Entry::of::<PurgeRoomMessages>(),
     Entry::of::<PreviewRoomPurge>(),
     Entry::of::<RemoveRoomMessage>(),
@@ -193,6 +199,8 @@ pub(crate) async fn change(
         Change::Affiliate { user, .. } => (PutRoomMember::SPEC.name, Some(user.as_str())),
         Change::SetHats { user, .. } => ("set_room_hats", Some(user.as_str())),
         Change::Kick { nick, .. } => (KickOccupant::SPEC.name, Some(nick.as_str())),
+        Change::Mute { mute, .. } => (MuteRoomUser::SPEC.name, Some(mute.user.as_str())),
+        Change::Unmute(user) => (UnmuteRoomUser::SPEC.name, Some(user.as_str())),
         Change::Destroy { .. } => (DestroyRoom::SPEC.name, None),
         Change::Moderate { .. } | Change::Erase(_) => (PurgeRoomMessages::SPEC.name, None),
     };
@@ -201,6 +209,9 @@ pub(crate) async fn change(
     [room.as_str()].into_iter().chain(target).for_each(|target| record.name_target(&target));
 
     let result = Box::pin(operator::change(node, room, change, &caller.role)).await;
+    if result.is_ok() {
+        changes::describe(change).iter().for_each(|entry| record.name_change(entry));
+    }
     let failure = result.as_ref().err().map(kind_of);
     record.finish(failure.map_or(Outcome::Done, Outcome::Failed)).await;
     result

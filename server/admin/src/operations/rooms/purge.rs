@@ -49,6 +49,7 @@ impl Operation for PurgeRoomMessages {
     async fn run(self, call: &Call<'_>) -> Result<PurgedRoomMessages, Error> {
         let room = call.room(&self.room)?;
         let author = parse_author(call, &self.user, &room)?;
+        call.name_target(&author);
         let before = parse_cursor(self.after.as_deref())?;
         let request = Purge { room, author, reason: self.reason, before };
         let Purged { removed, next } = purge::purge(call.node, request, &call.caller.role).await?;

@@ -103,11 +103,14 @@ impl PutRoom {
             Err(RoomError::Refused { condition: StanzaCondition::Conflict, .. })
                 if creates && !self.only_create =>
             {
-                let change = Change::Update(Update { creates: false, ..update });
+                let change = Change::Update(Update { creates: false, ..update.clone() });
                 operator::change(call.node, &room, &change, role).await.map(|()| false)?
             }
             result => result.map(|()| creates)?,
         };
+
+        let change = Change::Update(Update { creates: created, ..update });
+        super::changes::describe(&change).iter().for_each(|entry| call.name_change(entry));
         Ok(StoredRoom { room: room.into_inner(), created })
     }
 }

@@ -61,6 +61,7 @@ impl Operation for PutRoomMember {
             None => Change::Update(update),
         };
         operator::change(call.node, &room, &change, &call.caller.role).await?;
+        super::changes::describe(&change).iter().for_each(|entry| call.name_change(entry));
         Ok(StoredRoomMember { user: user.into_inner(), affiliation })
     }
 }

@@ -25,6 +25,9 @@ const MAX_EXAMINED_ACCOUNTS: usize = 2_000;
 pub struct ListUsers {
     /// Only the users of this domain.
     pub domain: Option<String>,
+    /// For the console's search: only the users of the domain with this name or, if there is none, of those that begin with it.
+    #[serde(skip)]
+    pub domain_prefix: Option<String>,
     /// Only the users whose name, the part before the `@`, begins with this. Case does not matter. Names with characters
     /// that stringprep (RFC 3454) does not know are found only in full.
     pub prefix: Option<String>,
@@ -172,7 +175,11 @@ impl Operation for ListUsers {
         Spec::get("list_users", "/v1/users", Scope::UsersRead).example(r#"{"domain": "example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Page<ListedUser>, Error> {
-        let domains = call.domains(self.domain.as_deref())?;
+        let mut domains = call.domains(self.domain.as_deref())?;
+        if let Some(typed) = self.domain_prefix.as_deref().map(str::to_lowercase) {
+            let is_complete = domains.contains(&typed);
+            domains.retain(|domain| if is_complete { *domain == typed } else { domain.starts_with(&typed) });
+        }
         if self.prefix.is_some() && self.search.is_some() {
             return Err(Error::invalid("`prefix` and `search` cannot be combined"));
         }

@@ -42,6 +42,7 @@ impl Operation for PurgePendingMessages {
     async fn run(self, call: &Call<'_>) -> Result<PurgedMessages, Error> {
         let domain = call.domain(&self.domain)?;
         let sender = parse_sender(&self.sender)?;
+        call.name_target(&sender);
         let after = self.after.map(|after| call.account(&after)).transpose()?;
         if after.as_ref().is_some_and(|after| after.domain().as_str() != domain.as_str()) {
             return Err(Error::invalid("`after` belongs to another domain"));

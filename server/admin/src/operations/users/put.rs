@@ -91,6 +91,12 @@ impl Operation for PutUser {
     }
 
     async fn run(self, call: &Call<'_>) -> Result<UserChange, Error> {
+        // The record of a failed call says what was attempted.
+        call.set_changes(&[
+            ("password", self.password.is_some()),
+            ("disabled", self.disabled == Some(true)),
+            ("enabled", self.disabled == Some(false)),
+        ]);
         let user = call.account_to_change(&self.user).await?;
         let password = self.password.map(|Password(secret)| secret);
         if password.is_some() {
@@ -118,6 +124,7 @@ impl Operation for PutUser {
         let mut output =
             UserChange { created, changed: created, ended: None, holds: ClearedHolds::default() };
         if !created && self.only == Some(UserAction::Create) {
+            call.set_changes(&[]);
             return Ok(output);
         }
 
@@ -149,6 +156,13 @@ impl Operation for PutUser {
             }
             None => {}
         }
+
+        call.set_changes(&[
+            ("created", created),
+            ("password", output.ended.is_some()),
+            ("disabled", self.disabled == Some(true) && !held.has(Hold::Operator)),
+            ("enabled", !output.holds.cleared_holds.is_empty()),
+        ]);
         Ok(output)
     }
 }

@@ -39,6 +39,9 @@ impl Operation for RevokeDevices {
         let user = call.account_to_change(&self.user).await?;
         let malformed = || Error::invalid("a device id must have 16 hexadecimal digits");
         let device = self.device.map(|id| DeviceId::parse(&id).ok_or_else(malformed)).transpose()?;
+        call.name_change(
+            device.map_or_else(|| "all devices".to_owned(), |device| format!("device={device}")),
+        );
         let Revoked { devices, sessions, unanswered } = devices::revoke(call.node, &user, device).await?;
         tracing::info!(jid = %user, sessions, "devices revoked by {}", call.caller.role);
         Ok(RevokedDevices { devices, sessions, unanswered })

@@ -1,5 +1,6 @@
 //! Lists the webhooks.
 
+use althing_services::events;
 use althing_storage::{EventKinds, GetEventSwitch, Webhook};
 
 use super::{all, waiting};
@@ -35,8 +36,11 @@ pub struct WebhookStatus {
     pub node: Option<String>,
     /// The events up to this cursor are delivered or skipped.
     pub cursor: String,
-    /// The number of events in the log from the oldest pending one, including other types.
+    /// The number of pending events of the subscribed types.
     pub lag: u64,
+    /// False if there were too many to count, so that `lag` is an upper bound.
+    #[serde(default)]
+    pub lag_is_exact: bool,
     /// The time of the oldest pending event. Null if there is none.
     pub oldest: Option<Time>,
     /// When the endpoint last accepted events.
@@ -70,6 +74,7 @@ impl Operation for ListWebhooks {
 
 async fn status_of(call: &Call<'_>, webhook: Webhook, enabled: EventKinds) -> Result<WebhookStatus, Error> {
     let batch = waiting(call, &webhook, 1).await?;
+    let backlog = events::backlog(call.node, webhook.kinds, webhook.progress.cursor).await?;
     let names =
         |kinds: EventKinds| -> Vec<String> { kinds.iter().map(|kind| kind.name().to_owned()).collect() };
     let Webhook { name, url, kinds, created, holder, progress, .. } = webhook;
@@ -85,7 +90,8 @@ async fn status_of(call: &Call<'_>, webhook: Webhook, enabled: EventKinds) -> Re
         created: Time(created),
         node,
         cursor: progress.cursor.to_string(),
-        lag: batch.lag + batch.events.len() as u64,
+        lag: backlog.events,
+        lag_is_exact: backlog.is_exact,
         oldest: batch.events.first().map(|event| event.time),
         last_delivery: progress.delivered.map(Time),
         failing_since: progress.failing_since.map(Time),

@@ -10,7 +10,7 @@ use super::{CHECK_INTERVAL, Controller};
 use crate::members::quorum::Quorum;
 use crate::members::reconcile::{LeaderView, Step};
 use crate::members::state::ClusterState;
-use crate::members::{Change, Group, GroupName, GroupView, seats};
+use crate::members::{Change, Group, GroupError, GroupName, GroupView, seats};
 use crate::node_id::NodeId;
 use crate::raft::proposer::Urgency;
 use crate::routes::Amend;
@@ -148,14 +148,17 @@ impl Controller {
             Step::Change(change) => {
                 let label = group.name().label();
                 let shown = change.in_words(view);
-                let changed =
-                    timeout(STEP_TIMEOUT, group.change(change)).await.map_err(|error| error.to_string());
-                match changed.and_then(|changed| changed.map_err(|error| error.to_string())) {
+                let changed = timeout(STEP_TIMEOUT, group.change(change)).await;
+                match changed.unwrap_or_else(|elapsed| Err(GroupError::Failed(elapsed.to_string()))) {
                     Ok(()) => tracing::info!(group = label, change = shown, "group membership changed"),
+                    // Joining nodes change the members too, and only one change can be in progress.
+                    Err(GroupError::Busy(reason)) => {
+                        tracing::info!(group = label, change = shown, reason, "membership change postponed")
+                    }
                     Err(error) => tracing::warn!(
                         group = label,
                         change = shown,
-                        error,
+                        %error,
                         "cannot change the group membership; it will be retried"
                     ),
                 }

@@ -38,9 +38,10 @@ pub(crate) mod yielding;
 
 /// A log filter for openraft's own messages. openraft logs every vote at level info, and ten warnings per second for
 /// an unreachable node. Its outer part and its heartbeats log an error when a group stops, even after an orderly stop;
-/// `fatal` reports the other cases.
-pub const QUIET_LOG: &str =
-    "openraft=error,openraft::raft::raft_inner=off,openraft::core::heartbeat::worker=off";
+/// `fatal` reports the other cases. It also logs each membership change that it refuses, which is routine when several
+/// nodes join together; the caller gets that error, and retries.
+pub const QUIET_LOG: &str = "openraft=error,openraft::raft::raft_inner=off,openraft::core::heartbeat::worker=off,\
+                             openraft::raft::api::management=off";
 
 pub use barrier::Barrier;
 pub use compaction::LogTail;

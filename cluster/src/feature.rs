@@ -63,6 +63,15 @@ features! {
 
     /// The store keeps the owners and the member count of a large room in one row.
     MemberSummaries since 11,
+
+    /// Rooms store their mutes, and can be read-only.
+    LastingVoice since 11,
+
+    /// Nodes remember past health conditions.
+    HealthHistory since 11,
+
+    /// An abuse report keeps copies of the reported messages, and their files.
+    ReportEvidence since 11,
 }
 
 impl Feature {

@@ -535,6 +535,9 @@ task_table! {
         poll: Option<Bytes>,
     } -> Bytes, Aside;
 
+    /// Requests the node's journal of past health conditions, in the server's own encoding. Neither node needs a lease.
+    251 ReadHealthHistory {} -> Bytes, Aside, since HealthHistory;
+
     /// Has the node drain itself for a user of the console. The reply says what the drain waits for, or why it is refused.
     181 DrainFor {
         /// The user's name in the audit log.

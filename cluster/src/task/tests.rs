@@ -125,6 +125,7 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
         ("00b6", ReadUsage {}.into()),
         ("00b4", ReadHistory {}.into()),
         ("00fa01043c612f3e", ExchangeHealth { poll: Some(xml()) }.into()),
+        ("00fb", ReadHealthHistory {}.into()),
         ("00b5016101", DrainFor { name: "a".to_owned(), is_administrator: true }.into()),
         ("0064043c612f3e", AskRoom { requests: xml() }.into()),
         (
@@ -250,6 +251,7 @@ fn replies() -> Vec<(&'static str, Reply)> {
         ("00b60161", Reply::ReadUsage(Bytes::from_static(b"a"))),
         ("00b40161", Reply::ReadHistory(Bytes::from_static(b"a"))),
         ("00fa0161", Reply::ExchangeHealth(Bytes::from_static(b"a"))),
+        ("00fb0161", Reply::ReadHealthHistory(Bytes::from_static(b"a"))),
         ("00b50000", Reply::DrainFor(Ok(None))),
         ("008c01070101010101010101", Reply::FindDeviceSessions(vec![(BindIndex(7), DeviceId([1; 8]))])),
         ("00d801", Reply::EndTokenSession(true)),

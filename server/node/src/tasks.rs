@@ -186,8 +186,8 @@ impl NodeExecutor {
             let node = self.node.get().and_then(Weak::upgrade).ok_or(TaskRefusal::Suspended)?;
             debug!(stop = "task_executor", task = task.row().label, member = node.links.name(source.node));
 
-            // Health matters most when there is no quorum, and the task touches no session.
-            if !matches!(task, ClusterTask::ExchangeHealth(_)) {
+            // Health matters most when there is no quorum, and these tasks touch no session.
+            if !matches!(task, ClusterTask::ExchangeHealth(_) | ClusterTask::ReadHealthHistory(_)) {
                 self.admit(&node, source, bind_of(&task)).await?;
             }
             // The room or session may belong to an added domain.
@@ -290,6 +290,10 @@ impl NodeExecutor {
             ClusterTask::ExchangeHealth(task) => {
                 let reply = althing_admin::health::respond(node, &task);
                 Reply::ExchangeHealth(reply.map_err(|error| TaskRefusal::Failed(error.to_string()))?)
+            }
+            ClusterTask::ReadHealthHistory(_) => {
+                let journal = althing_admin::health::encode_journal(node);
+                Reply::ReadHealthHistory(journal.map_err(|error| TaskRefusal::Failed(error.to_string()))?)
             }
             ClusterTask::DrainFor(task) => {
                 Reply::DrainFor(Box::pin(althing_admin::operations::server::drain_for(node, task)).await)

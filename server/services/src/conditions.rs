@@ -129,6 +129,9 @@ topics! {
     Uploads = "uploads",
     // Warning: chats on a node are slow or stuck in one stage, or its disk is slow.
     Slowness = "slowness",
+    // Warning: too many chats were slow, or too many logins met a server error.
+    // See docs/operators/health.md.
+    Objective = "objective",
     // Warning: a node has reached 80% of its connection limit, or most nodes report slow commits.
     // See docs/operators/sizing.md.
     Capacity = "capacity",

@@ -1,4 +1,7 @@
-//! The last hour of the two objectives, for the console. The rules in `deploy/alerts` define them in the same way.
+//! The two objectives: their last hour for the console, and their error budgets for health. The rules in `deploy/alerts` define them
+//! in the same way.
+
+mod budget;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,7 +10,9 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
+use tracing::info;
 
+use althing_base::config::Backend;
 use althing_base::metrics::ObjectiveTotals;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::ReadObjectives;
@@ -15,6 +20,10 @@ use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
 
 use crate::history::ANSWER_TIMEOUT;
+use crate::state_file;
+
+use budget::Counts;
+pub use budget::{Budget, Burn};
 
 /// The share of chats and of logins that must meet their objective.
 pub const TARGET: f64 = 0.995;
@@ -22,6 +31,8 @@ pub const TARGET: f64 = 0.995;
 const SAMPLE_INTERVAL: Duration = Duration::from_mins(1);
 /// The 61 ends of an hour's minutes, and the sample before them.
 const MAX_SAMPLES: usize = 62;
+/// The counts of the last days, in the data directory. Prometheus also remembers them across a restart.
+const COUNTS_FILE: &str = "objectives.json";
 
 /// The events of one objective. Nodes exchange it: fields never change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +67,30 @@ pub struct Objectives {
     pub logins: Score,
 }
 
+impl Objectives {
+    fn add(&mut self, other: Objectives) {
+        self.chats.add(other.chats);
+        self.logins.add(other.logins);
+    }
+
+    /// PURE: what has happened from `start` to `end`, if `throttled` of the unavailable logins were no server errors.
+    fn between(start: ObjectiveTotals, end: ObjectiveTotals, throttled: u64) -> Objectives {
+        let chats = Score {
+            events: end.chats.saturating_sub(start.chats),
+            misses: end.slow_chats.saturating_sub(start.slow_chats),
+        };
+
+        let unchecked =
+            end.unavailable_logins.saturating_sub(start.unavailable_logins).saturating_sub(throttled);
+        let logins = Score {
+            events: end.logins.saturating_sub(start.logins) + unchecked,
+            misses: end.refused_sessions.saturating_sub(start.refused_sessions) + unchecked,
+        };
+
+        Objectives { chats, logins }
+    }
+}
+
 /// The objectives of a cluster.
 #[derive(Debug, Default)]
 pub struct Report {
@@ -84,42 +119,68 @@ impl Samples {
 
     /// PURE: what has happened in the hour before `now`.
     fn last_hour(&self, now: ObjectiveTotals) -> Objectives {
-        let start = self.at(MAX_SAMPLES - 1);
-        let chats = Score {
-            events: now.chats.saturating_sub(start.chats),
-            misses: now.slow_chats.saturating_sub(start.slow_chats),
-        };
-
         // A throttled login also ends as unavailable, but only after a delay. So the throttled ones get a longer window.
         let throttled = now.throttled_logins.saturating_sub(self.at(MAX_SAMPLES).throttled_logins);
-        let unchecked =
-            now.unavailable_logins.saturating_sub(start.unavailable_logins).saturating_sub(throttled);
-        let logins = Score {
-            events: now.logins.saturating_sub(start.logins) + unchecked,
-            misses: now.refused_sessions.saturating_sub(start.refused_sessions) + unchecked,
-        };
+        Objectives::between(self.at(MAX_SAMPLES - 1), now, throttled)
+    }
 
-        Objectives { chats, logins }
+    /// PURE: what has happened between the latest sample and `now`.
+    fn last_minute(&self, now: ObjectiveTotals) -> Objectives {
+        // As for the hour, the throttled logins get a longer window, so that guessing passwords cannot raise a warning.
+        let throttled = now.throttled_logins.saturating_sub(self.at(2).throttled_logins);
+        Objectives::between(self.at(1), now, throttled)
     }
 }
 
-/// The [`Samples`] in the node's context.
+/// The node's records, in its context.
 #[derive(Default)]
-pub(crate) struct State(Mutex<Samples>);
+pub(crate) struct State {
+    samples: Mutex<Samples>,
+    counts: Mutex<Counts>,
+}
 
-/// Takes the samples. Runs until it is dropped.
+/// Takes the samples, and keeps the counts across restarts. Runs until it is dropped.
 pub(crate) async fn take_samples(node: &NodeContext) {
+    let state = node.state::<State>();
+    let has_disk = node.config().storage.backend != Backend::Memory;
+    let file = node.config().node.data_dir.join(COUNTS_FILE);
+    if has_disk {
+        match state_file::load(&file).await {
+            Ok(saved) => *state.counts.lock() = saved,
+            // This is expected after a power loss, because the file is not synced.
+            Err(error) => {
+                info!(path = %file.display(), %error, "the objectives' counts cannot be read, and start empty")
+            }
+        }
+    }
+
     loop {
         sleep(SAMPLE_INTERVAL).await;
         let totals = node.metrics.objective_totals();
-        node.state::<State>().0.lock().record(totals);
+        let minute = state.samples.lock().last_minute(totals);
+        state.samples.lock().record(totals);
+        if minute == Objectives::default() {
+            continue;
+        }
+
+        state.counts.lock().record(minute, node.now());
+        state.counts.lock().expire(node.expiry_time());
+        let counts = state.counts.lock().clone();
+        if has_disk && let Err(error) = state_file::save(&file, &counts).await {
+            info!(path = %file.display(), %error, "the objectives' counts cannot be saved");
+        }
     }
+}
+
+/// This node's part of the error budgets, up to its last complete minute.
+pub fn budget_of_node(node: &NodeContext) -> Budget {
+    node.state::<State>().counts.lock().budget(node.now())
 }
 
 /// The last hour of this node, or the time since its start if that is shorter.
 pub fn of_node(node: &NodeContext) -> Objectives {
     let totals = node.metrics.objective_totals();
-    node.state::<State>().0.lock().last_hour(totals)
+    node.state::<State>().samples.lock().last_hour(totals)
 }
 
 /// The last hour of all running nodes.
@@ -131,10 +192,7 @@ pub async fn of_cluster(node: &NodeContext) -> Report {
     let mut report = Report::default();
     for (member, reply) in members.iter().zip(replies) {
         match reply {
-            Some(objectives) => {
-                report.objectives.chats.add(objectives.chats);
-                report.objectives.logins.add(objectives.logins);
-            }
+            Some(objectives) => report.objectives.add(objectives),
             None => report.silent_nodes.push(node.links.name(*member)),
         }
     }
@@ -177,12 +235,14 @@ mod tests {
         let mut samples = Samples::default();
         samples.record(guessing);
         for _ in 0..2 * MAX_SAMPLES {
+            assert_eq!(samples.last_minute(ended).logins, Score::default());
             samples.record(ended);
             assert_eq!(samples.last_hour(ended).logins, Score::default());
         }
 
         let outage = ObjectiveTotals { logins: 8, unavailable_logins: 502, refused_sessions: 1, ..ended };
         assert_eq!(samples.last_hour(outage).logins, Score { events: 10, misses: 3 });
+        assert_eq!(samples.last_minute(outage).logins, Score { events: 10, misses: 3 });
     }
 
     #[test]

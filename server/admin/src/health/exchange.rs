@@ -3,6 +3,8 @@
 //! Raft cannot elect the notifier, because lost quorum must be reported too. Instead, every node polls the others unless a better
 //! candidate has recently polled it. That leaves one notifier per network partition. Polls and replies carry the [`Ledger`], so a
 //! successor neither repeats nor forgets anything. They are JSON, to which later releases can add optional fields.
+//!
+//! A poll also carries the result of the one before, so every node's [`Journal`] has the conditions of the whole cluster.
 
 use std::time::Duration;
 
@@ -16,20 +18,25 @@ use althing_cluster::node_id::NodeId;
 use althing_cluster::task::ExchangeHealth;
 use althing_engine::core::context::NodeContext;
 use althing_proto::time::Timestamp;
+use althing_services::conditions::{Condition, Topic};
 use althing_services::deployment;
+use althing_services::objectives::{Budget, budget_of_node};
 
 use super::capacity::{self, Store};
+use super::journal::Journal;
 use super::ledger::Ledger;
-use super::local;
 use super::machines::Machines;
 use super::report::{HealthReport, NodeHealth, Survey, combine};
 use super::zones::Zones;
+use super::{local, objectives};
 use crate::operations::Operations;
 
 /// How long an operator's request waits for other nodes.
-const READ_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a poll waits for them.
 const POLL_TIMEOUT: Duration = Duration::from_secs(3);
+/// A node that has just started sees no quorum until it has found the others. For this long, that is not recorded as an outage.
+const START_GRACE: Duration = Duration::from_mins(1);
 
 /// This node's part in the notifications.
 #[derive(Default)]
@@ -47,6 +54,38 @@ pub(super) struct State {
     pub(super) machines: Machines,
     /// From the same source as `machines`.
     pub(super) zones: Zones,
+    /// From the same source as `machines`.
+    latest: Option<Findings>,
+    /// Whether the better candidate's polls carry its findings. Those of 0.9.0 do not.
+    pub(super) is_informed: bool,
+    pub(super) journal: Journal,
+}
+
+impl State {
+    /// The conditions about objectives. They follow from the counts of all nodes, so only a survey can find them.
+    pub(super) fn missed_objectives(&self) -> Vec<Condition> {
+        let conditions = self.latest.iter().flat_map(|findings| &findings.conditions);
+        conditions.filter(|found| found.is(Topic::Objective)).cloned().collect()
+    }
+
+    /// Records the cluster's `conditions` as they were `age` ago.
+    fn remember(&mut self, node: &NodeContext, conditions: Vec<Condition>, age: Duration) {
+        let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        let time = Timestamp::from_millis(node.now().as_millis().saturating_sub(age_ms));
+        self.journal.record(&conditions, time);
+        self.journal.expire(node.expiry_time());
+        self.latest = Some(Findings { conditions, age, received: Instant::now() });
+    }
+}
+
+/// The conditions that a survey has found. They have an age instead of a time, so one wrong clock affects only one journal.
+#[derive(Clone, Serialize, Deserialize)]
+struct Findings {
+    conditions: Vec<Condition>,
+    /// Their age when they were received.
+    age: Duration,
+    #[serde(skip, default = "Instant::now")]
+    received: Instant,
 }
 
 /// The [`State`] in the node's context.
@@ -77,6 +116,7 @@ struct Poll {
     ledger: Ledger,
     machines: Machines,
     zones: Zones,
+    findings: Option<Findings>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -86,6 +126,9 @@ struct Reply {
     ledger: Option<Ledger>,
     machine: Option<String>,
     zone: Option<String>,
+    /// A node of 0.9.0 has none.
+    #[serde(default)]
+    budget: Budget,
 }
 
 /// Executes another node's task.
@@ -99,6 +142,7 @@ pub fn respond(node: &NodeContext, task: &ExchangeHealth) -> anyhow::Result<Byte
         ledger: None,
         machine: deployment::machine(),
         zone: deployment::zone(&node.config()),
+        budget: budget_of_node(node),
     };
     if let Some(poll) = &task.poll {
         let poll: Poll = serde_json::from_slice(poll)?;
@@ -106,6 +150,10 @@ pub fn respond(node: &NodeContext, task: &ExchangeHealth) -> anyhow::Result<Byte
         if poll.rank < rank(node) {
             own.outranked_at = Some(Instant::now());
             own.is_notifier = false;
+            own.is_informed = poll.findings.is_some();
+            if let Some(Findings { conditions, age, .. }) = poll.findings {
+                own.remember(node, conditions, age);
+            }
         }
         own.machines = poll.machines;
         own.zones = poll.zones;
@@ -131,14 +179,21 @@ pub(super) async fn poll(operations: &Operations) -> serde_json::Result<Survey> 
     let ledger = state(&operations.node).ledger.clone();
     let machines = state(&operations.node).machines.clone();
     let zones = state(&operations.node).zones.clone();
-    let poll = serde_json::to_vec(&Poll { rank: rank(&operations.node), ledger, machines, zones })?;
+    let latest = state(&operations.node).latest.clone();
+    let findings = latest.map(|it| Findings { age: it.age.saturating_add(it.received.elapsed()), ..it });
+    let poll = serde_json::to_vec(&Poll { rank: rank(&operations.node), ledger, machines, zones, findings })?;
     Ok(survey(operations, Some(poll.into()), POLL_TIMEOUT).await)
+}
+
+pub(super) fn connected_peers(node: &NodeContext) -> Vec<NodeId> {
+    let mut peers = node.links.peers();
+    peers.retain(|peer| node.links.is_connected(*peer));
+    peers
 }
 
 async fn ask_peers(node: &NodeContext, poll: Option<Bytes>, deadline: Duration) -> Vec<(NodeId, Reply)> {
     let task = ExchangeHealth { poll };
-    let mut peers = node.links.peers();
-    peers.retain(|peer| node.links.is_connected(*peer));
+    let peers = connected_peers(node);
     let mut replies = Vec::new();
     for (peer, reply) in Box::pin(node.links.request_each(peers, &task, deadline)).await {
         // The report names the nodes without a reply.
@@ -164,8 +219,10 @@ async fn survey(operations: &Operations, poll: Option<Bytes>, deadline: Duration
         Machines::from_iter(deployment::machine().map(|own| (node.config().node.name.clone(), own)));
     let mut zones =
         Zones::from_iter(deployment::zone(&node.config()).map(|own| (node.config().node.name.clone(), own)));
+    let mut cluster_budget = budget_of_node(node);
 
-    for (_, Reply { health, ledger, machine, zone }) in ask_peers(node, poll, deadline).await {
+    for (_, Reply { health, ledger, machine, zone, budget }) in ask_peers(node, poll, deadline).await {
+        cluster_budget.add(&budget);
         machines.extend(machine.map(|machine| (health.name.clone(), machine)));
         zones.extend(zone.map(|zone| (health.name.clone(), zone)));
         nodes.push(health);
@@ -183,9 +240,15 @@ async fn survey(operations: &Operations, poll: Option<Bytes>, deadline: Duration
         capacity::store_condition(&nodes, Store::of(&status, operations.members.database.is_some()));
     if let Some(own) = nodes.last_mut() {
         own.conditions.extend(store_limit);
+        own.conditions.extend(objectives::conditions(&cluster_budget));
     }
 
-    combine(nodes, status.members.into_iter().map(|member| member.name).collect())
+    let survey = combine(nodes, status.members.into_iter().map(|member| member.name).collect());
+    let mut own = state(node);
+    if own.has_served || node.now().since(node.started) > START_GRACE {
+        own.remember(node, survey.report.conditions.clone(), Duration::ZERO);
+    }
+    survey
 }
 
 #[cfg(test)]

@@ -69,7 +69,8 @@ pub(super) fn evaluate(operations: &Operations) -> NodeHealth {
         found.retain(|condition| condition.node.is_some());
     }
     chart::extend_advice(&mut found);
-    publish(node, &found);
+    let missed_objectives = exchange::state(node).missed_objectives();
+    publish(node, &[found.as_slice(), &missed_objectives].concat());
     NodeHealth {
         name: name.clone(),
         has_lease,

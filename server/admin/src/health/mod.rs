@@ -12,10 +12,13 @@
 //! | `federation` | those for remote servers' certificates            |
 //! | `slowness` | those for slow chats and a slow disk                |
 //! | `capacity` | those for the connection limit and a saturated store |
+//! | `objectives` | those for missed objectives                       |
 //! | `zones`    | the one for a zone that holds a quorum              |
 //! | `chart`    | adds the Helm chart's values to their advice        |
 //! | `report`   | combines those of all nodes                         |
 //! | `exchange` | the task between nodes, and the notifier's election |
+//! | `journal`  | when each condition was present                     |
+//! | `history`  | saves the journal, and combines those of all nodes  |
 //! | `debounce` | decides when a change is worth a notification       |
 //! | `ledger`   | announced conditions and their pending recipients   |
 //! | `notifier` | the background task                                 |
@@ -36,12 +39,15 @@ mod endpoint;
 mod exchange;
 mod federation;
 mod format;
+mod history;
 mod incidents;
+mod journal;
 mod ledger;
 mod local;
 mod log;
 mod machines;
 mod notifier;
+mod objectives;
 mod older_keys;
 mod redundancy;
 mod report;
@@ -54,6 +60,8 @@ pub use delivery::HealthTestResult;
 pub(crate) use delivery::send_test;
 pub(crate) use exchange::{SharedState, read};
 pub use exchange::{respond, serving_peers};
+pub(crate) use history::read_history;
+pub use history::{HealthEpisode, HealthGap, HealthHistory, encode_journal};
 pub use notifier::run;
 pub use older_keys::report_older_keys;
 pub use report::{HealthReport, HealthStatus};

@@ -14,7 +14,7 @@ use super::debounce::{Debounce, POLL_INTERVAL};
 use super::exchange::{self, state};
 use super::ledger::{Ledger, Step};
 use super::report::Survey;
-use super::{capacity, delivery, local, slowness};
+use super::{capacity, delivery, history, local, slowness};
 use crate::operations::Operations;
 
 /// A node becomes a candidate if no better one has polled it for this long.
@@ -31,6 +31,7 @@ pub async fn run(node: Arc<NodeContext>) {
     tokio::join!(
         Box::pin(watch(&node)),
         Box::pin(persist(&node)),
+        Box::pin(history::persist(&node)),
         Box::pin(slowness::watch(&node)),
         Box::pin(capacity::watch_connections(&node)),
         Box::pin(delivery::send_chats(&node)),
@@ -47,8 +48,14 @@ async fn watch(node: &NodeContext) {
 
     loop {
         if is_outranked() {
-            let is_serving = local::evaluate(&operations).is_serving;
-            state(node).has_served |= is_serving;
+            let is_informed = state(node).is_informed;
+            if is_informed {
+                let is_serving = local::evaluate(&operations).is_serving;
+                state(node).has_served |= is_serving;
+            } else {
+                // The journal needs the conditions of all nodes, and the notifier does not pass them on.
+                Box::pin(exchange::read(&operations)).await;
+            }
             (debounce, polls) = (Debounce::default(), 0);
         } else {
             match exchange::poll(&operations).await {

@@ -17,10 +17,10 @@ pub(super) const IN_DOMAINS: Permissions = &[
     (
         &[Administrator, HelpDesk, Moderator, Auditor],
         "list_users get_user get_delivery list_sessions list_devices list_contacts list_blocks list_user_rooms \
-         list_rooms get_room list_occupants list_room_members list_groups get_group",
+         list_rooms get_room list_occupants list_room_members list_room_mutes list_groups get_group",
     ),
     (&[Administrator, HelpDesk, Auditor], "list_invitations"),
-    (&[Administrator, Moderator, Auditor], "list_reports"),
+    (&[Administrator, Moderator, Auditor], "list_reports get_report"),
     (&[Administrator, HelpDesk, Moderator], "disable_user end_sessions"),
     (
         &[Administrator, HelpDesk],
@@ -29,7 +29,7 @@ pub(super) const IN_DOMAINS: Permissions = &[
     ),
     (
         &[Administrator, Moderator],
-        "close_report kick_occupant ban_from_room remove_room_member purge_room_messages",
+        "close_report remove_room_message remove_user_message kick_occupant mute_room_user unmute_room_user ban_from_room remove_room_member purge_room_messages",
     ),
     (
         &[Administrator],
@@ -44,7 +44,7 @@ pub(super) const ON_SERVER: Permissions = &[
     (
         &[Auditor],
         "get_cluster get_health list_domains get_domain_settings list_events list_event_kinds get_backups \
-         list_deleted_backups get_continuous_backups list_servers list_copies list_shares",
+         list_deleted_backups get_continuous_backups list_servers list_copies list_shares get_health_history",
     ),
 ];
 

@@ -10,6 +10,7 @@ const DETAILS: &[(Topic, &str, &str)] = &[
     (Topic::Quorum, "/console/cluster", "View the cluster"),
     (Topic::Replicas, "/console/cluster", "View the cluster"),
     (Topic::Node, "/console/cluster", "View the cluster"),
+    (Topic::Objective, "/console/health", "View past problems"),
     (Topic::Backup, "/console/backups", "View the backups"),
     (Topic::Webhook, "/console/webhooks", "View the webhooks"),
     (Topic::Plugin, "/console/plugins", "View the plug-ins"),

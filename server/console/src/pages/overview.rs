@@ -15,12 +15,16 @@ use althing_services::history;
 use althing_services::objectives::{self, Score};
 use althing_storage::GetLastBackup;
 
-use super::{health, usage};
+use super::{health, health_history, usage};
 use crate::prelude::*;
 use crate::visit::READ_TIMEOUT;
 
-pub(super) const SECTION: Section =
-    Section { title: "Overview", path: "/console", needs: READ_SERVER, routes: &[get!("/console", show)] };
+pub(super) const SECTION: Section = Section {
+    title: "Overview",
+    path: "/console",
+    needs: READ_SERVER,
+    routes: &[get!("/console", show), get!("/console/health", health_history::show)],
+};
 
 const HOUR_S: u64 = 3_600;
 const DAY_S: u64 = 24 * HOUR_S;
@@ -58,6 +62,7 @@ async fn show(visit: Visit) -> Answer {
         }
         div id="objectives" data-live { (objective_tiles(&last_hour)) }
         div id="notices" data-live { (notices) }
+        p { a href="/console/health" { "View past problems" } }
         (usage::charts(&visit, &nodes))
         div id="disks" data-live {
             @if !missing.is_empty() { p.muted { "Not responding, and missing from the charts: " (missing.join(", ")) "." } }

@@ -11,6 +11,7 @@ mod get_backups;
 mod get_cluster;
 mod get_continuous_backups;
 mod get_health;
+mod get_health_history;
 mod list_bans;
 mod list_copies;
 mod list_deleted_backups;
@@ -44,6 +45,7 @@ pub use get_continuous_backups::{
     BackupPeriod, BackupRepository, ContinuousBackups, GetContinuousBackups, describe_point_age,
 };
 pub use get_health::GetHealth;
+pub use get_health_history::GetHealthHistory;
 pub use list_bans::ListBans;
 pub use list_copies::ListCopies;
 pub use list_deleted_backups::{DeletedBackup, DeletedBackups, ListDeletedBackups};
@@ -60,6 +62,7 @@ pub use top_accounts::{ListTopAccounts, TopAccount, TopAccountsReport};
 
 pub(super) const TABLE: &[Entry] = &[
     Entry::of::<GetHealth>(),
+    Entry::of::<GetHealthHistory>(),
     Entry::of::<TestHealth>(),
     Entry::of::<check::CheckServer>(),
     Entry::of::<check_sign_on::CheckSignOn>(),

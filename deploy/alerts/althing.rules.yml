@@ -7,11 +7,14 @@ groups:
   - name: althing.recording
     rules:
       - record: instance:althing:up
-        # The targets that are nodes: those that are labelled so, and those that have answered as one within a day.
+        # The targets that are nodes, since a job can include other programs. A target that is down counts if it has been
+        # a node, or if it is labelled as one and has not responded for a day.
         expr: >-
-          max by (job, namespace, instance) (up{job!="", job="althing"} or up{job!="", app_kubernetes_io_name="althing"}
-          or up{job!=""}
-          and on (job, namespace, instance) last_over_time(althing_build_info{job!=""}[1d]))
+          max by (job, namespace, instance) (up{job!=""} and on (job, namespace, instance) althing_build_info{job!=""}
+          or up{job!=""} == 0 and on (job, namespace, instance)
+          (last_over_time(althing_build_info{job!=""}[1d]) or last_over_time(instance:althing:up{job!=""}[1h])
+          or max_over_time(up{job!="", job="althing"}[1d]) == 0
+          or max_over_time(up{job!="", app_kubernetes_io_name="althing"}[1d]) == 0))
       - record: instance:althing:uptime_seconds
         expr: >-
           time() - max by (job, namespace, instance) (process_start_time_seconds{job!=""}
@@ -206,10 +209,10 @@ groups:
           runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnodewithoutleader
           runbook: deploy/alerts/README.md#althingraftnodewithoutleader
       - alert: AlthingRaftTwoLeaders
-        # Prometheus keeps the last values of a deleted pod for about two scrape intervals.
+        # Prometheus keeps the last values of a deleted pod for about two scrape intervals, of up to a minute each.
         expr: >-
           sum by (job, namespace, group) (althing_raft_is_leader{job!=""}) > 1
-        for: 2m
+        for: 3m
         labels: { severity: critical }
         annotations:
           summary: "The Raft group {{ $labels.group }} of {{ $labels.job }} has two leaders"
@@ -364,7 +367,7 @@ groups:
       - alert: AlthingDrainWaits
         # The chart stops the pod all the same after `drainTimeoutSeconds` (15 minutes), unless a replica is making progress.
         expr: >-
-          rate(althing_drain_deferrals_total{job!=""}[2m]) > 0
+          rate(althing_drain_deferrals_total{job!=""}[3m]) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -465,8 +468,11 @@ groups:
   - name: althing.service
     rules:
       - alert: AlthingAbsent
+        # While another cluster responds, AlthingNotScraped cannot take over. Then this alert lasts as long as the targets.
         expr: >-
-          group by (job, namespace) (last_over_time(althing_build_info{job!=""}[6h]))
+          (group by (job, namespace) (last_over_time(althing_build_info{job!=""}[6h]))
+          or group by (job, namespace) (job:althing:nodes{job!=""} and job:althing:nodes{job!=""} offset 15m)
+          and on () althing_build_info{job!=""})
           unless on (job, namespace) althing_build_info{job!=""}
         for: 2m
         labels: { severity: critical }
@@ -1105,6 +1111,12 @@ groups:
         expr: >-
           group by (job, namespace) (ALERTS{job!="", alertname="AlthingConnectionsNearLimit"})
         labels: { condition: capacity, severity: warning }
+      - record: job:althing_health_condition:covered
+        # The condition outlasts the alerts by some minutes.
+        expr: >-
+          group by (job, namespace) (max_over_time(ALERTS{job!="",
+          alertname=~"Althing(ChatBudgetFastBurn|ChatBudgetSlowBurn|LoginBudgetFastBurn|LoginBudgetSlowBurn)"}[15m]))
+        labels: { condition: objective, severity: warning }
 
       - alert: AlthingCriticalCondition
         # The alerts for an outage fire within one minute, and then cover their condition.

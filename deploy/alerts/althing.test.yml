@@ -65,8 +65,11 @@ tests:
       - { series: 'althing_raft_voters{job="althing",namespace="chat",instance="a",group="routes"}', values: '3x60' }
       - { series: 'althing_raft_voters{job="althing",namespace="chat",instance="b",group="routes"}', values: '3x60' }
       - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '1x60' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="a"}', values: '1x60' }
       - { series: 'up{job="althing",namespace="chat",instance="b"}', values: '1x10 0x50' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="b"}', values: '1x10 stale' }
       - { series: 'up{job="althing",namespace="chat",instance="c"}', values: '1x5 0x55' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="c"}', values: '1x5 stale' }
     alert_rule_test:
       - { eval_time: 9m, alertname: AlthingRaftQuorumLost, exp_alerts: [] }
       - eval_time: 13m
@@ -85,8 +88,11 @@ tests:
       - { series: 'althing_raft_voters{job="althing",namespace="chat",instance="a",group="routes"}', values: '3x60' }
       - { series: 'althing_raft_voters{job="althing",namespace="chat",instance="b",group="routes"}', values: '3x60' }
       - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '1x60' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="a"}', values: '1x60' }
       - { series: 'up{job="althing",namespace="chat",instance="b"}', values: '1x60' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="b"}', values: '1x60' }
       - { series: 'up{job="althing",namespace="chat",instance="c"}', values: '1x5 0x55' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="c"}', values: '1x5 stale' }
     alert_rule_test:
       - { eval_time: 4m, alertname: AlthingRaftNoFaultTolerance, exp_alerts: [] }
       - { eval_time: 10m, alertname: AlthingRaftNoFaultTolerance, exp_alerts: [] }
@@ -107,8 +113,11 @@ tests:
       - { series: 'althing_cluster_replicas_may_fail{job="althing",namespace="chat",instance="b"}', values: '1x4 -1x25' }
       - { series: 'althing_raft_voters{job="althing",namespace="chat",instance="a",group="routes"}', values: '3x30' }
       - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '1x30' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="a"}', values: '1x30' }
       - { series: 'up{job="althing",namespace="chat",instance="b"}', values: '1x30' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="b"}', values: '1x30' }
       - { series: 'up{job="althing",namespace="chat",instance="c"}', values: '1x30' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="c"}', values: '1x30' }
     alert_rule_test:
       - { eval_time: 14m, alertname: AlthingRaftNoFaultTolerance, exp_alerts: [] }
       - eval_time: 17m
@@ -177,6 +186,7 @@ tests:
       - { series: 'althing_cluster_replicas_may_fail{job="althing",namespace="chat",instance="a"}', values: '1x20' }
       - { series: 'althing_raft_voters{job="althing",namespace="chat",instance="a",group="routes"}', values: '3x20' }
       - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '1x20' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="a"}', values: '1x20' }
       - { series: 'up{job="althing",namespace="chat",instance="b"}', values: '0x20' }
       - { series: 'up{job="althing",namespace="chat",instance="c"}', values: '0x20' }
     alert_rule_test:
@@ -191,9 +201,12 @@ tests:
       - { series: 'althing_raft_is_voter{job="althing",namespace="chat",instance="d",group="store"}', values: '0x30' }
       - { series: 'althing_raft_is_voter{job="althing",namespace="chat",instance="d",group="routes"}', values: '0x30' }
       - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '1x30' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="a"}', values: '1x30' }
       - { series: 'up{job="althing",namespace="chat",instance="b"}', values: '1x30' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="b"}', values: '1x30' }
       - { series: 'up{job="althing",namespace="chat",instance="c"}', values: '0x30' }
       - { series: 'up{job="althing",namespace="chat",instance="d"}', values: '1x30' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="d"}', values: '1x30' }
     alert_rule_test:
       - { eval_time: 20m, alertname: AlthingRaftFollowerLag, exp_alerts: [] }
       - eval_time: 20m
@@ -265,10 +278,15 @@ tests:
     input_series:
       - { series: 'althing_cluster_members{job="althing",namespace="chat",instance="a"}', values: '5x60' }
       - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '1x60' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="a"}', values: '1x60' }
       - { series: 'up{job="althing",namespace="chat",instance="b"}', values: '1x60' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="b"}', values: '1x60' }
       - { series: 'up{job="althing",namespace="chat",instance="c"}', values: '1x60' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="c"}', values: '1x60' }
       - { series: 'up{job="althing",namespace="chat",instance="d"}', values: '1x9 stale' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="d"}', values: '1x9 stale' }
       - { series: 'up{job="althing",namespace="chat",instance="e"}', values: '1x9 stale' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="e"}', values: '1x9 stale' }
     alert_rule_test:
       - { eval_time: 9m, alertname: AlthingMemberMissing, exp_alerts: [] }
       - { eval_time: 20m, alertname: AlthingMemberMissing, exp_alerts: [] }
@@ -533,7 +551,9 @@ tests:
     interval: 1m
     input_series:
       - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '1x3 0x20' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="a"}', values: '1x3 stale' }
       - { series: 'up{job="althing",namespace="chat",instance="b"}', values: '1x23' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="b"}', values: '1x23' }
     alert_rule_test:
       - { eval_time: 4m, alertname: AlthingNodeUnreachable, exp_alerts: [] }
       - eval_time: 8m
@@ -1312,6 +1332,7 @@ tests:
       - { series: 'althing_build_info{job="althing",namespace="chat",instance="a"}', values: '1x80' }
       - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '1x80' }
       - { series: 'up{job="althing",namespace="chat",instance="b"}', values: '1x80' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="b"}', values: '1x80' }
       - { series: 'althing_cluster_serving{job="althing",namespace="chat",instance="a"}', values: '1 1 1 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 1x60' }
       - { series: 'althing_cluster_serving{job="althing",namespace="chat",instance="b"}', values: '1 1 1 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 1x60' }
     promql_expr_test:
@@ -1335,7 +1356,9 @@ tests:
     interval: 1m
     input_series:
       - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '0 1 0 1 0 1 0 1 0x20' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="a"}', values: 'stale 1 stale 1 stale 1 stale 1 stale' }
       - { series: 'up{job="althing",namespace="chat",instance="b"}', values: '1 0 1 0 1 0 1 0 1 1 0 1 0 1 0 1x9' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="b"}', values: '1 stale 1 stale 1 stale 1 stale 1 1 stale 1 stale 1 stale 1x9' }
     alert_rule_test:
       - { eval_time: 9m, alertname: AlthingServiceFlapping, exp_alerts: [] }
       - eval_time: 14m

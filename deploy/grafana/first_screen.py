@@ -10,6 +10,8 @@ from queries import Query, highest, per_second, quantile, total
 # The share of chats and logins that may miss their objective, as in the alerts.
 BUDGET = 0.005
 OBJECTIVE_COLORS: list[str | float] = ["red", 0.97, "orange", 1 - BUDGET, "green"]
+# Stands for the fault tolerance of a single server, so that "no data" is left for a cluster that does not respond.
+SINGLE_SERVER = -100
 
 WIDE_FIGURE = Size(4, 3)
 FIGURE = Size(3, 3)
@@ -91,8 +93,8 @@ FIGURES: list[Panel] = [
         "Nodes that Prometheus can scrape, and that hold a lease and can reach their database.",
         "none",
         Query(
-            "sum(up unless on (instance) althing_cluster_serving == 0 unless on (instance) althing_database_up == 0) "
-            "or vector(0)",
+            "count(althing_build_info unless on (instance) althing_cluster_serving == 0 "
+            "unless on (instance) althing_database_up == 0) or vector(0)",
             "Nodes serving",
         ),
         size=FIGURE,
@@ -103,10 +105,13 @@ FIGURES: list[Panel] = [
         "Replicas that may fail",
         "Replicas that can still fail without an outage. Below 0, quorum is lost.",
         "none",
-        highest("althing_cluster_replicas_may_fail", legend="Replicas that may fail"),
+        Query(
+            f"max(althing_cluster_replicas_may_fail) or 0 * count(althing_build_info) + {SINGLE_SERVER}",
+            "Replicas that may fail",
+        ),
         size=FIGURE,
         colors=["red", 0, "orange", 1, "green"],
-        missing="no cluster",
+        states={SINGLE_SERVER: State("no cluster", "text")},
     ),
     figure(
         83,
@@ -141,7 +146,8 @@ FIGURES: list[Panel] = [
             "max by (condition) (althing_health_condition "
             'unless (althing_health_condition{condition=~"quorum|database"} == 3 '
             "and on (instance) althing_cluster_serving == 0 and on () althing_cluster_serving == 1)) > 0 "
-            'or on () label_replace(0 * max(althing_health_condition), "condition", "all conditions", "", "")',
+            'or on () label_replace(0 * max(althing_health_condition), "condition", "all conditions", "", "") '
+            'or on () label_replace(vector(3), "condition", "no node responds", "", "")',
             "{{condition}}",
         ),
         size=Size(24, 3),

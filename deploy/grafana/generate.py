@@ -11,6 +11,9 @@ from panels import PROMETHEUS
 from queries import CLUSTER, NODES, of_althing, with_variables
 from rows import ROWS
 
+# The second series, from the recording rules, keeps a node or a cluster in the menus while it is down.
+KNOWN_NODES = '__name__=~"althing_build_info|instance:althing:up"'
+
 
 def label_variable(name: str, title: str, series: str) -> dashboard.QueryVariable:
     """A menu with the values that the label `name` has in `series`."""
@@ -25,9 +28,9 @@ def build() -> model.Dashboard:
     board.time("now-3h", "now").timezone("browser").refresh("30s").tooltip(model.DashboardCursorSync.CROSSHAIR)
 
     board.with_variable(dashboard.DatasourceVariable("datasource").label("Prometheus").type("prometheus"))
-    board.with_variable(label_variable("job", "Job", "althing_build_info"))
-    board.with_variable(label_variable("namespace", "Namespace", 'althing_build_info{job=~"$job"}'))
-    nodes = label_variable("instance", "Node", f"althing_build_info{{{CLUSTER}}}")
+    board.with_variable(label_variable("job", "Job", f"{{{KNOWN_NODES}}}"))
+    board.with_variable(label_variable("namespace", "Namespace", f'{{{KNOWN_NODES}, job="$job"}}'))
+    nodes = label_variable("instance", "Node", f"{{{KNOWN_NODES}, {CLUSTER}}}")
     nodes.multi(True).include_all(True).all_value(".*").current(model.VariableOption(text="All", value="$__all"))
     board.with_variable(nodes)
 

@@ -17,6 +17,9 @@ from queries import CLUSTER, NODES, Query, with_variables
 Panel = stat.Panel | statetimeline.Panel | timeseries.Panel
 
 PROMETHEUS = style.DataSourceRef(type_val="prometheus", uid="${datasource}")
+# Grafana derives `$__rate_interval` from a query's minimum step, and otherwise assumes a scrape every 15 s.
+# Prometheus's default is a minute, which would leave one sample in the range. The chart puts its own interval here.
+LONGEST_SCRAPE_INTERVAL = "1m"
 
 
 @dataclass(frozen=True)
@@ -140,7 +143,10 @@ def describe(panel: Panel, number: int, title: str, description: str, unit: str,
 
 def target(query: Query, scope: str, name: str) -> prometheus.Dataquery:
     result = prometheus.Dataquery().ref_id(name).datasource(PROMETHEUS).editor_mode(QueryEditorMode.CODE)
-    return result.expr(with_variables(query.expression, scope)).legend_format(query.legend)
+    expression = with_variables(query.expression, scope)
+    if "$__rate_interval" in expression:
+        result.interval(LONGEST_SCRAPE_INTERVAL)
+    return result.expr(expression).legend_format(query.legend)
 
 
 def value_map(states: Mapping[int, State]) -> model.ValueMap:

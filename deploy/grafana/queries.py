@@ -3,7 +3,7 @@
 import re
 from dataclasses import dataclass
 
-CLUSTER = 'job=~"$job", namespace=~"$namespace"'
+CLUSTER = 'job="$job", namespace="$namespace"'
 NODES = f'{CLUSTER}, instance=~"$instance"'
 
 SERIES = re.compile(r"\b(althing_\w+|process_\w+|up|ALERTS)\b(?:\{([^}]*)\})?")

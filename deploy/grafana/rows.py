@@ -388,7 +388,7 @@ BALANCE = row(
         },
         per_node(
             "max by (instance) (althing_cluster_balance_state) "
-            "or max by (instance) (0 * up - 1) and on () count(althing_cluster_members)"
+            "or max by (instance) (0 * up - 1) and on (instance) last_over_time(althing_cluster_members[1d])"
         ),
     ),
     graph(

@@ -12,8 +12,8 @@ test-health: $(SERVER) $(VENV)/.installed ## test health notifications with thei
 	[ -x target/ntfy/bin/ntfy ] || ! command -v micromamba >/dev/null || micromamba create -q -y -p $(CURDIR)/target/ntfy -c conda-forge ntfy=2.21
 	PATH="$(CURDIR)/target/ntfy/bin:$$PATH" $(PYTEST) -q -rs -n 3 --dist load tests/faults/health
 
-test-monitoring: $(SERVER) $(VENV)/.installed ## test the alerts and the dashboard's first screen with a real Prometheus (about 15 minutes)
-	$(PYTEST) -q -rs -n 3 --dist load tests/faults/monitoring
+test-monitoring: $(SERVER) $(VENV)/.ops ## test the alerts and the dashboard's first screen with a real Prometheus (about 15 minutes)
+	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(PYTEST) -q -rs -n 3 --dist load tests/faults/monitoring
 
 test-backup: $(SERVER) $(VENV)/.installed ## run the recovery drill and the backup fault tests (needs weed, minio, rclone and age 1.3, or micromamba)
 	export PATH="$(CURDIR)/target/backup-tools/bin:$$PATH"; \

@@ -32,7 +32,7 @@ JOB_full := test-full test-counts:iproute2 test-life-cycle test-session-model te
 JOB_stores := test-postgres:postgresql test-partitions:postgresql test-groups:postgresql test-backup:postgresql,micromamba \
 	test-postgres-18:micromamba test-clocks:postgresql,libfaketime test-patroni:postgresql,namespaces,micromamba
 JOB_faults := test-cluster test-federation test-health test-nemesis test-nemesis-federation test-nemesis-proof \
-	test-counts-proof:iproute2 test-monitoring:prometheus,postgresql
+	test-counts-proof:iproute2 test-monitoring:prometheus,postgresql,docker-compose,shellcheck
 JOB_optimized := test-stalls test-nemesis-scenes test-journey
 JOB_simulation := test-simulation test-simulation-proof test-fuzz
 JOB_clients := test-clients:apt test-comparison:apt,namespaces test-comparison-migrated:apt,namespaces test-web:npm \

@@ -47,12 +47,15 @@ spec:
   {{- $rules | replace `job!=""` $scope | fromYaml | toYaml | nindent 2 }}
 ---
 {{- /* Grafana needs another ID and file name for the dashboard of each release. */}}
-{{- $dashboard := .Files.Get "files/althing.json" | mustFromJson }}
+{{- $minimumStep := printf `"interval": %q` (.Values.monitoring.interval | default "1m") }}
+{{- $dashboard := .Files.Get "files/althing.json" | replace `"interval": "1m"` $minimumStep | mustFromJson }}
 {{- $_ := set $dashboard "uid" (printf "althing-%s" (sha256sum $job | trunc 12)) }}
 {{- $_ = set $dashboard "title" (printf "Althing %s" $job) }}
 {{- range $dashboard.templating.list }}
 {{- if eq .name "job" }}
-{{- $_ = set . "current" (dict "text" $job "value" $job) }}
+{{- /* A menu would switch to another cluster while this one has no metrics. */}}
+{{- $_ = mergeOverwrite . (dict "type" "constant" "hide" 2 "current" (dict "text" $job "value" $job)) }}
+{{- $_ = set . "query" $job }}
 {{- end }}
 {{- end }}
 apiVersion: v1

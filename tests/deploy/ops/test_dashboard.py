@@ -13,10 +13,10 @@ FIGURES = [panel for panel in DASHBOARD["panels"] if panel["type"] == "stat"]
 GRAPHS = [panel for panel in DASHBOARD["panels"] if panel["type"] == "timeseries"]
 ROWS = [panel for panel in DASHBOARD["panels"] if panel["type"] == "row"]
 PANELS = FIGURES + GRAPHS + [panel for row in ROWS for panel in row["panels"]]
-CLUSTER = 'job=~"$job", namespace=~"$namespace"'
-SELECTOR = 'job=~"$job", namespace=~"$namespace", instance=~"$instance"'
+CLUSTER = 'job="$job", namespace="$namespace"'
+SELECTOR = 'job="$job", namespace="$namespace", instance=~"$instance"'
 # What Grafana puts in place of its variables.
-VARIABLES = {"$__rate_interval": "1m", "$job": "althing", "$namespace": ".*", "$instance": ".*"}
+VARIABLES = {"$__rate_interval": "1m", "$job": "althing", "$namespace": "", "$instance": ".*"}
 
 
 def expressions():
@@ -97,6 +97,8 @@ def test_each_panel_explains_itself(panel):
         # Each series is chosen by the variables at the top, rates fit the width of the panel.
         assert target["expr"].count("{") == target["expr"].count(CLUSTER if panel in FIGURES else SELECTOR)
         assert not re.search(r"rate\([^[]*\[(?!\$__rate_interval)", target["expr"])
+        # Otherwise Grafana assumes a scrape every 15 s.
+        assert "$__rate_interval" not in target["expr"] or target["interval"] == "1m"
 
 
 def test_panels_read_only_metrics_that_exist():

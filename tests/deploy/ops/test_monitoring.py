@@ -65,6 +65,15 @@ def test_the_dashboards_of_two_releases_do_not_collide(chat: dict) -> None:
     assert chat["ConfigMap"]["data"].keys() != other["ConfigMap"]["data"].keys()
 
 
+def test_the_dashboard_shows_only_its_release_at_its_scrape_interval() -> None:
+    dashboard = render("chat", "monitoring.interval=30s")["dashboard"]
+    (job,) = [variable for variable in dashboard["templating"]["list"] if variable["name"] == "job"]
+    assert (job["type"], job["query"]) == ("constant", "talk/chat-althing")
+
+    targets = [target for panel in dashboard["panels"] for target in panel.get("targets", [])]
+    assert {target["interval"] for target in targets if "$__rate_interval" in target["expr"]} == {"30s"}
+
+
 def lives_of_pods() -> dict[int, list[range]]:
     """The steps in which each pod runs: a slow installation, three rollouts, six pods, then one fewer at a time."""
     lives = {}
@@ -131,7 +140,7 @@ def planned_operations() -> list[dict]:
 
 def test_an_outage_that_flaps_within_seconds_pages_in_two_minutes(tmp_path) -> None:
     """No node serves for 30 s of each 45 s, which is too short for AlthingNobodyServes."""
-    values = {"up": "1x30", "althing_cluster_serving": "1 1 1 1 " + "0 0 1 " * 8}
+    values = {"up": "1x30", "althing_build_info": "1x30", "althing_cluster_serving": "1 1 1 1 " + "0 0 1 " * 8}
     series = [{"series": f'{name}{{job="althing",instance="a"}}', "values": text} for name, text in values.items()]
     paged = 'group by (alertname) (count_over_time(ALERTS{severity="critical",alertstate="firing"}[1h]))'
     only = [{"labels": '{alertname="AlthingServiceFlapping"}', "value": 1}]

@@ -41,6 +41,10 @@ class Node:
         """The health condition must not cause a second alert."""
         self.values['althing_health_condition{condition="slowness",'] = 2 * is_slow
 
+    def report_missed_objective(self, is_missed: bool) -> None:
+        """Nor must this one, which begins before its alert and ends after it."""
+        self.values['althing_health_condition{condition="objective",'] = 2 * is_missed
+
     def observe(self, histogram: str, labels: str, count: int, seconds: float) -> None:
         self.values[f"{histogram}_count{{{labels}"] += count
         for bound in BOUNDS:
@@ -101,6 +105,7 @@ def test_slow_chats_alert_and_name_their_stage_and_node(tmp_path, rules, stage):
         is_slow = name == "b" and minute in INCIDENT
         node.chat(60, **{stage: 1.5 if is_slow else QUICK_S})
         node.report_slowness(is_slow)
+        node.report_missed_objective(minute >= INCIDENT.start + 10)
 
     summary = f"Many chats on althing take more than a second, mostly in the stage {stage} on b"
     page = {

@@ -22,7 +22,7 @@ import urllib.parse
 import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
-VARIABLES = {"$__rate_interval": "20s", "$job": "althing", "$namespace": ".*", "$instance": ".*"}
+VARIABLES = {"$__rate_interval": "20s", "$job": "althing", "$namespace": "", "$instance": ".*"}
 OF_THE_CLUSTER = {"Cluster", "Replica transfers", "Balance", "Links and tasks"}
 OF_THE_CLUSTER |= {"Replicas that may fail", "Flush time by replica", "Replication lag"}
 WAIT_S = 60
@@ -41,22 +41,22 @@ def panels():
 
 
 class Prometheus:
-    """A Prometheus on loopback, with its data in a temporary folder."""
+    """A Prometheus on loopback, with its data in a temporary folder. It scrapes `nodes`, unless it gets a `config`."""
 
-    def __init__(self, folder, nodes, interval="1s"):
+    # In a configuration, this stands for the address of Prometheus itself.
+    OWN_ADDRESS = "{prometheus}"
+
+    def __init__(self, folder, nodes=(), interval="1s", config=None):
         with socket.socket() as probe:
             probe.bind(("127.0.0.1", 0))
             self.address = f"127.0.0.1:{probe.getsockname()[1]}"
+        config = config or {
+            "global": {"scrape_interval": interval, "evaluation_interval": interval},
+            "rule_files": [str(ROOT / "deploy/alerts/althing.rules.yml")],
+            "scrape_configs": [{"job_name": "althing", "static_configs": [{"targets": nodes}]}],
+        }
         # JSON is YAML.
-        (folder / "prometheus.yml").write_text(
-            json.dumps(
-                {
-                    "global": {"scrape_interval": interval, "evaluation_interval": interval},
-                    "rule_files": [str(ROOT / "deploy/alerts/althing.rules.yml")],
-                    "scrape_configs": [{"job_name": "althing", "static_configs": [{"targets": nodes}]}],
-                }
-            )
-        )
+        (folder / "prometheus.yml").write_text(json.dumps(config).replace(self.OWN_ADDRESS, self.address))
         options = [f"--config.file={folder}/prometheus.yml", f"--storage.tsdb.path={folder}/data"]
         options.append(f"--web.listen-address={self.address}")
         with open(folder / "log", "wb") as log:

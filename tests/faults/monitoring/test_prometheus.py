@@ -14,6 +14,7 @@ from live import Prometheus, panels
 
 from harness.api import API
 from harness.client import Client
+from harness.health import until_condition
 from harness.node import Cluster, Node, free_address
 from harness.postgres import Postgres
 from harness.slowness import (
@@ -122,6 +123,7 @@ def assert_slow_chats_are_named(monitor, users, stage):
     summary = monitor.until_firing("AlthingChatBudgetFastBurn", users.chat)
     assert summary.endswith(f"in the stage {stage} on {instance(users.node)}")
     assert monitor.objective_alerts()
+    assert until_condition(users.node, "objective", "warning")["subject"] == "chats"
     assert monitor.panel("Chats within a second")[0][0] < 0.97
 
 

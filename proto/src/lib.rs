@@ -30,6 +30,7 @@ pub mod disco;
 pub mod entropy;
 pub mod foreign;
 pub mod form;
+pub mod host;
 pub mod jid;
 pub mod muc;
 mod named_enum;

@@ -26,6 +26,17 @@ pub fn decode_text(bytes: Vec<u8>) -> io::Result<String> {
     Err(io::Error::new(io::ErrorKind::InvalidData, format!("{problem}: save the file as UTF-8")))
 }
 
+/// The secret in a file, without the whitespace around it, which editors and shells add.
+///
+/// # Errors
+/// [`io::ErrorKind::InvalidData`]: the file is empty, or see [`decode_text`].
+pub fn decode_secret(bytes: Vec<u8>) -> io::Result<String> {
+    match decode_text(bytes)?.trim() {
+        "" => Err(io::Error::new(io::ErrorKind::InvalidData, "the file is empty: write the secret into it")),
+        secret => Ok(secret.to_owned()),
+    }
+}
+
 /// PEM in the strict form that rustls expects, which silently skips a block that is indented or joined to the previous one.
 ///
 /// Other content is only decoded, if it is text: DER, JSON, a secret, or damaged PEM, whose fault the caller's parser reports.

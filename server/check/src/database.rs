@@ -1,6 +1,6 @@
 //! The part of `althing check` for PostgreSQL: connections, TLS, rights, a commit, owner and durability.
 
-use althing_base::config::is_loopback_host;
+use althing_proto::host::is_loopback_host;
 use althing_services::database::report::{
     DatabaseReport, Failure, Host, MORE_CONNECTIONS, Ownership, Server, Step,
 };

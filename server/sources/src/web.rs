@@ -29,9 +29,7 @@ pub(crate) fn client(ca: Option<&Path>) -> anyhow::Result<HttpClient> {
 
 /// Reads the file that the configuration key `key` names.
 pub(crate) fn read_secret(key: &'static str, file: Option<&Path>) -> anyhow::Result<Option<Hidden>> {
-    let secret = Hidden::read(None, file).context(key)?;
-    ensure!(secret.as_ref().is_none_or(|secret| !secret.expose().is_empty()), "{key}: the file is empty");
-    Ok(secret)
+    Hidden::read(None, file).context(key)
 }
 
 /// Sends a request and returns the body of an answer with status 200. Redirections are not followed.

@@ -2,10 +2,11 @@
 
 use std::io::Read;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Serialize;
 
+use althing_admin::control::client::RequestTooLarge;
 use althing_admin::control::protocol::REQUEST_BYTES;
 use althing_admin::operations::sessions::Announce;
 use althing_proto::text::decode_text;
@@ -55,6 +56,7 @@ fn read_text() -> anyhow::Result<String> {
     let mut text = Vec::new();
     let most = u64::try_from(REQUEST_BYTES).unwrap_or(u64::MAX);
     let read = std::io::stdin().lock().take(most).read_to_end(&mut text);
+    ensure!(text.len() < REQUEST_BYTES, RequestTooLarge);
     let text = read.and_then(|_| decode_text(text)).context("the message cannot be read")?;
     Ok(text.trim_end().replace("\r\n", "\n"))
 }

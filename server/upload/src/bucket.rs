@@ -71,9 +71,8 @@ impl Bucket {
             return Ok(None);
         };
         let secret = Hidden::read(None, settings.bucket_secret_file.as_deref());
-        let secret =
-            secret.context("upload.bucket_secret_file")?.filter(|secret| !secret.expose().is_empty());
-        let secret = secret.context("upload.bucket_secret_file: there is no secret")?;
+        let secret = secret.context("upload.bucket_secret_file")?;
+        let secret = secret.context("upload.bucket_secret_file is not set")?;
         let location = Location::parse(url).context("upload.bucket_url is not a valid URL")?;
         let client = HttpClient::new(None).context("the system's CA certificates cannot be read")?;
         if location.is_https() && !client.has_authorities() {

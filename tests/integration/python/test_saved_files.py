@@ -56,6 +56,25 @@ def test_utf_16_without_a_mark_is_named(tmp_path: pathlib.Path, kind: str) -> No
     assert UTF_16 in Node(tmp_path, config).run("check-config", fails=True)
 
 
+@pytest.mark.parametrize("kind", ["secret", "PostgreSQL password"])
+def test_a_secret_file_with_only_whitespace_is_refused(tmp_path: pathlib.Path, kind: str) -> None:
+    (tmp_path / "saved").write_bytes(notepad(" \n"))
+    assert "the file is empty" in Node(tmp_path, FILES[kind][0]).run("check-config", fails=True)
+
+
+def test_an_empty_secret_file_of_a_plug_in_is_refused(node: Node, tmp_path: pathlib.Path) -> None:
+    (tmp_path / "saved").write_bytes(notepad(" \n"))
+    error = node.run("plugin", "add", "apns", "--secret-file", f"key={tmp_path / 'saved'}", fails=True)
+    assert "the file is empty" in error
+
+
+def test_an_oversized_file_is_refused_with_the_limit(node: Node, tmp_path: pathlib.Path) -> None:
+    text = "// " + "ä" * (2 << 20)
+    (tmp_path / "large.js").write_text(text)
+    assert "limited to 3 MiB" in node.run("plugin", "add", tmp_path / "large.js", fails=True)
+    assert "limited to 3 MiB" in node.run("announce", stdin=text, fails=True)
+
+
 JOINS: dict[str, Callable[[str, str], bytes]] = {
     "two marks": lambda first, second: notepad(first) + notepad(second),
     "no final line break": lambda first, second: (first.strip() + second).encode(),

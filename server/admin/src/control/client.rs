@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::UnixStream;
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::line;
 use super::protocol::{
-    ANSWER_BYTES, Answer, ROOM_ANSWER_BYTES, Request, SOCKET, TIMED_OUT, UNKNOWN_OPERATION,
+    ANSWER_BYTES, Answer, REQUEST_BYTES, ROOM_ANSWER_BYTES, Request, SOCKET, TIMED_OUT, UNKNOWN_OPERATION,
 };
 use super::short_path::ShortPath;
 use crate::operations::Operation;
@@ -45,6 +45,11 @@ impl RequestFailed {
         self.0.starts_with(TIMED_OUT)
     }
 }
+
+/// A request does not fit into [`REQUEST_BYTES`], with its line break.
+#[derive(Debug, thiserror::Error)]
+#[error("the input is too large, so nothing was sent: a request to the node is limited to {} MiB", REQUEST_BYTES >> 20)]
+pub struct RequestTooLarge;
 
 /// A connection to a running node.
 #[derive(Debug)]
@@ -128,7 +133,7 @@ impl AdminClient {
     /// Sends a request and waits for the answer.
     ///
     /// # Errors
-    /// The node reports a failure, does not answer in time, or ends before it answers.
+    /// The request is too large; or the node reports a failure, does not answer in time, or ends before it answers.
     pub async fn ask(&mut self, request: &Request) -> anyhow::Result<Answer> {
         let limit = match request {
             Request::RoomShow { .. } | Request::StoreQuery { .. } => ROOM_ANSWER_BYTES,
@@ -140,6 +145,9 @@ impl AdminClient {
 
     /// As [`ask`](Self::ask), for a request in JSON and a response of at most `limit` bytes.
     pub async fn ask_encoded(&mut self, request: Vec<u8>, limit: usize) -> anyhow::Result<Answer> {
+        // The node would close the connection in the middle of the request, and the command would see only a broken pipe.
+        ensure!(request.len() < REQUEST_BYTES, RequestTooLarge);
+
         let answer = timeout(ANSWER_TIMEOUT, async {
             line::write(&mut self.stream, request).await?;
             line::read(&mut self.stream, limit).await

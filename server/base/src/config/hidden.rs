@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
-use super::read_text;
+use super::read_secret;
 use super::section::{Described, Kind};
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize, Serializer};
@@ -23,20 +23,20 @@ impl Hidden {
     /// neither is given.
     ///
     /// # Errors
-    /// The file cannot be read.
+    /// The file cannot be read, or is empty.
     pub fn read(given: Option<&Hidden>, file: Option<&Path>) -> anyhow::Result<Option<Hidden>> {
         match (given, file) {
             (Some(secret), _) => Ok(Some(secret.clone())),
             (None, Some(file)) => {
-                let text = read_text(file);
-                let text = text.with_context(|| format!("{} cannot be read", file.display()))?;
-                if text.trim().contains(['\r', '\n']) {
+                let secret =
+                    read_secret(file).with_context(|| format!("{} cannot be read", file.display()))?;
+                if secret.contains(['\r', '\n']) {
                     tracing::warn!(
                         path = %file.display(),
                         "secret file has several lines, and all are part of the secret: remove any comments"
                     );
                 }
-                Ok(Some(Hidden(text.trim().to_owned())))
+                Ok(Some(Hidden(secret)))
             }
             (None, None) => Ok(None),
         }

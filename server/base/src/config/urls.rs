@@ -2,10 +2,10 @@
 //!
 //! A parsed URL is only inspected. Links, redirects and requests use the text as the operator wrote it.
 
-use std::net::IpAddr;
-
 use hyper::Uri;
 use url::{Position, Url};
+
+use althing_proto::host::is_loopback_host;
 
 /// The allowed values of a setting that [`is_web_url`] checks.
 pub(super) const WEB_URL: &str = "http:// or https://, a host and a path, without a user name or password";
@@ -52,12 +52,6 @@ pub(super) fn is_exposed(text: &str) -> bool {
 /// The host of a URL. For HTTP and WebSocket, it is in lower case and in A-labels. An IPv6 address keeps its brackets.
 pub fn url_host(text: &str) -> Option<String> {
     Url::parse(text).ok()?.host_str().map(str::to_owned)
-}
-
-/// Whether a host is `localhost` or a loopback address, with or without brackets.
-pub fn is_loopback_host(host: &str) -> bool {
-    host == "localhost"
-        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
 #[cfg(test)]

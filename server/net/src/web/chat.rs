@@ -17,9 +17,10 @@ use ring::digest;
 use serde_json::json;
 use url::Url;
 
-use althing_base::config::{Config, is_loopback_host, url_host};
+use althing_base::config::{Config, url_host};
 use althing_base::tls::a_label;
 use althing_modules::mode::{Mode, Modes};
+use althing_proto::host::is_loopback_host;
 
 use super::accept_encoding::accepts_gzip;
 use super::portal::{domain_of, has_host, public_origins};
@@ -233,7 +234,7 @@ pub(super) fn has_local_headers<B>(request: &Request<B>) -> bool {
         && !PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
 }
 
-/// Whether a host is a loopback address, or a name that is reserved for one (RFC 6761 §6.3).
+/// Whether a browser reaches a host over loopback. Browsers do so for all names below `localhost` (RFC 6761 §6.3).
 fn is_loopback(host: &str) -> bool {
     is_loopback_host(host) || host.ends_with(".localhost")
 }

@@ -8,7 +8,7 @@ use hyper::Request;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use serde_json::Value;
 
-use althing_base::config::read_text;
+use althing_base::config::{read_secret, read_text};
 use althing_base::runtime::http_client::{HttpClient, RequestBody, empty, full};
 use althing_base::runtime::percent;
 use althing_base::runtime::s3::{self, Signer};
@@ -107,14 +107,14 @@ impl Role {
 
     /// Reads the token each time, because Kubernetes rotates it.
     fn request(&self) -> anyhow::Result<Request<RequestBody>> {
-        let token = read_text(Path::new(&self.token_file)).context(self.token_file.clone())?;
+        let token = read_secret(Path::new(&self.token_file)).context(self.token_file.clone())?;
         let Some(arn) = &self.arn else {
-            return Ok(Request::get(&self.url).header(AUTHORIZATION, token.trim()).body(empty())?);
+            return Ok(Request::get(&self.url).header(AUTHORIZATION, token).body(empty())?);
         };
         let form = format!(
             "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleSessionName=althing&RoleArn={}&WebIdentityToken={}",
             percent::encode(arn),
-            percent::encode(token.trim())
+            percent::encode(&token)
         );
         let request = Request::post(&self.url).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         Ok(request.body(full(form.into()))?)

@@ -18,7 +18,7 @@ use althing_admin::operations::plugins::{
     DisablePlugin, EnablePlugin, GetPluginLog, GetPluginSource, ListPlugins, PluginLogLine, PluginNode,
     PluginStatus, PutPlugin, RemovePlugin, RollBackPlugin, SkipPluginEvents,
 };
-use althing_base::config::{Hidden, read_text};
+use althing_base::config::{Hidden, read_secret, read_text};
 use althing_plugins::bundled;
 
 use super::console::{Format, print_json_lines, print_next};
@@ -147,9 +147,9 @@ impl Settings {
         let mut secrets = parse_pairs("--secret", &self.secret)?;
         for (key, file) in parse_pairs("--secret-file", &self.secret_file)? {
             // The error omits the path, which may be the secret itself by mistake.
-            let text = read_text(Path::new(&file))
+            let secret = read_secret(Path::new(&file))
                 .with_context(|| format!("--secret-file: the file for {key} cannot be read"))?;
-            secrets.insert(key, text.trim_end_matches(['\r', '\n']).to_owned());
+            secrets.insert(key, secret);
         }
         let settings = parse_pairs("--set", &self.set)?.into_iter().map(|(key, value)| (key, Some(value)));
         Ok(PutPlugin { settings: settings.collect(), secrets, ..PutPlugin::default() })

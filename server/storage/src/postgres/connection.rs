@@ -22,7 +22,7 @@ use tokio_postgres::config::SslMode;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type};
 use tokio_postgres::{AsyncMessage, Client, Config, Row, Socket, Statement};
 
-use althing_proto::text::decode_text;
+use althing_proto::text::decode_secret;
 
 use super::error::{DatabaseError, Failure, optional};
 use super::options::PostgresOptions;
@@ -156,13 +156,12 @@ impl Connector {
     fn config(&self) -> Result<Config, DatabaseError> {
         let mut config = self.target.config.clone();
         if let Some(path) = &self.target.password_file {
-            let password = std::fs::read(path).and_then(decode_text).map_err(|error| {
+            let password = std::fs::read(path).and_then(decode_secret).map_err(|error| {
                 DatabaseError::Settings(format!(
                     "cannot read storage.password_file {}: {error}",
                     path.display()
                 ))
             })?;
-            let password = password.trim_end_matches(['\r', '\n']);
             if password.contains(['\r', '\n']) {
                 tracing::warn!(
                     path = %path.display(),

@@ -12,6 +12,8 @@ use std::path::PathBuf;
 use percent_encoding::percent_decode_str;
 use tokio_postgres::Config;
 
+use althing_proto::host::is_loopback_host;
+
 use super::error::DatabaseError;
 use super::options::PostgresOptions;
 use super::tls::{Tls, TlsMode};
@@ -78,10 +80,8 @@ pub(super) struct Host {
 impl Host {
     /// Whether it is on the machine of the node.
     pub(super) fn is_local(&self) -> bool {
-        match self.address.or_else(|| self.name.parse().ok()) {
-            Some(address) => address.is_loopback(),
-            None => self.name == "localhost" || self.name.starts_with('/'),
-        }
+        let host = self.address.map_or_else(|| self.name.clone(), |address| address.to_string());
+        is_loopback_host(&host) || host.starts_with('/')
     }
 }
 

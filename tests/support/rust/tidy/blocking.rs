@@ -16,6 +16,7 @@ const BLOCKING: &[&str] = &[
     "statvfs(",
     ".exists()",
     "read_text(",
+    "read_secret(",
     "read_pem(",
     "Config::load(",
     "HttpClient::new(",

@@ -18,7 +18,7 @@ const READS: &[&str] = &[
     "stdin()",
 ];
 /// The line decodes what it reads, or does not read at all.
-const HARMLESS: &[&str] = &["decode_text", "decode_pem", ".sync_all()", ".is_terminal()"];
+const HARMLESS: &[&str] = &["decode_text", "decode_secret", "decode_pem", ".sync_all()", ".is_terminal()"];
 
 /// Finds direct reads outside of tests. An `allowed` row has a path prefix, a part of the line, and a reason.
 pub fn direct_reads(tree: &Tree, allowed: &[(&str, &str, &str)], findings: &mut Vec<Finding>) {
@@ -29,7 +29,7 @@ pub fn direct_reads(tree: &Tree, allowed: &[(&str, &str, &str)], findings: &mut 
         let code = text.lines().take_while(|line| !line.ends_with("mod tests {")).map(without_comment);
         for (index, line) in code.enumerate().filter(|(_, line)| is_direct(line)) {
             if !allowed.iter().any(|(prefix, part, _)| path.starts_with(prefix) && line.contains(part)) {
-                let what = "a direct read: use `config::read_text` or `read_pem`, or add a row to DIRECT_READS if no operator writes this file";
+                let what = "a direct read: use `config::read_text`, `read_secret` or `read_pem`, or add a row to DIRECT_READS if no operator writes this file";
                 findings.push(Finding::new(format!("{path}:{}", index + 1), what));
             }
         }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tracing::warn;
 
-use althing_base::config::{FilterKind, FilterOutage, FilterRule, read_text};
+use althing_base::config::{FilterKind, FilterOutage, FilterRule, read_secret};
 use althing_base::runtime::clock;
 use althing_base::runtime::http_client::{HttpClient, HttpError, may_reject_content};
 use althing_base::runtime::shares::Shares;
@@ -119,8 +119,9 @@ pub(super) struct Hook {
 
 impl Hook {
     pub(super) fn load(rule: &FilterRule) -> Result<Self, LoadError> {
-        let secret = rule.secret_file.as_deref().map(read_text).transpose().map_err(LoadError::SecretFile)?;
-        let key = secret.map(|secret| SigningKey::parse(secret.trim())).transpose();
+        let secret =
+            rule.secret_file.as_deref().map(read_secret).transpose().map_err(LoadError::SecretFile)?;
+        let key = secret.map(|secret| SigningKey::parse(&secret)).transpose();
         Ok(Hook {
             outage: rule.outage.ok_or(LoadError::Incomplete)?,
             url: rule.url.as_deref().and_then(|url| url.parse().ok()).ok_or(LoadError::Incomplete)?,

@@ -10,7 +10,7 @@ use figment::{Figment, Metadata, Profile, Provider, Source};
 
 use super::error::{ConfigError, Problem};
 use super::section::{Key, Kind};
-use super::{Config, SECTIONS, find_key, find_section, read_text};
+use super::{Config, SECTIONS, find_key, find_section, read_text, syntax};
 
 /// Every environment variable with this beginning is part of the configuration.
 pub const ENV_PREFIX: &str = "ALTHING__";
@@ -72,7 +72,8 @@ impl Provider for ParsedFile<'_> {
 pub(super) fn read_table(file: &Path) -> Result<toml::Table, ConfigError> {
     let text = read_file(file)?;
     text.parse().map_err(|error: toml::de::Error| {
-        ConfigError::in_source(file.display().to_string(), format!("is not TOML: {}", on_line(&text, &error)))
+        let what = format!("is not TOML: {}", syntax::explain(&text, &error));
+        ConfigError::in_source(file.display().to_string(), what)
     })
 }
 
@@ -112,13 +113,6 @@ fn variable(section: &str, key: &str) -> String {
     format!("{ENV_PREFIX}{}__{}", section.to_uppercase(), key.to_uppercase())
 }
 
-/// `toml`'s errors carry a span; an operator wants the line.
-fn on_line(text: &str, error: &toml::de::Error) -> String {
-    let start = error.span().map_or(0, |span| span.start);
-    let line = text.get(..start).map_or(1, |before| before.matches('\n').count() + 1);
-    format!("line {line}: {}", error.message())
-}
-
 fn problem(figment: &Figment, error: &figment::Error) -> Problem {
     // A list comes from one layer as a whole, so the section and the key identify the source.
     let source = origin(figment, &error.path[..error.path.len().min(2)].join("."));
@@ -151,10 +145,29 @@ fn unknown_in_file(file: &Path, table: &toml::Table) -> Vec<Problem> {
         };
         match unknown(&source, section, None) {
             Some(problem) => problems.push(problem),
-            None => problems.extend(table.keys().filter_map(|key| unknown(&source, section, Some(key)))),
+            None => problems.extend(table.iter().filter_map(|(key, value)| {
+                misplaced(&source, section, key, value).or_else(|| unknown(&source, section, Some(key)))
+            })),
         }
     }
     problems
+}
+
+/// The problem of a line such as `upload.enabled = true` below a header, where TOML makes it part of that header's section.
+fn misplaced(source: &str, section: &str, intended: &str, value: &toml::Value) -> Option<Problem> {
+    if find_key(section, intended).is_some() {
+        return None;
+    }
+    let key = value.as_table()?.keys().find(|key| find_key(intended, key).is_some())?;
+    Some(Problem {
+        source: source.to_owned(),
+        key: format!("{intended}.{key}"),
+        what: format!(
+            "is below the header [{section}], which makes it {section}.{intended}.{key}: write `{key} = ...` in the \
+             section [{intended}]"
+        ),
+        allowed: String::new(),
+    })
 }
 
 /// The problem of a section or key that does not exist.

@@ -67,7 +67,7 @@ async fn run(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr, listener: Lis
     let time_limit = Duration::from_secs(node.config().components.handshake_timeout_s);
     let socket = match listener {
         Listener::ComponentTls => {
-            let accepted = accept_tls(&node, tcp, listener, time_limit).await;
+            let accepted = accept_tls(&node, tcp, listener, None, time_limit).await;
             Socket::Tls(accepted.inspect_err(|error| tls::record_failure(&node, peer, None, error))?.0)
         }
         _ => Socket::Plain(tcp),

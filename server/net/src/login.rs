@@ -11,13 +11,14 @@ use tracing::{debug, info};
 use althing_base::metrics::{Handshake, Listener};
 use althing_base::tls::{Service, channel_bindings};
 use althing_engine::core::context::NodeContext;
-use althing_proto::jid::BareJid;
+use althing_proto::jid::{BareJid, DomainRef};
 use althing_proto::sasl::{Mechanism, SaslCondition, TlsInfo};
 use althing_proto::stream::error::StreamCondition;
 
 use crate::{last_logins, tls};
 
-/// Performs the TLS handshake as the server. `time_limit` is the rest of `limits.login_timeout_s`.
+/// Performs the TLS handshake as the server. `time_limit` is the rest of `limits.login_timeout_s`. `domain` is from the stream
+/// header before STARTTLS.
 ///
 /// # Errors
 /// The handshake has failed. This cannot be reported to the client.
@@ -25,6 +26,7 @@ pub async fn accept_tls(
     node: &NodeContext,
     tcp: TcpStream,
     listener: Listener,
+    domain: Option<&DomainRef>,
     time_limit: Duration,
 ) -> std::io::Result<(Box<TlsStream<TcpStream>>, TlsInfo)> {
     let context = node.tls().ok_or_else(|| std::io::Error::other("no certificate is configured"))?;
@@ -43,8 +45,11 @@ pub async fn accept_tls(
         | Listener::Proxy65 => Service::Web,
     };
 
+    let domain = domain.map(DomainRef::as_str);
+    let config_with = |groups| Ok(context.config(service, groups, domain));
+
     let began = Instant::now();
-    let accepted = timeout(time_limit, tls::accept(tcp, |groups| Ok(context.config(service, groups)))).await;
+    let accepted = timeout(time_limit, tls::accept(tcp, config_with)).await;
     let stream = match accepted.map_err(std::io::Error::from).and_then(|result| result) {
         Ok(stream) => stream,
         Err(error) => {
@@ -59,7 +64,7 @@ pub async fn accept_tls(
         _ => Handshake::Tls12,
     };
     node.metrics.handshake(version, began.elapsed().as_secs_f64());
-    let (exporter, server_end_point) = channel_bindings(connection, &context);
+    let (exporter, server_end_point) = channel_bindings(connection, &context, domain);
     Ok((Box::new(stream), TlsInfo { exporter, server_end_point }))
 }
 

@@ -78,7 +78,7 @@ section! {
         /// PEM file with the private key of the certificate. Only the user that runs the server should be able to read it.
         key: Option<PathBuf> = None, example "\"/etc/althing/tls/tls.key\"" => Secret, Reload;
         /// Certificates for additional domains, each in a table `[[tls.certificates]]` with the keys `certificate` and
-        /// `key`. A client or server gets the one that matches its SNI, and otherwise `tls.certificate`.
+        /// `key`. A client or server gets the one that matches its SNI or its stream's domain, and otherwise `tls.certificate`.
         certificates: Vec<CertificateFiles> = Vec::new() => Machine, Reload;
         /// Minimum TLS version.
         min_version: TlsVersion = TlsVersion::V1_2 => Kept, Reload;

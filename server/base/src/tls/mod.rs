@@ -1,6 +1,8 @@
 //! TLS for the listeners: certificates, ALPN and channel binding.
 
 pub mod certificate;
+pub mod chain;
+mod formats;
 pub mod sni;
 pub mod trust;
 
@@ -162,16 +164,23 @@ impl TlsContext {
         TlsContext::new(Inputs { issued, ..self.inputs.clone() })
     }
 
-    /// The configuration for a new connection to `service`.
-    pub fn config(&self, service: Service, groups: Groups) -> Arc<ServerConfig> {
-        Arc::clone(match (groups, service) {
+    /// The configuration for a new connection to `service`. `domain` is from the stream header before STARTTLS.
+    pub fn config(&self, service: Service, groups: Groups, domain: Option<&str>) -> Arc<ServerConfig> {
+        let shared = match (groups, service) {
             (Groups::Usual, Service::Direct) => &self.usual.direct,
             (Groups::Usual, Service::StartTls) => &self.usual.starttls,
             (Groups::Usual, Service::Web) => &self.usual.web,
             (Groups::WithP384, Service::Direct) => &self.direct,
             (Groups::WithP384, Service::StartTls) => &self.starttls,
             (Groups::WithP384, Service::Web) => &self.web,
-        })
+        };
+        if domain.is_none() || self.certificates.others.is_empty() {
+            return Arc::clone(shared);
+        }
+
+        let mut config = ServerConfig::clone(shared);
+        config.cert_resolver = self.certificates.resolver(domain);
+        Arc::new(config)
     }
 
     /// The certificates from ACME.
@@ -288,15 +297,18 @@ impl TlsContext {
 ///
 /// The exporter value is unique for each connection only in TLS 1.3, or in TLS 1.2 with the extended master secret. The library
 /// does not tell whether the latter was used, so the value is returned for TLS 1.3 only (RFC 9266 §4.2).
+///
+/// `domain` must be the one that [`TlsContext::config`] got, so that the binding names the certificate that was sent.
 pub fn channel_bindings(
     connection: &ServerConnection,
     context: &TlsContext,
+    domain: Option<&str>,
 ) -> (Option<Vec<u8>>, Option<Vec<u8>>) {
     let exporter = (connection.protocol_version() == Some(ProtocolVersion::TLSv1_3))
         .then(|| connection.export_keying_material([0_u8; 32], EXPORTER_LABEL, None).ok())
         .flatten()
         .map(|bytes| bytes.to_vec());
-    (exporter, context.certificates.choose(connection.server_name()).end_point.clone())
+    (exporter, context.certificates.choose_for_stream(connection.server_name(), domain).end_point.clone())
 }
 
 /// The versions from `oldest` on.
@@ -450,7 +462,7 @@ mod tests {
             handshake(context.direct.clone(), &files.der, &[&rustls::version::TLS13]).unwrap();
         assert_eq!(server.alpn_protocol(), Some(ALPN_CLIENT));
         let expected = client.export_keying_material([0_u8; 32], EXPORTER_LABEL, Some(b"")).unwrap();
-        let (exporter, end_point) = channel_bindings(&server, &context);
+        let (exporter, end_point) = channel_bindings(&server, &context, None);
         assert_eq!(exporter.unwrap(), expected);
         assert_eq!(end_point.unwrap(), digest::digest(&digest::SHA256, &files.der).as_ref());
     }
@@ -462,7 +474,7 @@ mod tests {
         let old: &[&'static SupportedProtocolVersion] = &[&rustls::version::TLS12];
         let (server, _) = handshake(context.starttls.clone(), &files.der, old).unwrap();
         assert_eq!(server.alpn_protocol(), None);
-        assert_eq!(channel_bindings(&server, &context).0, None);
+        assert_eq!(channel_bindings(&server, &context, None).0, None);
         files.tls.min_version = TlsVersion::V1_3;
         let strict = TlsContext::load(&files.tls).unwrap();
         assert!(handshake(strict.starttls.clone(), &files.der, old).is_err());

@@ -180,20 +180,31 @@ impl Certificates {
 
     /// The certificate with this name, or with a wildcard for it, or with the name of its parent, or else the default.
     pub fn choose(&self, name: Option<&str>) -> &Certificate {
+        self.choose_for_stream(name, None)
+    }
+
+    /// As [`Certificates::choose`], after STARTTLS: if `server_name` (SNI) is missing or matches no certificate, the `domain` in
+    /// the stream header decides (RFC 6120 §5.4.3.1).
+    pub fn choose_for_stream(&self, server_name: Option<&str>, domain: Option<&str>) -> &Certificate {
         if self.others.is_empty() {
             return &self.default;
         }
-        let Some(name) = name else { return &self.default };
+        server_name.into_iter().chain(domain).find_map(|name| self.find(name)).unwrap_or(&self.default)
+    }
 
+    fn find(&self, name: &str) -> Option<&Certificate> {
         let name = a_label(name);
         let found = self.by_name.get(name.as_ref()).or_else(|| {
             let (_, parent) = name.split_once('.')?;
             self.by_name.get(&format!("*.{parent}")).or_else(|| self.by_name.get(parent))
         });
-        found.and_then(|index| self.others.get((*index)?)).unwrap_or(&self.default)
+        match found? {
+            Some(index) => self.others.get(*index),
+            None => Some(&self.default),
+        }
     }
 
-    /// Chooses for handshakes. `named` stands in for a missing SNI.
+    /// Chooses for handshakes. `named` is the domain in the stream header before STARTTLS.
     pub fn resolver(self: &Arc<Self>, named: Option<&str>) -> Arc<dyn ResolvesServerCert> {
         Arc::new(Resolver { certificates: Arc::clone(self), named: named.map(str::to_owned) })
     }
@@ -207,6 +218,7 @@ struct Resolver {
 
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.certificates.choose(hello.server_name().or(self.named.as_deref())).key))
+        let chosen = self.certificates.choose_for_stream(hello.server_name(), self.named.as_deref());
+        Some(Arc::clone(&chosen.key))
     }
 }

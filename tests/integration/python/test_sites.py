@@ -12,7 +12,7 @@ from harness.endpoint import DOMAIN
 from harness.node import Node
 from harness.wait import TIMEOUT_S
 
-SANDBOX = "sandbox allow-downloads allow-popups allow-popups-to-escape-sandbox"
+SANDBOX = "sandbox allow-downloads allow-popups allow-popups-to-escape-sandbox allow-scripts; script-src 'none'"
 APP = "app.example.org"
 PROVIDER_FILE = ".well-known/xmpp-provider-v2.json"
 LARGE = random.Random(1).randbytes(1_000_003)
@@ -117,6 +117,18 @@ def test_a_new_release_with_the_same_size_and_date_replaces_the_cached_file(node
     assert (unchanged.status, unchanged.getheader("Content-Security-Policy")) == (304, SANDBOX)
     install("two")
     assert fetch(node, "/release.js", **cached).data == b"two"
+
+
+def test_another_nodes_copy_of_a_file_is_not_downloaded_again(node, tmp_path):
+    write(tmp_path / "www", {"large.wasm": LARGE})
+    tag = fetch(node, "/large.wasm").getheader("ETag")
+    with Node(tmp_path / "node", site(DOMAIN, tmp_path / "www")) as other:
+        assert fetch(other, "/large.wasm", **{"If-None-Match": tag}).status == 304
+        rest = fetch(other, "/large.wasm", Range="bytes=70000-", **{"If-Range": tag})
+        assert (rest.status, rest.data) == (206, LARGE[70_000:])
+
+        write(tmp_path / "www", {"large.wasm": LARGE[:-1] + bytes([LARGE[-1] ^ 1])})
+        assert fetch(other, "/large.wasm", **{"If-None-Match": tag}).status == 200
 
 
 @pytest.mark.parametrize("host", [DOMAIN, "LocalHost:8443", f"{DOMAIN}.", f"{DOMAIN}.:443"])

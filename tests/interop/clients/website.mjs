@@ -133,6 +133,14 @@ async function checkLinks(page) {
   }
 }
 
+/** The manual's redirect page leads to its target, although the host runs no scripts. */
+async function checkRedirect(page) {
+  save("www/help/index.html", /`(<meta http-equiv[^`]*)`/.exec(MANUAL)[1]);
+  save("www/legal.html", "<h1>Legal notice</h1>");
+  await page.goto(`${HOME}/help/`, { waitUntil: "commit" });
+  await page.getByText("Legal notice").waitFor();
+}
+
 /** Profanity 0.13 adds itself to an existing device list, but gives up on the error `item-not-found`. */
 function createDeviceList({ xml, xmpp }) {
   const field = (name, value) => xml("field", { var: name }, xml("value", {}, value));
@@ -195,6 +203,7 @@ try {
   await checkProviderFile(page);
   await checkToken(page);
   await checkLinks(page);
+  await checkRedirect(page);
   await checkOmemo(page, profanity);
   console.log("website: the token is out of reach, and Converse and Profanity exchange OMEMO messages");
 } finally {

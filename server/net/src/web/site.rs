@@ -3,6 +3,7 @@
 //! The web chat keeps its token in the storage of its origin. So a host has either the server's pages and files in a sandbox, or
 //! files with scripts and none of these pages.
 
+mod digests;
 mod file;
 pub(super) mod path;
 
@@ -30,6 +31,7 @@ use althing_base::runtime::web_part::{RequestedRange, Selection};
 use althing_engine::core::context::NodeContext;
 
 use super::request::requested_host;
+use digests::Digests;
 use file::{Found, SiteFile};
 
 /// Maximum number of files that are being read at the same time.
@@ -42,7 +44,11 @@ const PIECE_BYTES: u32 = 64 * 1024;
 const SEND_BYTES: usize = 32 << 20;
 
 /// Blocks scripts and forms. A page in a new tab gets the policy of its own response, so the web chat works there.
-const SANDBOX: &str = "sandbox allow-downloads allow-popups allow-popups-to-escape-sandbox";
+///
+/// Without `allow-scripts`, browsers also ignore `<meta http-equiv="refresh">`, so `script-src` blocks the scripts instead. The page
+/// still has no origin, and so no access to the web chat's storage.
+const SANDBOX: &str =
+    "sandbox allow-downloads allow-popups allow-popups-to-escape-sandbox allow-scripts; script-src 'none'";
 
 /// Anyone can request a file that causes a warning.
 const WARNING_RATE: Rate = Rate::per_hour(60, 10);
@@ -53,11 +59,12 @@ pub(super) struct RequestedSite {
     pub(super) runs_scripts: bool,
 }
 
-/// The limits that all sites of a node share.
+/// The limits and the cache that all sites of a node share.
 pub(crate) struct SiteLimits {
     reads: Arc<Semaphore>,
     send_budget: SendBudget,
     warnings: Limiter,
+    digests: Digests,
 }
 
 impl Default for SiteLimits {
@@ -66,6 +73,7 @@ impl Default for SiteLimits {
             reads: Arc::new(Semaphore::new(MAX_READS)),
             send_budget: SendBudget::new(SEND_BYTES),
             warnings: Limiter::default(),
+            digests: Digests::default(),
         }
     }
 }
@@ -167,7 +175,7 @@ impl RequestedSite {
         let media_type = media_type(&name);
         let directory = self.directory.clone();
         let file = match run_blocking(node, move || file::find(&directory, &name)).await? {
-            Found::File(file) => file,
+            Found::File(file) => Arc::new(file),
             Found::Directory if !request.uri().path().ends_with('/') => {
                 return Ok(redirect_to_index(request));
             }
@@ -175,8 +183,9 @@ impl RequestedSite {
             Found::ForbiddenLink => return Err(Refusal::ForbiddenLink),
         };
 
+        let digest = node.state::<SiteLimits>().digests.of(node, &file).await?;
         // After a 304, a cache keeps the fields that it lacks (RFC 9111 §3.2), so a lifted sandbox needs another tag.
-        let tag = format!("\"{}-{}\"", file.version, u8::from(self.runs_scripts));
+        let tag = format!("\"{digest}-{}\"", u8::from(self.runs_scripts));
         let mut response = Response::new(whole(""));
         set(&mut response, header::ETAG, &tag);
         let size = file.size;
@@ -198,8 +207,7 @@ impl RequestedSite {
         set(&mut response, header::CONTENT_TYPE, &media_type);
         set(&mut response, header::CONTENT_LENGTH, &(unread.end - unread.start).to_string());
         set(&mut response, header::ACCEPT_RANGES, "bytes");
-        let download =
-            Download { node: Arc::clone(node), budget: budget.clone(), file: Arc::new(file), unread };
+        let download = Download { node: Arc::clone(node), budget: budget.clone(), file, unread };
         *response.body_mut() =
             StreamBody::new(stream::try_unfold(download, Download::read_piece)).boxed_unsync();
         Ok(response)

@@ -6,9 +6,12 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use data_encoding::BASE64URL_NOPAD;
+use ring::digest::{Context, SHA256};
 use rustix::fs::{Mode, OFlags, open, openat};
 use rustix::io::Errno;
 
+use super::PIECE_BYTES;
 use super::path::{INDEX, is_visible_target};
 
 /// The result of looking for a path in a site's directory.
@@ -27,7 +30,7 @@ pub(super) struct SiteFile {
     /// The path below `root`, without links.
     target: PathBuf,
     pub(super) size: u64,
-    /// Changes whenever the content does.
+    /// Changes whenever the content does. Copies on other nodes have other versions.
     pub(super) version: String,
 }
 
@@ -55,6 +58,21 @@ pub(super) fn find(directory: &Path, file: &Path) -> io::Result<Found> {
 }
 
 impl SiteFile {
+    /// The absolute path, without links.
+    pub(super) fn path(&self) -> PathBuf {
+        self.root.join(&self.target)
+    }
+
+    /// The SHA-256 hash of the content, in Base64.
+    pub(super) fn digest(&self) -> io::Result<String> {
+        let mut hash = Context::new(&SHA256);
+        for position in (0..self.size).step_by(PIECE_BYTES as usize) {
+            let length = u32::try_from(self.size - position).unwrap_or(u32::MAX).min(PIECE_BYTES);
+            hash.update(&self.read(position, length)?);
+        }
+        Ok(BASE64URL_NOPAD.encode(hash.finish().as_ref()))
+    }
+
     /// Reads a piece. Fails if the file has changed, so that no client gets a mixture of two versions.
     pub(super) fn read(&self, position: u64, length: u32) -> io::Result<Bytes> {
         let file = open_below(&self.root, &self.target)?;

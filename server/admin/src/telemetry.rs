@@ -16,7 +16,7 @@ use althing_cluster::raft::QUIET_LOG;
 use althing_storage as storage;
 
 use escape::EscapedFields;
-pub use escape::Printable;
+pub use escape::{Printable, escape_json};
 use output::EventWriter;
 
 /// The log filter of this process. It can be replaced while the process runs.

@@ -9,6 +9,8 @@ use std::io::{self, ErrorKind, Write};
 use clap::Args;
 use serde::Serialize;
 
+use althing_admin::telemetry::escape_json;
+
 use super::table::table;
 
 /// The option of all commands that print data.
@@ -26,13 +28,13 @@ impl Format {
     ///
     /// Standard output cannot be written.
     pub(super) fn print(self, value: &impl Serialize, text: impl FnOnce() -> String) -> anyhow::Result<()> {
-        let text = if self.json { serde_json::to_string(value)? } else { text() };
+        let text = if self.json { to_json(value)? } else { text() };
         Ok(print_line(text.trim_end())?)
     }
 
     /// Prints one result that has few fields, such as the confirmation of a change.
     pub(super) fn confirm(self, fields: &serde_json::Value, text: impl Display) -> anyhow::Result<()> {
-        Ok(if self.json { print_line(fields) } else { print_line(text) }?)
+        Ok(if self.json { print_line(to_json(fields)?) } else { print_line(text) }?)
     }
 
     /// Prints a line that precedes or explains a result. With `--json`, it goes to standard error.
@@ -89,7 +91,17 @@ pub(super) fn print_next(lines: impl Display) -> anyhow::Result<()> {
 
 /// Writes each item as one line of JSON. The errors are those of [`print_next`].
 pub(super) fn print_json_lines(items: &[impl Serialize]) -> anyhow::Result<()> {
-    items.iter().try_for_each(|item| print_next(serde_json::to_string(item)?))
+    items.iter().try_for_each(print_json)
+}
+
+/// Writes the next item of a list as one line of JSON. The errors are those of [`print_next`].
+pub(super) fn print_json(item: &impl Serialize) -> anyhow::Result<()> {
+    print_next(to_json(item)?)
+}
+
+/// One line of JSON, in which no user's text can control the terminal. All JSON output goes through this function.
+pub(super) fn to_json(value: &impl Serialize) -> serde_json::Result<String> {
+    Ok(escape_json(&serde_json::to_string(value)?))
 }
 
 fn write(line: impl Display) -> io::Result<()> {

@@ -17,8 +17,7 @@ use althing_admin::telemetry::Printable;
 use althing_base::config::Config;
 
 use super::backup::note;
-use super::console::{Format, OutputClosed};
-use super::room::print_json;
+use super::console::{Format, OutputClosed, print_json};
 
 /// The number of names of each type that the confirmation shows, so that it fits on the screen.
 const NAMES_IN_QUESTION: usize = 5;
@@ -303,7 +302,7 @@ mod tests {
              directory adopt, directory link, room create, room hats, announce, spam block, spam unblock, ban add, \
              ban remove, log-level, console, cluster init, api-key create, events enable, events disable, \
              webhook add, webhook replay, webhook remove, plugin add, plugin set, plugin disable, plugin enable, \
-             plugin rollback, plugin new, man",
+             plugin rollback, plugin new, user notify, man",
         ),
         (
             "ends a session or a credential, which can be created again",

@@ -15,7 +15,7 @@ use althing_admin::operations::users::{GetUser, ListUsers};
 use super::CommonOptions;
 use super::backup::note;
 use super::connection::Connection;
-use super::console::print_next;
+use super::console::{print_next, to_json};
 
 /// Interval at which the command looks whether a round has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -104,11 +104,7 @@ fn status(StatusArgs { domain, common }: StatusArgs, force: Option<bool>) -> any
         }
 
         has_failed |= directory.last_round.as_ref().is_some_and(|round| round.failure.is_some());
-        print_next(if common.format.json {
-            serde_json::to_string(&directory)?
-        } else {
-            describe(&directory)
-        })?;
+        print_next(if common.format.json { to_json(&directory)? } else { describe(&directory) })?;
     }
 
     ensure!(!has_failed, "the last synchronization failed");

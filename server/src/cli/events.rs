@@ -8,7 +8,7 @@ use althing_admin::operations::values::Limit;
 use althing_services::events::Event;
 
 use super::CommonOptions;
-use super::console::print_next;
+use super::console::{print_next, to_json};
 
 /// How long each request of `--follow` waits for an event, in seconds.
 const FOLLOW_WAIT_S: u64 = 10;
@@ -95,7 +95,7 @@ fn print_events(Selection { follow, after, kinds, domain, common }: Selection) -
     loop {
         let batch = node.run(&input)?;
         for event in batch.items {
-            print_next(if common.format.json { serde_json::to_string(&event)? } else { line(event) })?;
+            print_next(if common.format.json { to_json(&event)? } else { line(event) })?;
         }
         if batch.lag == 0 && !follow {
             return Ok(());

@@ -9,9 +9,8 @@ use althing_admin::operations::files::{ListFiles, TakeDownFile, UploadedFile};
 use althing_admin::operations::values::Limit;
 
 use super::backup::Progress;
-use super::console::print_next;
+use super::console::{print_json, print_next};
 use super::destruction::{Losses, Outcome, Pass, Safeguards};
-use super::room::print_json;
 use super::table::table;
 use super::vocabulary::parse_bytes;
 use super::{CommonOptions, domain};

@@ -24,7 +24,7 @@ use althing_proto::text::decode_text;
 use super::account_access::{AccountOptions, AccountQuery};
 use super::backup::note;
 use super::connection::Connection;
-use super::console::{Format, print_json_lines, print_next};
+use super::console::{Format, print_json, print_json_lines, print_next};
 use super::destruction::{Losses, Outcome, Pass, Safeguards};
 use super::session::counted;
 use super::table::{Table, table};
@@ -55,6 +55,8 @@ pub(super) enum UserCommand {
     Push(AccountQuery),
     /// Remove one or all push registrations of an account
     RemovePush(super::push::RemoveArgs),
+    /// List or set which messages of each room alert a user
+    Notify(super::notify::NotifyArgs),
     /// Delete an account with its data. The user's messages stay in rooms and with their recipients
     Delete(super::delete_user::DeleteArgs),
     /// Delete an account, and remove what its user has written in rooms and to other users of this server
@@ -192,6 +194,7 @@ pub(super) fn user(command: UserCommand) -> anyhow::Result<()> {
         UserCommand::Revoke(args) => super::devices::revoke(&args),
         UserCommand::Push(args) => super::push::list(args),
         UserCommand::RemovePush(args) => super::push::remove(args),
+        UserCommand::Notify(args) => super::notify::notify(args),
         UserCommand::Disable(account) => disable(&account),
         UserCommand::Enable(account) => enable(&account),
         UserCommand::PurgeSent(sender) => purge_sent(&sender),
@@ -250,7 +253,7 @@ fn list(access: &mut Connection, args: &UserListArgs) -> anyhow::Result<()> {
         return print_details(access, &found, is_json);
     }
     let print = |jid: &str| match is_json {
-        true => print_next(serde_json::to_string(&Account { jid })?),
+        true => print_json(&Account { jid }),
         false => print_next(jid),
     };
     access.each_page(&search, |users| users.iter().try_for_each(|item| print(&item.user)))

@@ -11,7 +11,7 @@ use althing_admin::operations::sessions::watch::{
 };
 
 use super::CommonOptions;
-use super::console::print_next;
+use super::console::{print_json, print_next};
 use super::invite::parse_seconds;
 
 /// The delay before the next read, unless more lines are ready.
@@ -75,7 +75,7 @@ impl Printer {
             }
 
             if self.is_json {
-                print_next(json!({"gap": gap}))?;
+                print_json(&json!({"gap": gap}))?;
             } else {
                 print_next(format_args!("gap on {}: {}", gap.node, gap.detail))?;
                 self.heading.clear();
@@ -86,7 +86,7 @@ impl Printer {
 
     fn print_line(&mut self, line: &WatchedLine) -> anyhow::Result<()> {
         if self.is_json {
-            return print_next(serde_json::to_string(line)?);
+            return print_json(line);
         }
 
         let heading = heading(line);

@@ -345,7 +345,8 @@ async fn room_commands_explain_mistakes_and_print_no_password_or_control_charact
     send_to_room(&mut alice, "<subject>\u{9b}2J\u{202e}\nforged</subject>").await;
     for words in [&["list"][..], &["list", "--json"], &["show", ROOM], &["show", ROOM, "--json"]] {
         let output = stdout_of(&node, &[&["room"], words].concat());
-        assert!(output.is_ascii() && output.contains("\\u009b2J"), "{output:?}");
+        let escaped = if words.contains(&"--json") { "\\u009b2J" } else { "\\u{9b}2J" };
+        assert!(output.is_ascii() && output.contains(escaped), "{output:?}");
         assert!(!output.contains("sesame") && !output.contains("\nforged"), "{output:?}");
     }
     let before = objects(&node, &["room", "show", ROOM]);

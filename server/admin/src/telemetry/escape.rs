@@ -7,7 +7,9 @@ use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 /// Whether a character could let a user's text control a terminal, begin a new line, or reorder the text around it.
 fn is_unprintable(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    let is_direction =
+        matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    c.is_control() || is_direction || matches!(c, '\u{2028}' | '\u{2029}')
 }
 
 /// Displays a text from an untrusted source on one line, with control characters escaped as in Rust: `\n`, `\u{9b}`.
@@ -34,7 +36,7 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
 }
 
 /// Escapes the control characters that JSON permits in strings (RFC 8259 §7). A parser of the line gets the same values.
-pub(super) fn escape_json(event: &str) -> String {
+pub fn escape_json(event: &str) -> String {
     let mut line = String::with_capacity(event.len());
     for c in event.chars() {
         match c != '\n' && is_unprintable(c) {

@@ -13,6 +13,7 @@ import tempfile
 import pytest
 
 from harness.backups import UPLOADS, upload
+from harness.certificates import Authority
 from harness.compat import tomllib
 from harness.endpoint import Account
 from harness.node import Node, binary
@@ -110,20 +111,25 @@ def test_a_script_gets_the_records_and_ports_as_json(tmp_path):
     assert again["previous_file"] == f"{made['file']}.old1"
 
 
+@pytest.mark.parametrize("domain", ["192.0.2.1", "[2001:db8::1]", "my_host.example"])
+def test_every_domain_that_the_server_serves_is_accepted(tmp_path, domain):
+    Authority(tmp_path).issue([domain.strip("[]")])
+    made = init(tmp_path, domain, "--certificate", tmp_path / "server.pem", "--key", tmp_path / "server.key")
+    assert f"admin@{domain}: made" in made.stdout, made.stderr
+    assert ("Add these DNS records" in made.stdout) == domain.endswith(".example")
+
+
 def test_a_mistake_leaves_no_configuration(tmp_path):
     domains = [
         "https://a.example",
         "kim@a.example",
         "a.example:5222",
-        "127.0.0.1",
-        "[::1]",
-        'a".example',
-        "*.example",
         "",
     ]
+    without_certificate = ["localhost", "127.0.0.1", "[::1]", 'a".example', "*.example", "my_host.example"]
     for words, password, reason in [
         *(([domain, *ACME], "secret", "is not a domain") for domain in domains),
-        (["localhost", *ACME], "secret", "no CA issues"),
+        *(([domain, *ACME], "secret", "no CA issues") for domain in without_certificate),
         (["a.example", *ACME[1:]], "secret", "--accept-terms"),
         (["a.example", *ACME, "--admin", "kim@b.example"], "secret", "--admin cannot be used"),
         (["a.example", "--certificate", "none.pem", "--key", "none.key"], "secret", "none.pem"),

@@ -1,13 +1,13 @@
 //! The checked options of `althing init`, and the configuration that follows from them.
 
-use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use idna::AsciiDenyList;
 
 use althing_admin::control::account_address;
-use althing_proto::jid;
+use althing_base::config;
+use althing_base::tls::a_label;
+use althing_proto::jid::DomainPart;
 use althing_services::backup::file::Head;
 
 use super::InitArgs;
@@ -48,13 +48,10 @@ impl Plan {
             .or(backup.and_then(|head| head.domains.first()))
             .or(previous.and_then(|previous| previous.domains().first()))
             .context("the backup has no domain")?;
-        let no_domain = || format!("{name:?} is not a domain; give a name such as example.org");
-        let address = jid::parse(name).with_context(no_domain)?;
-        let domain = address.domain().as_str().to_owned();
-        let is_ip = domain.parse::<IpAddr>().is_ok();
-        ensure!(address.node().is_none() && address.resource().is_none() && !is_ip, no_domain());
-        let dns_name = idna::domain_to_ascii_cow(domain.as_bytes(), AsciiDenyList::STD3);
-        let dns_name = dns_name.ok().with_context(no_domain)?.into_owned();
+        let domain = DomainPart::new(name)
+            .with_context(|| format!("{name:?} is not a domain; give a name such as example.org"))?;
+        let domain = domain.as_str().to_owned();
+        let dns_name = a_label(&domain).into_owned();
 
         let mut domains =
             previous.map_or_else(|| vec![domain.clone()], |previous| previous.domains().to_vec());
@@ -88,7 +85,7 @@ impl Plan {
             None if previous.is_some_and(Previous::has_certificate) => String::new(),
             None => {
                 ensure!(
-                    dns_name.contains('.'),
+                    config::dns_name(&domain).is_some_and(|name| name.contains('.')),
                     "no CA issues a certificate for \"{domain}\": give a public domain, or --certificate and \
                      --key. `althing dev` runs a server to try things out"
                 );

@@ -274,9 +274,8 @@ def test_the_time_of_a_mistake_is_found_and_only_that_user_comes_back(tmp_path, 
         before = back_up(node, "kept")
         node.run("user", "delete", BEN.jid)
 
-        journal, audit, why = search.replace("example.org", DOMAIN).splitlines()
+        journal, audit = search.replace("example.org", DOMAIN).splitlines()
         node.until_logged(journal.split()[-1], "delet")
-        type_in(node, why)
         deletion = until(lambda: [line for line in type_in(node, audit).splitlines() if "delete" in line])[0]
         assert BEN.jid in deletion
         assert datetime.datetime.fromisoformat(before) <= parse_time(deletion.split()[0])

@@ -43,6 +43,7 @@ mod man;
 mod mode;
 mod moving;
 mod node_user;
+mod notify;
 mod permanent;
 mod plugin;
 mod push;

@@ -33,7 +33,7 @@ def test_clients_are_notified_of_a_bookmark_and_of_its_removal(node):
     api.put(f"{path}/{TEAM}", {"nick": "Ann"})
     item = client.wait_for(".//{*}nick").find(".//{*}item")
     assert (item.get("id"), item[0].attrib) == (TEAM, {"name": "R&D", "autojoin": "true"})
-    assert api.items(path) == [{"room": TEAM, "name": "R&D", "nick": "Ann", "autojoin": True}]
+    assert api.items(path) == [{"room": TEAM, "name": "R&D", "nick": "Ann", "autojoin": True, "notify": None}]
 
     api.delete(f"{path}/{TEAM}")
     assert client.wait_for(".//{*}retract").find(".//{*}retract").get("id") == TEAM
@@ -60,6 +60,6 @@ def test_a_bookmark_is_found_under_another_spelling_of_its_room(node):
     publish = f"<pubsub xmlns='{PUBSUB}'><publish node='{NODE}'>{item}</publish></pubsub>"
     assert outcome(client.ask("set", publish)) == "result"
     api.put(f"{path}/{TEAM}", {"nick": "Ann"})
-    assert api.items(path) == [{"room": TEAM, "name": "Team", "nick": "Ann", "autojoin": True}]
+    assert api.items(path) == [{"room": TEAM, "name": "Team", "nick": "Ann", "autojoin": True, "notify": None}]
     api.delete(f"{path}/{TEAM}")
     assert api.items(path) == []

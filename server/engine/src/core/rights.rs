@@ -22,14 +22,21 @@ const PUSH: &str = "urn:xmpp:push:0";
 pub const WEB_PUSH_KEY: &str = "urn:althing:web-push:0";
 /// The request to delete an uploaded file.
 pub const FILE_DELETION: &str = "urn:althing:upload:0";
+/// The request for the notification settings of local rooms, and the PEP node that announces their changes.
+pub const NOTIFY_SETTINGS: &str = "urn:althing:notify:0";
 /// XEP-0494.
 const CLIENT_ACCESS: &str = "urn:xmpp:cam:0";
 /// XEP-0490.
 const READ_POSITIONS: &str = "urn:xmpp:mds:displayed:0";
 
 /// The PEP nodes that chat access can read. Others may hold secrets, such as the room passwords in bookmarks.
-const CHAT_NODES: [&str; 4] =
-    [READ_POSITIONS, "urn:xmpp:avatar:data", "urn:xmpp:avatar:metadata", "http://jabber.org/protocol/nick"];
+const CHAT_NODES: [&str; 5] = [
+    READ_POSITIONS,
+    NOTIFY_SETTINGS,
+    "urn:xmpp:avatar:data",
+    "urn:xmpp:avatar:metadata",
+    "http://jabber.org/protocol/nick",
+];
 
 /// The ad-hoc commands that create, change, revoke or restore credentials.
 const CREDENTIAL_COMMANDS: [&str; 8] = [
@@ -151,6 +158,7 @@ fn is_chat_query(payload: &Element) -> bool {
     match payload.ns().as_str() {
         ns::PING | ns::TIME | ns::DISCO_INFO | ns::ROSTER | ns::VCARD | ns::MAM | ns::UPLOAD | INBOX => true,
         ns::BLOCKING | ns::MUC_ADMIN | WEB_PUSH_KEY | ns::LEGACY_MAM | ns::LEGACY_UPLOAD => true,
+        NOTIFY_SETTINGS => true,
         ns::DISCO_ITEMS => payload.attr("node").is_none(),
         ns::PUBSUB => payload.children().all(|child| {
             child.is("items", ns::PUBSUB) && child.attr("node").is_some_and(|node| CHAT_NODES.contains(&node))
@@ -161,7 +169,7 @@ fn is_chat_query(payload: &Element) -> bool {
 
 fn is_chat_change(stanza: &Stanza, payload: &Element) -> bool {
     match payload.ns().as_str() {
-        ns::SESSION | ns::CARBONS | ns::BLOCKING | FILE_DELETION => true,
+        ns::SESSION | ns::CARBONS | ns::BLOCKING | FILE_DELETION | NOTIFY_SETTINGS => true,
         ns::MAM | ns::LEGACY_MAM => payload.name() == "query",
         // Only the services that the server calls itself. Without a node, it could remove the registrations of other devices.
         PUSH => {

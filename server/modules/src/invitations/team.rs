@@ -13,7 +13,7 @@ use althing_storage::{
 };
 
 use super::{InvitationError, standing};
-use crate::pubsub::account_bookmarks::{AccountBookmarks, BookmarkFields};
+use crate::pubsub::account_bookmarks::{AccountBookmarks, BookmarkChange};
 use crate::pubsub::profile::PublishError;
 use crate::rooms::operator::{self, Change, Incarnation, RoomError, Update};
 
@@ -177,7 +177,8 @@ impl InvitedRoom {
         // XEP-0402 §3: clients list the room, and join it when they log in. An existing bookmark keeps the user's title.
         let bookmarks = AccountBookmarks::of(node, user);
         let name = if bookmarks.has(&self.address).await? { None } else { Some(name) };
-        bookmarks.put(&self.address, &BookmarkFields { name, nick: None, autojoin: true }).await?;
+        let change = BookmarkChange { name, autojoin: Some(true), ..BookmarkChange::default() };
+        bookmarks.put(&self.address, &change).await?;
         Ok(())
     }
 }

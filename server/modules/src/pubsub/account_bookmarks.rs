@@ -1,6 +1,7 @@
 //! The bookmarks of an account (XEP-0402), as an application reads and sets them. Old and new clients are notified as if another
 //! client had made the change.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use althing_cluster::boxed;
@@ -14,8 +15,9 @@ use althing_storage::StorageError;
 
 use super::Request;
 use super::bookmark_forms::by_room;
-use super::bookmarks::{NODE, STORAGE, announce_list, list, make_private, of_room, take_over};
+use super::bookmarks::{NODE, STORAGE, announce_list, list, make_private, of_room, settings, take_over};
 use super::items::{Retraction, retract_items};
+use super::notify_setting::Setting;
 use super::profile::PublishError;
 use super::publish::{new_item, private_node, publish_item};
 
@@ -39,10 +41,30 @@ impl BookmarkFields {
             autojoin: matches!(conference.attr("autojoin"), Some("1" | "true")),
         }
     }
+}
 
-    /// A missing text stays as it is, and an empty one is removed. The password and the extensions are preserved (XEP-0402 §3.4).
+/// A change of a bookmark. A missing value stays as it is, and an empty text is removed.
+#[derive(Debug, Default)]
+pub struct BookmarkChange {
+    /// The user's name for the room.
+    pub name: Option<String>,
+    /// The user's nickname in the room.
+    pub nick: Option<String>,
+    /// Whether clients join the room when they log in.
+    pub autojoin: Option<bool>,
+    /// Which messages of the room alert the user.
+    pub notify: Option<Setting>,
+}
+
+impl BookmarkChange {
+    /// The password and other clients' extensions are preserved (XEP-0402 §3.4).
     fn write(&self, conference: &mut Element) {
-        conference.set(name!("autojoin"), if self.autojoin { "true" } else { "false" });
+        if let Some(autojoin) = self.autojoin {
+            conference.set(name!("autojoin"), if autojoin { "true" } else { "false" });
+        }
+        if let Some(setting) = self.notify {
+            setting.write_to(conference);
+        }
         match self.name.as_deref() {
             Some("") => drop(conference.unset(name!("name"))),
             Some(title) => conference.set(name!("name"), title),
@@ -77,22 +99,31 @@ impl AccountBookmarks {
         Ok(bookmarks)
     }
 
+    /// The notification settings, by the address of the room.
+    pub async fn notify_settings(&self) -> Result<BTreeMap<String, Setting>, StorageError> {
+        settings(&self.0.node, &self.0.owner).await
+    }
+
     /// Whether `room` has a bookmark.
     pub(crate) async fn has(&self, room: &BareJid) -> Result<bool, PublishError> {
         Ok(self.find(room).await?.is_some())
     }
 
     /// Adds or changes the bookmark of `room`.
-    pub async fn put(&self, room: &BareJid, fields: &BookmarkFields) -> Result<bool, PublishError> {
+    pub async fn put(&self, room: &BareJid, change: &BookmarkChange) -> Result<bool, PublishError> {
         let request = &self.0;
         let known = self.find(room).await?;
-        let before = known.as_ref().map(|(_, payload)| BookmarkFields::read(payload, NODE));
+        let content = |payload: &Element| {
+            (BookmarkFields::read(payload, NODE), payload.get_child("extensions", NODE).cloned())
+        };
+        let before = known.as_ref().map(|(_, payload)| content(payload));
         let (id, mut payload) =
             known.unwrap_or_else(|| (room.as_str().to_owned(), Element::bare("conference", NODE)));
-        fields.write(&mut payload);
-        if before == Some(BookmarkFields::read(&payload, NODE)) {
+        change.write(&mut payload);
+        if before == Some(content(&payload)) {
             return Ok(false);
         }
+
         boxed::future(make_private(request)).await?;
         let item = new_item(request, id, Some(&payload));
         let created = private_node();

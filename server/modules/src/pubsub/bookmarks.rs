@@ -11,6 +11,8 @@ use tracing::warn;
 use althing_base::rules::own_xml;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::pipeline::Effects;
+use althing_engine::core::rights::NOTIFY_SETTINGS;
+use althing_engine::routing::rooms::is_room;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::ns;
 use althing_proto::pubsub::{AccessModel, Event, MAX_ITEMS, NodeConfig, PublishModel};
@@ -22,6 +24,7 @@ use althing_storage::{GetPrivate, PubsubItem, PubsubNode, Storage, StorageError}
 use super::access::error;
 use super::bookmark_forms::{by_room, conferences, from_item, from_stored, room_of, to_item, to_stored};
 use super::items::{Retraction, payload_of, read_all, retract_items};
+use super::notify_setting::{ClientType, Setting};
 use super::order::{Order, with_order};
 use super::publish::{new_item, precondition_not_met, preconditions, private_node, publish_item, published};
 use super::store::{self, StoredNode};
@@ -81,6 +84,31 @@ pub(super) async fn of_room(
         }
     }
     Ok(None)
+}
+
+/// The notification settings (XEP-0492) by the address of the room. Settings for only phones or desktops are ignored.
+pub(super) async fn settings(
+    context: &NodeContext,
+    owner: &BareJid,
+) -> Result<BTreeMap<String, Setting>, StorageError> {
+    let with_setting = |(room, bookmark): (String, Bookmark)| {
+        Some((room, Setting::of_bookmark(&bookmark.payload, ClientType::Browser)?))
+    };
+    Ok(rooms(context, owner).await?.into_iter().filter_map(with_setting).collect())
+}
+
+/// The [`settings`] of this server's rooms, which is all that a session with a chat token learns of the bookmarks.
+pub(super) async fn local_settings(context: &NodeContext, owner: &BareJid) -> Result<Element, StorageError> {
+    let mut notify = Element::builder("notify", NOTIFY_SETTINGS);
+    for (room, setting) in settings(context, owner).await? {
+        if BareJid::new(&room).is_ok_and(|room| is_room(context, &room)) {
+            let item = Element::builder("room", NOTIFY_SETTINGS)
+                .set(name!("jid"), room)
+                .set(name!("value"), setting.name());
+            notify = notify.append(item.build());
+        }
+    }
+    Ok(notify.build())
 }
 
 /// The list for an old client. `stored` is the content of its private storage.
@@ -166,16 +194,20 @@ pub(super) async fn last_list(node: &NodeContext, client: &FullJid) -> Result<Op
         .map(|message| with_order(&message, Order::of(position, &list_config())).with_to(client.clone())))
 }
 
-/// Announces a change to clients that want the list (XEP-0411 §3).
+/// Announces a change to clients that want the list (XEP-0411 §3), and to those that want only the [`local_settings`].
 pub(super) async fn announce_list(request: &Request) -> Effects {
     let announced = async {
         let position = store::position(&request.node, &request.owner).await?;
         let event = list_event(list(&request.node, &request.owner).await?);
         let node = PubsubNode { config: list_config(), ..PubsubNode::default() };
-        request.announce(STORAGE, &node, event, position).await
+        let mut effects = request.announce(STORAGE, &node, event, position).await?;
+
+        let event = list_event(Some(local_settings(&request.node, &request.owner).await?));
+        effects.extend(request.announce(NOTIFY_SETTINGS, &node, event, position).await?);
+        Ok::<_, Refused>(effects)
     };
     announced.await.unwrap_or_else(|error| {
-        warn!(jid = %request.owner, ?error, "cannot notify clients of a change to the legacy bookmark list");
+        warn!(jid = %request.owner, ?error, "cannot notify clients of a change to the bookmark list");
         Effects::new()
     })
 }

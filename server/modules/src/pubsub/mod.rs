@@ -17,6 +17,8 @@
 //! | `name_forms`     | where these have the name, and who may get a copy of it              |
 //! | `nodes`          | create, configure and delete nodes, and their affiliations           |
 //! | `notify`         | whom changes are announced to                                        |
+//! | `notify_requests` | lists and sets the notification settings of rooms, for chat tokens  |
+//! | `notify_setting` | the notification setting in a bookmark                               |
 //! | `interests`      | which nodes a client wants to hear of                                |
 //! | `omemo_keys`     | the OMEMO device lists and bundles, as an operator removes them      |
 //! | `options`        | further options of nodes, and the values that are refused            |
@@ -48,6 +50,8 @@ pub(super) mod name_forms;
 pub(super) mod names;
 mod nodes;
 mod notify;
+mod notify_requests;
+pub mod notify_setting;
 pub mod omemo_keys;
 pub mod options;
 mod order;
@@ -73,6 +77,7 @@ use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
 use althing_engine::core::offer::info;
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, Pass, View, refusal};
+use althing_engine::core::rights::NOTIFY_SETTINGS;
 use althing_proto::disco::{Identity, Item};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, Stanza};
@@ -160,6 +165,8 @@ impl Module for Pubsub {
                 Interest::iq_set(ns::PUBSUB, at),
                 Interest::iq_get(ns::PUBSUB_OWNER, at),
                 Interest::iq_set(ns::PUBSUB_OWNER, at),
+                Interest::iq_get(NOTIFY_SETTINGS, At::OWN_ACCOUNT),
+                Interest::iq_set(NOTIFY_SETTINGS, At::OWN_ACCOUNT),
                 Interest::iq_get(ns::DISCO_INFO, At::SERVICE),
                 Interest::iq_get(ns::DISCO_ITEMS, At::SERVICE),
                 Interest::message(At::SERVICE.or(At::INBOUND)),
@@ -219,6 +226,12 @@ impl Module for Pubsub {
         if payload.is_some_and(|query| query.is_ns(ns::DISCO_INFO) && query.attr("node").is_none()) {
             return Outcome::reply(packet.stanza.result(Some(info(At::SERVICE, view).to_element(None))));
         }
+        if packet.at() == At::OWN_ACCOUNT
+            && let Some(notify) = payload.filter(|query| query.is_ns(NOTIFY_SETTINGS))
+        {
+            return notify_requests::process(packet, notify, owner, view);
+        }
+
         let request = Request::new(packet, owner, view);
         Outcome::background(async move {
             match Box::pin(bookmarks::answer(&request)).await {

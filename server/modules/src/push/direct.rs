@@ -21,9 +21,9 @@ use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_proto::xml::writer;
 
 use super::content::Content;
-use super::room_texts::ClientType;
 use super::web::{self, SubscriptionError, WEB_PUSH};
 use super::{PUBLISH_OPTIONS, PushService, Pushes};
+use crate::pubsub::notify_setting::ClientType;
 
 /// Timeout for the response of any service.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);

@@ -62,7 +62,7 @@ use althing_cluster::incidents::Incident;
 use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
 use althing_engine::core::module::{RoomText, WaitingMessage};
-use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View, refusal};
+use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, Pass, Verdict, View, refusal};
 use althing_engine::core::rights::WEB_PUSH_KEY;
 use althing_engine::core::why::{Event, Reason};
 use althing_proto::form::{Form, FormKind};
@@ -77,18 +77,17 @@ use althing_storage::{
 };
 
 use super::roster::storage_failed;
-use super::{Feature, Module, Spec};
+use super::{Feature, Module, Spec, Stage};
 use registrations::{can_be_woken, settle};
 use state::Pushes;
 
+pub(crate) use crate::pubsub::notify_setting::Setting;
 pub(crate) use althing_base::rules::alerts::is_alert;
 pub(crate) use notify::notify_of_request;
 pub use owed::supervise;
 pub use registrations::{PushState, states};
 pub(crate) use revocation::on_life_cycle;
-pub(crate) use room_texts::{
-    AbsentDevices, ConnectedDevice, Setting, Text, has_word, is_mention, is_reference,
-};
+pub(crate) use room_texts::{AbsentDevices, ConnectedDevice, Text, has_word, is_mention, is_reference};
 pub use {
     content::Content,
     direct::{Delivery, Device, PluginServices, provide_services},
@@ -124,6 +123,18 @@ impl Module for Push {
                 Interest::iq_get(WEB_PUSH_KEY, At::OWN_ACCOUNT),
             ]
         }
+    }
+
+    fn stages(&self) -> &'static [Stage] {
+        &[Stage::Preprocess]
+    }
+
+    /// The user's response to a call goes to the caller, so it reaches no hook for the user's own account.
+    fn preprocess(&self, packet: &Packet, view: &View<'_>) -> Verdict {
+        if let (Pass::Outbound, Some(session)) = (&packet.pass, view.session) {
+            notify::notify_of_own_message(view.node, session.account(), &packet.stanza);
+        }
+        Verdict::Pass
     }
 
     fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {

@@ -23,9 +23,9 @@ use althing_storage::{
 };
 
 use super::direct::Device;
-use super::room_texts::ClientType;
 use super::sender::Target;
 use super::{MOST, PUSH, PushService, Pushes, Registration};
+use crate::pubsub::notify_setting::ClientType;
 
 /// One registration.
 #[derive(Clone)]

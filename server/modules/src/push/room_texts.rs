@@ -20,7 +20,6 @@ use althing_engine::core::pipeline::Effects;
 use althing_engine::routing::rooms::is_room;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{Kind, MessageType, Stanza};
-use althing_proto::xml::Element;
 use althing_storage::{ItemChoice, ListPrivate, OweRoomPush, PushServiceId, ReadItems, StorageError};
 
 use super::news::{News, RoomFacts, news_of};
@@ -29,25 +28,7 @@ use super::registrations::{Registered, Registrations};
 use super::sender::{Target, enqueue};
 use super::{PUSH, Pushes};
 use crate::pubsub::bookmarks::NODE as BOOKMARKS;
-
-/// XEP-0492 0.2 and 0.1.
-const NOTIFICATION_SETTINGS: [&str; 2] =
-    ["urn:xmpp:notification-settings:1", "urn:xmpp:notification-settings:0"];
-
-/// The texts of a room that a user wants an alert for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Setting {
-    Always,
-    OnMention,
-    Never,
-}
-
-/// The types of clients that get push notifications. Each can have its own [`Setting`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ClientType {
-    Phone,
-    Browser,
-}
+use crate::pubsub::notify_setting::{ClientType, Setting};
 
 impl Setting {
     /// The setting in the user's bookmark of the room (XEP-0402), if there is one.
@@ -76,38 +57,6 @@ impl Setting {
                 Setting::of_bookmark(&own_xml::read_element(&item.payload).ok()?, *client)
             });
         Ok(settings.collect())
-    }
-
-    /// PURE: XEP-0492 §3: the setting that is most specific to a type of client.
-    fn of_bookmark(bookmark: &Element, client: ClientType) -> Option<Setting> {
-        let extensions = bookmark.get_child("extensions", BOOKMARKS)?;
-        let notify = NOTIFICATION_SETTINGS.iter().find_map(|ns| extensions.get_child("notify", *ns))?;
-
-        let ranked = notify.children().filter_map(|child| {
-            let rank =
-                match ["identity-category", "identity-type", "client-type"].map(|name| child.attr(name)) {
-                    [Some("client"), Some("phone"), _] | [None, None, Some("phone" | "mobile")]
-                        if client == ClientType::Phone =>
-                    {
-                        2
-                    }
-                    [Some("client"), Some("web"), _] | [None, None, Some("web")]
-                        if client == ClientType::Browser =>
-                    {
-                        2
-                    }
-                    [Some("client"), None, _] => 1,
-                    [None, None, None] => 0,
-                    _ => return None,
-                };
-            match child.name() {
-                "always" => Some((rank, Setting::Always)),
-                "on-mention" => Some((rank, Setting::OnMention)),
-                "never" => Some((rank, Setting::Never)),
-                _ => None,
-            }
-        });
-        ranked.max_by_key(|(rank, _)| *rank).map(|(_, setting)| setting)
     }
 
     /// PURE: whether a text alerts the user who has this nickname. Only the client can find a mention in an encrypted one.
@@ -355,37 +304,6 @@ impl AbsentDevices {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_setting_for_phones_wins() {
-        for (version, settings, expected) in [
-            (1, "", None),
-            (1, "<never/>", Some(Setting::Never)),
-            (1, "<never identity-category='client' identity-type='pc'/>", None),
-            (1, "<never identity-category='gateway'/><always/>", Some(Setting::Always)),
-            (1, "<on-mention identity-category='client'/><always/>", Some(Setting::OnMention)),
-            (
-                1,
-                "<never identity-category='client' identity-type='phone'/><always identity-category='client'/>",
-                Some(Setting::Never),
-            ),
-            (
-                0,
-                "<never client-type='pc'/><on-mention client-type='mobile'/><always/>",
-                Some(Setting::OnMention),
-            ),
-        ] {
-            let bookmark = format!(
-                "<conference xmlns='{BOOKMARKS}'><extensions><notify \
-                 xmlns='urn:xmpp:notification-settings:{version}'>{settings}</notify></extensions></conference>"
-            );
-            assert_eq!(
-                Setting::of_bookmark(&bookmark.parse().unwrap(), ClientType::Phone),
-                expected,
-                "{settings}"
-            );
-        }
-    }
 
     #[test]
     fn a_mention_is_a_word_a_reference_or_a_reply() {

@@ -1,6 +1,7 @@
 //! The bookmarks of a user (XEP-0402): the rooms that the user's clients list and join.
 
 mod list;
+mod notify;
 mod put;
 mod remove;
 
@@ -9,6 +10,7 @@ use althing_proto::jid::BareJid;
 use super::{Entry, Error, parse_address};
 
 pub use list::{Bookmark, ListBookmarks};
+pub use notify::Notify;
 pub use put::PutBookmark;
 pub use remove::RemoveBookmark;
 

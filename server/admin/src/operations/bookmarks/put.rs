@@ -1,9 +1,9 @@
 //! Adds or changes a bookmark.
 
-use althing_modules::pubsub::account_bookmarks::{AccountBookmarks, BookmarkFields};
+use althing_modules::pubsub::account_bookmarks::{AccountBookmarks, BookmarkChange};
 use althing_proto::roster::MAX_TEXT_BYTES;
 
-use super::parse_room;
+use super::{Notify, parse_room};
 use crate::operations::prelude::*;
 use crate::operations::values::check_text;
 
@@ -11,7 +11,7 @@ use crate::operations::values::check_text;
 ///
 /// The user's clients are notified, and list the room. A bookmark does not create the room or make the user a member. A password and
 /// other data that clients have stored in the bookmark are preserved.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PutBookmark {
     /// The address of the account.
@@ -22,8 +22,10 @@ pub struct PutBookmark {
     pub name: Option<String>,
     /// The user's nickname in the room. An empty string removes it; by default it is unchanged.
     pub nick: Option<String>,
-    /// Whether clients join the room automatically. The default is true.
+    /// Whether clients join the room automatically. The default is true, unless the request sets only `notify`.
     pub autojoin: Option<bool>,
+    /// Which messages alert the user. By default it is unchanged.
+    pub notify: Option<Notify>,
 }
 
 impl Operation for PutBookmark {
@@ -45,9 +47,18 @@ impl Operation for PutBookmark {
             }
         }
         call.need_existing(&user).await?;
-        let fields =
-            BookmarkFields { name: self.name, nick: self.nick, autojoin: self.autojoin.unwrap_or(true) };
-        let changed = AccountBookmarks::of(call.node, &user).put(&room, &fields).await?;
+
+        // Muting a room must not make the user's clients join it.
+        let is_only_notify = self.notify.is_some() && self.name.is_none() && self.nick.is_none();
+        let default_autojoin = if is_only_notify { None } else { Some(true) };
+        let change = BookmarkChange {
+            name: self.name,
+            nick: self.nick,
+            autojoin: self.autojoin.or(default_autojoin),
+            notify: self.notify.map(Into::into),
+        };
+
+        let changed = AccountBookmarks::of(call.node, &user).put(&room, &change).await?;
         if changed {
             tracing::info!(jid = %user, "bookmark changed by {}", call.caller.role);
         }

@@ -27,13 +27,16 @@ const REFUSAL_DELAY_S = 3600;
 const TOKEN_UPDATE_DELAY_S = 1200;
 
 function buildPayload(push, hasPreview) {
-  if (!push.alert) return { aps: { "content-available": 1 }, user: push.user };
   const conversation = (hasPreview && push.conversation) || undefined;
+  const call = (hasPreview && (push.call ? "incoming" : push.ended)) || undefined;
+  const data = { user: push.user, conversation, call };
+  // This includes the end of a call: iOS terminates an app that reports no new call for a VoIP push.
+  if (!push.alert) return { aps: { "content-available": 1 }, ...data };
   const alert = hasPreview ? { title: push.title, body: push.body } : { body: "New message" };
   // Messages of groups, and those that another device has received, are not pending.
   const badge = Math.max(push.pending, 1);
   // `mutable-content` lets a notification service extension fetch or decrypt the message.
-  return { aps: { alert, badge, sound: "default", "mutable-content": 1, "thread-id": conversation }, user: push.user, conversation };
+  return { aps: { alert, badge, sound: "default", "mutable-content": 1, "thread-id": conversation }, ...data };
 }
 
 export default function (plugin) {

@@ -45,8 +45,10 @@ function retryAfter(response) {
 function buildMessage(push, hasPreview) {
   const shown = hasPreview ? { title: push.title, body: push.body } : { title: "New message" };
   const conversation = (hasPreview && push.conversation) || undefined;
-  const data = { user: push.user, alert: String(push.alert), pending: String(push.pending), conversation };
-  const android = { priority: push.alert ? "HIGH" : "NORMAL" };
+  const call = (hasPreview && (push.call ? "incoming" : push.ended)) || undefined;
+  const data = { user: push.user, alert: String(push.alert), pending: String(push.pending), conversation, call };
+  // A dozing phone gets messages of normal priority late, and would ring on.
+  const android = { priority: push.alert || push.ended ? "HIGH" : "NORMAL" };
   if (push.alert && !["true", "1"].includes(push.options.silent)) {
     const apns = { payload: { aps: { sound: "default", "thread-id": conversation } } };
     return { token: push.token, notification: shown, data, android: { ...android, notification: { tag: conversation ?? "message" } }, apns };

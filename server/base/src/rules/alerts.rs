@@ -1,8 +1,10 @@
 //! PURE: which messages alert a user. `docs/operators/push.md` has the table, and `tests/integration/federation/push.rs` tests it.
 
+use serde::Serialize;
+
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
-use althing_proto::stanza::Stanza;
+use althing_proto::stanza::{IqType, Kind, MessageType, Stanza};
 use althing_proto::xml::Element;
 
 use super::subscription_events::alerting_message_in;
@@ -18,12 +20,14 @@ const FOLLOW_UPS: [(&str, &str); 3] = [
 ];
 
 /// The children of a message that make a phone ring.
-const CALLS: [(&str, &str); 2] = [
-    // XEP-0353: a call.
-    ("propose", "urn:xmpp:jingle-message:0"),
-    // XEP-0482: an invitation to a call.
-    ("invite", "urn:xmpp:call-invites:0"),
-];
+const CALLS: [(&str, &str); 2] = [("propose", JINGLE_MESSAGE), ("invite", CALL_INVITES)];
+
+/// XEP-0166.
+const JINGLE: &str = "urn:xmpp:jingle:1";
+/// XEP-0353: calls.
+const JINGLE_MESSAGE: &str = "urn:xmpp:jingle-message:0";
+/// XEP-0482: invitations to calls.
+const CALL_INVITES: &str = "urn:xmpp:call-invites:0";
 
 /// Other children that alert without a text.
 const ALERTS: [(&str, &str); 2] = [
@@ -77,8 +81,48 @@ pub fn is_call(stanza: &Element) -> bool {
     if stanza.name() != "iq" {
         return CALLS.iter().any(|(name, ns)| stanza.has_child(name, *ns));
     }
-    let action = stanza.get_child("jingle", "urn:xmpp:jingle:1").and_then(|jingle| jingle.attr("action"));
-    action == Some("session-initiate") && stanza.attr("type") == Some("set")
+    jingle_action(stanza) == Some("session-initiate") && stanza.attr("type") == Some("set")
+}
+
+fn jingle_action(iq: &Element) -> Option<&str> {
+    iq.get_child("jingle", JINGLE)?.attr("action")
+}
+
+/// Why the devices of a called user have to stop ringing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CallEnd {
+    /// One of them has answered.
+    Answered,
+    /// One of them has declined.
+    Declined,
+    /// The caller has given up.
+    Missed,
+}
+
+/// How a stanza from or to `account` ends the ringing of its devices. The steps of its own calls to others end none.
+pub fn call_end_for(account: &BareJid, stanza: &Stanza) -> Option<CallEnd> {
+    let element = stanza.element();
+    let end = match stanza.kind() {
+        Kind::Message(MessageType::Chat | MessageType::Normal) => element.children().find_map(call_end_in)?,
+        Kind::Iq(IqType::Set) if jingle_action(element) == Some("session-terminate") => CallEnd::Missed,
+        _ => return None,
+    };
+
+    let is_own = stanza.from().is_none_or(|from| from.to_bare() == *account);
+    let is_by_callee = end != CallEnd::Missed;
+    (is_own == is_by_callee).then_some(end)
+}
+
+/// XEP-0353 §3.3 to §3.5, and XEP-0482. Clients of earlier versions of XEP-0353 also send `<accept/>` to their own account.
+fn call_end_in(child: &Element) -> Option<CallEnd> {
+    let end = match child.name() {
+        "proceed" | "accept" => CallEnd::Answered,
+        "reject" => CallEnd::Declined,
+        "retract" => CallEnd::Missed,
+        _ => return None,
+    };
+    (child.has_ns(JINGLE_MESSAGE) || child.has_ns(CALL_INVITES)).then_some(end)
 }
 
 /// Whether the server cannot read the message (XEP-0380, XEP-0384).

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::OnceCell;
 
+use althing_base::rules::alerts::CallEnd;
 use althing_base::rules::push::Urgency;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::rooms::is_room;
@@ -36,6 +37,8 @@ pub struct Content {
     pub body: String,
     /// Whether the message is a call.
     pub call: bool,
+    /// Why the device has to stop ringing, if a call has ended.
+    pub ended: Option<CallEnd>,
     /// The number of the user's pending messages.
     pub pending: u32,
 }
@@ -58,6 +61,10 @@ impl Content {
     ) -> Result<Self, StorageError> {
         let title = if news.is_alert() { PLACEHOLDER } else { "" }.to_owned();
         let unknown = Content { alert: news.is_alert(), title, pending, ..Content::default() };
+        if news.urgency == Urgency::CallEnd {
+            let conversation = news.conversation.as_ref().map(BareJid::to_string);
+            return Ok(Content { conversation, ended: shown(news).and_then(|it| it.call_end), ..unknown });
+        }
         if !news.is_alert() {
             return Ok(unknown);
         }

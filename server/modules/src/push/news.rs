@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use althing_base::rules::alerts::{is_alert_for, is_call, is_encrypted};
+use althing_base::rules::alerts::{CallEnd, call_end_for, is_alert_for, is_call, is_encrypted};
 use althing_base::rules::message_text::MessageText;
 use althing_base::rules::push::{Notice, Urgency};
 use althing_base::rules::subscription_events::alerting_stanza_in;
@@ -36,6 +36,7 @@ pub(super) struct Summary {
     /// The stanza id assigned by the room (XEP-0359).
     pub(super) room_id: Option<String>,
     pub(super) room: RoomFacts,
+    pub(super) call_end: Option<CallEnd>,
     fingerprint: u64,
 }
 
@@ -59,15 +60,17 @@ impl Summary {
     }
 }
 
-/// Builds the notice for a message to `account`.
+/// Builds the notice for a message to `account`, or for its own response to a call.
 pub(super) fn news_of(account: &BareJid, message: &Stanza, room: RoomFacts) -> News {
     let in_event = alerting_stanza_in(message);
     let room = RoomFacts { is_event: in_event.is_some(), ..room };
     let message = in_event.as_ref().unwrap_or(message);
     let element = message.element();
+    let call_end = call_end_for(account, message);
     let urgency = match room.author.is_some() || is_alert_for(account, message) || is_call_iq(message) {
         true if is_call(element) && message.kind() != Kind::Message(MessageType::Groupchat) => Urgency::Call,
         true => Urgency::Alert,
+        false if call_end.is_some() => Urgency::CallEnd,
         false => Urgency::Silent,
     };
 
@@ -85,11 +88,19 @@ pub(super) fn news_of(account: &BareJid, message: &Stanza, room: RoomFacts) -> N
         preview: describe(element),
         room_id: room_id.map(str::to_owned),
         room,
+        call_end,
         fingerprint: fingerprint(message),
     };
 
+    // The user's own response is addressed to the caller. Older clients address it to their account, which names no caller.
+    let conversation = match call_end {
+        Some(CallEnd::Answered | CallEnd::Declined) => {
+            message.to().map(Jid::to_bare).filter(|to| to != account)
+        }
+        Some(CallEnd::Missed) | None => Some(conversation),
+    };
     Notice {
-        conversation: Some(conversation),
+        conversation,
         message: Some(Arc::new(summary)),
         is_retraction: element.has_child("retract", ns::RETRACTION),
         ..Notice::generic(urgency)

@@ -6,13 +6,14 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use althing_base::metrics::Pushed;
-use althing_base::rules::alerts::is_alert_for;
+use althing_base::rules::alerts::{CallEnd, call_end_for, is_alert_for};
 use althing_base::rules::push::{Notice, Urgency};
 use althing_base::runtime::rate_limit::Rate;
 use althing_cluster::raft::Urgency as ReadUrgency;
@@ -39,6 +40,8 @@ use super::sender::{MAX_CONVERSATIONS, enqueue};
 
 /// How often contact requests wake the devices of an account. Any stranger can send one.
 const REQUEST_RATE: Rate = Rate::per_hour(12, 5);
+/// A busy device declines a call instantly. That must not overtake the notification of the call, which another node may be sending.
+const DECLINE_DELAY: Duration = Duration::from_secs(1);
 
 /// The account for which a notification is sent, and which of its services get it.
 pub(super) type Recipients = (BareJid, Services);
@@ -88,10 +91,30 @@ pub(crate) fn notify_of_request(node: &Arc<NodeContext>, account: &BareJid) {
     }
 }
 
+/// Stops the ringing of the disconnected devices, if the user answers or declines a call with this message.
+pub(super) fn notify_of_own_message(node: &Arc<NodeContext>, account: &BareJid, message: &Stanza) {
+    let Some(end) = call_end_for(account, message) else { return };
+    if !node.config().push.enabled {
+        return;
+    }
+
+    let who = (account.clone(), Services::Disconnected);
+    let news = news_of(account, message, RoomFacts::default());
+    if end == CallEnd::Declined {
+        let own = Arc::clone(node);
+        node.runtime.spawn(async move {
+            sleep(DECLINE_DELAY).await;
+            notify_at(&own, who, news);
+        });
+    } else {
+        notify_at(node, who, news);
+    }
+}
+
 /// Notifies the devices without a session of a message that another device has received. They find it in the archive.
 pub(super) fn notify_absent(node: &Arc<NodeContext>, account: &BareJid, message: &Stanza) {
     if node.config().push.enabled
-        && is_alert_for(account, message)
+        && (is_alert_for(account, message) || call_end_for(account, message) == Some(CallEnd::Missed))
         && !node.state::<Pushes>().unregistered.contains(account, Instant::now())
     {
         let recipient = acknowledging_resource(node, account, message);

@@ -124,6 +124,8 @@ export interface Push {
   /** Up to 500 bytes of the text, in a room after its author's name. */
   body: string;
   call: boolean;
+  /** Why a call from `conversation` stops ringing. */
+  ended: "answered" | "declined" | "missed" | null;
   /** The number of the user's pending messages. */
   pending: number;
 }

@@ -47,6 +47,8 @@ pub enum Urgency {
     Alert,
     /// Rings for an incoming call.
     Call,
+    /// Stops the ringing, without an alert.
+    CallEnd,
 }
 
 /// The reason for a notification. `M` describes a message.
@@ -81,7 +83,14 @@ impl<M> Notice<M> {
 
     /// Whether it alerts the user.
     pub fn is_alert(&self) -> bool {
-        self.urgency > Urgency::Silent
+        matches!(self.urgency, Urgency::Alert | Urgency::Call)
+    }
+
+    /// Whether this is the end of `call`. An end without a conversation applies to every call.
+    fn ends(&self, call: &Self) -> bool {
+        self.urgency == Urgency::CallEnd
+            && call.urgency == Urgency::Call
+            && (self.conversation.is_none() || self.conversation == call.conversation)
     }
 }
 
@@ -206,6 +215,12 @@ impl<M: Clone> DeviceQueue<M> {
             }
         }
 
+        // A queued call that has ended must not ring, and a queued end must not silence the next call.
+        for entry in self.waiting.iter_mut().chain(&mut self.current) {
+            entry.has_text &= !notice.ends(&entry.notice);
+        }
+        self.waiting.retain(|entry| !entry.notice.ends(&notice));
+
         if self.channel == Channel::Browser && !notice.is_alert() {
             return;
         }
@@ -231,7 +246,7 @@ impl<M: Clone> DeviceQueue<M> {
         }
     }
 
-    /// Takes the next notice that is due: calls first, and retries after everything that has not been tried.
+    /// Takes the next notice that is due: calls and their ends first, and retries after everything that has not been tried.
     pub fn poll(&mut self, now: Instant) -> Next<M> {
         let Some(earliest) = self.waiting.iter().map(|entry| entry.due).min() else { return Next::Idle };
         let allowed = self.paused_until.max(now + self.pace.delay(PACE, 1, now - self.created));
@@ -284,7 +299,7 @@ impl<M: Clone> DeviceQueue<M> {
         let settles = !self.waiting.iter().any(|other| other.is_held);
         if entry.notice.is_alert() {
             // An alert wakes the app too.
-            self.waiting.retain(|other| other.notice.is_alert());
+            self.waiting.retain(|other| other.notice.urgency != Urgency::Silent);
             self.read_through = if settles { None } else { later(self.read_through, position) };
         }
 
@@ -354,7 +369,7 @@ impl<M: Clone> DeviceQueue<M> {
 
     /// The index of the queued entry that this notice would be merged with.
     fn slot_of(&self, notice: &Notice<M>) -> Option<usize> {
-        let is_one_for_all = self.channel == Channel::Xmpp || !notice.is_alert();
+        let is_one_for_all = self.channel == Channel::Xmpp || notice.urgency == Urgency::Silent;
         self.waiting.iter().position(|entry| {
             entry.notice.urgency == notice.urgency
                 && (is_one_for_all || entry.notice.conversation == notice.conversation)
@@ -363,6 +378,12 @@ impl<M: Clone> DeviceQueue<M> {
 
     /// Requeues an entry, merging it with any newer one for the same slot.
     fn put_back(&mut self, entry: Entry<M>) {
+        // The end of a call is outdated if another one has begun to ring while it was in flight.
+        let is_next_call = |other: &Entry<M>| entry.notice.ends(&other.notice) && other.has_text;
+        if self.waiting.iter().any(is_next_call) {
+            return;
+        }
+
         match self.slot_of(&entry.notice).map(|slot| self.waiting.remove(slot)) {
             Some(newer) => self.waiting.push(merge(entry, newer)),
             None => self.waiting.push(entry),

@@ -17,6 +17,8 @@ use Event::*;
 enum Event {
     Chat(char),
     Call(char),
+    /// The call is answered, declined or given up.
+    CallEnd(char),
     /// A message that only wakes the app.
     Marker(char),
     Retraction(char),
@@ -64,6 +66,7 @@ impl Scene {
         match (event, &mut self.watch) {
             (Chat(name), _) => self.receive(name, Urgency::Alert, false, now),
             (Call(name), _) => self.receive(name, Urgency::Call, false, now),
+            (CallEnd(name), _) => self.receive(name, Urgency::CallEnd, false, now),
             (Marker(name), _) => self.receive(name, Urgency::Silent, false, now),
             (Retraction(name), _) => {
                 self.messages.iter_mut().rfind(|it| it.conversation == name).unwrap().is_retracted = true;
@@ -223,6 +226,11 @@ const RULES: &[Row] = &[
     ("it shows no retracted text", Browser, &[(0, Fails(ERROR)), (1, Chat('a')), (1, Chat('a')), (3, Retraction('a'))], "1:a! 11:a-"),
     ("nor any that it cannot check", Xmpp, &[(0, Fails(ERROR)), (1, Chat('a'))], "1:a! 11:a-"),
     ("a call that is retried late does not ring", App, &[(0, Fails(LIMIT)), (1, Call('a')), (2, Fails(LIMIT))], "1:a! 31:a! 61:a-"),
+    ("the end of a call wakes the app", App, &[DESK, (1, Call('a')), (3, CallEnd('a'))], "1:a 3:a~"),
+    ("but not a browser", Browser, &[(1, Call('a')), (3, CallEnd('a'))], "1:a"),
+    ("neither an alert nor a marker replaces it", App, &[(1, CallEnd('a')), (1, Marker('b')), (1, Chat('c'))], "1:a~ 1:c"),
+    ("a call that ends in the queue does not ring", App, &[(1, Call('a')), (1, Call('b')), (1, CallEnd('a'))], "1:a~ 1:a- 1:b"),
+    ("a retried end does not silence the next call", App, &[(0, Fails(ERROR)), (1, CallEnd('a')), (3, Call('a'))], "1:a~! 3:a"),
     ("one retry at a time", App, &[(0, Fails(ERROR)), (0, Fails(ERROR)), (0, Fails(ERROR)), (1, Chat('a')), (1, Chat('b'))], "1:a! 1:b! 11:a! 21:b 21:a"),
 ];
 

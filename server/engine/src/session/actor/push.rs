@@ -41,7 +41,7 @@ impl Session {
     pub(super) fn push_if_away(&self, stanza: &Stanza) {
         if !matches!(stanza.kind(), Kind::Presence(_))
             && self.is_away()
-            && let Some(message) = notified_message(stanza)
+            && let Some(message) = notified_message(self.state.account(), stanza)
         {
             self.announce(&message);
         }

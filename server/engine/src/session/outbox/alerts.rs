@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use althing_base::rules::alerts::{is_alert, is_alert_for, is_call};
+use althing_base::rules::alerts::{call_end_for, is_alert, is_alert_for, is_call};
 use althing_base::rules::delivery_rules::policy_of;
 use althing_base::rules::own_xml;
 use althing_base::rules::push::{Line, Unannounced, Watch};
@@ -107,7 +107,7 @@ impl Outbox {
     }
 
     /// The messages that stand for these stanzas in notifications, the newest first: the latest alert of each contact, the texts of
-    /// rooms, or else the latest message that only wakes the app.
+    /// rooms and the ends of calls, or else the latest message that only wakes the app.
     pub(crate) fn find_news(&self, unannounced: Unannounced, account: &BareJid) -> Vec<Stanza> {
         let stanzas: Vec<_> = self.read_unacknowledged(|all| {
             let all = all.filter(|it| unannounced.contains(it.since));
@@ -121,7 +121,10 @@ impl Outbox {
             .filter(|(age, (_, is_stored))| *age < MAX_EXAMINED || *is_stored);
         let messages = examined
             .take(2 * MAX_EXAMINED)
-            .filter_map(|(_, (bytes, _))| notified_message(&own_xml::read_stanza(bytes)?));
+            .filter_map(|(_, (bytes, _))| own_xml::read_stanza(bytes))
+            .filter_map(|stanza| {
+                notified_message(account, &stanza).or_else(|| own_call_end(account, &stanza))
+            });
 
         let mut alerts = Vec::<Stanza>::new();
         let mut silent = None;
@@ -140,9 +143,13 @@ impl Outbox {
             let is_covered = |later: &Stanza| {
                 later.from().map(|from| from.to_bare()) == sender
                     && is_call(later.element()) == is_call(element)
+                    && call_end_for(account, later).is_none()
             };
 
-            if !is_alert_for(account, &message) || is_retracted {
+            if call_end_for(account, &message).is_some() {
+                // Without it, the notification of an earlier call would ring on.
+                alerts.push(message);
+            } else if !is_alert_for(account, &message) || is_retracted {
                 silent = silent.or((!is_groupchat).then_some(message));
             } else if is_groupchat || !alerts.iter().any(is_covered) {
                 // Only the user's notification setting decides which room messages cause an alert.
@@ -201,13 +208,20 @@ pub(crate) fn is_incoming_call(stanza: &Stanza) -> bool {
     }
 }
 
-/// The subject of a push notification for this stanza: a message that is stored for absent users, a text in a room, or a call. The
-/// copy of a message that another device has received (XEP-0280) counts like the message.
-pub(crate) fn notified_message(stanza: &Stanza) -> Option<Stanza> {
+/// The subject of a push notification for this stanza: a message that is stored for absent users, a text in a room, or a call or its end.
+/// The copy of a message that another device has received (XEP-0280) counts like the message.
+pub(crate) fn notified_message(account: &BareJid, stanza: &Stanza) -> Option<Stanza> {
     let message = match copied(stanza) {
         Some((CopyDirection::Received, original)) => Stanza::parse(original.clone()).ok()?,
         _ => stanza.clone(),
     };
     let is_room_text = message.kind() == Kind::Message(MessageType::Groupchat);
-    (is_room_text || is_incoming_call(stanza) || policy_of(&message).is_pending).then_some(message)
+    let is_of_call = is_incoming_call(stanza) || call_end_for(account, &message).is_some();
+    (is_room_text || is_of_call || policy_of(&message).is_pending).then_some(message)
+}
+
+/// The message in a carbon copy, if another device has answered or declined a call with it.
+fn own_call_end(account: &BareJid, stanza: &Stanza) -> Option<Stanza> {
+    let Some((CopyDirection::Sent, original)) = copied(stanza) else { return None };
+    Stanza::parse(original.clone()).ok().filter(|message| call_end_for(account, message).is_some())
 }

@@ -262,6 +262,32 @@ def test_a_search_finds_words_in_the_archive_of_a_user(api, ann, ben):
     assert api.request("GET", f"{ann.path}/messages?text={'a' * 1025}").error == "invalid"
 
 
+def find_versions(user: User, ids: list[str], to: str | None = None) -> list[str] | str:
+    """The bodies of the messages that have or correct one of the ids, or the error."""
+    values = "".join(f"<value>{id}</value>" for id in ids)
+    form = "<field var='FORM_TYPE'><value>urn:xmpp:mam:2</value></field>"
+    form += f"<field var='{{urn:althing:versions:0}}ids'>{values}</field>"
+    query = f"<query xmlns='urn:xmpp:mam:2'><x xmlns='jabber:x:data' type='submit'>{form}</x></query>"
+    result = outcome(user.client.ask("set", query, to))
+    found = [message.findtext("{urn:xmpp:mam:2}result//{*}body") for message in user.client.skipped]
+    return [body for body in found if body] if result == "result" else result
+
+
+@pytest.mark.parametrize("kind", ["chat", "groupchat"])
+def test_a_query_finds_the_versions_of_a_message(ann: User, ben: User, kind: str) -> None:
+    room = ann.create_room() if kind == "groupchat" else None
+    peer = room or ben.jid
+    origin = "<origin-id xmlns='urn:xmpp:sid:0' id='a&amp;&apos;b'/>"
+    first, _ = ann.send(peer, "1111", f"<body>other</body>{origin}", kind=kind)
+    correction = f"<body>2222</body><replace xmlns='urn:xmpp:message-correct:0' id='{first}'/>"
+    reply = f"<body>why id='{first}'?</body><reply xmlns='urn:xmpp:reply:0' id='{first}'/>"
+    ann.send(peer, correction, reply, kind=kind)
+
+    assert find_versions(ann, [first], room) == ["1111", "2222"]
+    assert find_versions(ann, ["unknown", "a&amp;&apos;b"], room) == ["other"]
+    assert find_versions(ann, ["x"] * 1001, room) == "bad-request"
+
+
 def test_a_search_continues_through_a_long_room_archive(api, ann, ben):
     room = ben.create_room()
     ben.send(room, "first needle", *["hay"] * 1050, "last needle", kind="groupchat")
@@ -305,6 +331,24 @@ def test_a_room_has_an_archive_and_is_a_conversation_of_its_members(api, ann, be
     assert ann.conversations() == []
 
 
+def test_the_first_page_has_the_unread_total_of_all_conversations(api, ann, ben):
+    def first_page():
+        page = api.get(f"{ann.path}/conversations", limit=1)
+        assert page["unread_total_is_exact"]
+        return page
+
+    assert first_page()["unread_total"] == 0
+    room = ben.create_room(ann)
+    ben.send(room, "one", "two", kind="groupchat")
+    ben.send(ann.jid, "three")
+    page = first_page()
+    assert ([item["unread"] for item in page["items"]], page["unread_total"]) == ([1], 3)
+    assert api.get(f"{ann.path}/conversations", after=page["next"])["unread_total"] is None
+
+    ann.mark_read(room)
+    assert first_page()["unread_total"] == 1
+
+
 def test_a_key_of_one_domain_sees_no_room_of_another(api, ann):
     room = "team@conference.other.localhost"
     api.node.run("room", "create", room, "--owner", ann.jid)
@@ -326,6 +370,7 @@ def test_a_count_that_ends_at_its_limit_says_so(api, ann, ben):
         for _ in range(8):
             ben.client.message()
     (item,) = api.items(f"{ann.path}/conversations")
+    assert api.get(f"{ann.path}/conversations")["unread_total_is_exact"] is False
     assert not item["unread_is_exact"] and 600 < item["unread"] < 86 * 8
     fin = ann.client.ask("get", f"<inbox xmlns='{INBOX}' messages='false'/>")[0]
     assert fin.find("{*}at-least") is not None and ann.client.skipped[0].find("*/{*}at-least") is not None
@@ -414,6 +459,21 @@ def test_a_marker_in_a_room_is_activity_for_its_author_only(api, ann, ben):
     assert next_id(outside) == api.items(f"/v1/rooms/{room}/messages")[-1]["id"] != first
     assert post(api, room, room, "2") == next_id(ben.client)
     assert ann.conversations() == [(room, "2", 1)]
+
+
+def test_absent_members_learn_the_new_name_of_a_room(api: Api, ann: User, ben: User) -> None:
+    room = ben.create_room(ann)
+    ann.client.send("<presence/>", "<presence to='conference.localhost'><rai xmlns='urn:xmpp:rai:0'/></presence>")
+    ann.client.ask("get", PING)
+
+    def next_name() -> str | None:
+        return ann.client.wait_for("{*}rai/{*}activity[@name]").find("*/{*}activity").get("name")
+
+    ben.configure(room, roomname="R&amp;D")
+    assert next_name() == "R&D"
+    api.put(f"/v1/rooms/{room}", {"options": {"name": "Research"}})
+    assert next_name() == "Research"
+    assert [item["unread"] for item in api.items(f"{ann.path}/conversations")] == [0]
 
 
 def test_read_positions_survive_a_restore(tmp_path):

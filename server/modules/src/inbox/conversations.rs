@@ -25,6 +25,8 @@ use super::unread::Tally;
 use crate::archive::results::WRAPPER_MAX_BYTES;
 use crate::{rooms, truncate_to_bytes, vcard};
 
+/// If a request sets a page size, its totals cover only this many conversations, so that a page's cost does not grow with the list.
+pub const COUNTED_WITH_PAGE: u64 = 100;
 /// Longer names are cut off.
 const MAX_NAME_BYTES: usize = 256;
 /// Number of conversations that are read at the same time. In PostgreSQL they share their round trips.

@@ -23,7 +23,7 @@ use althing_storage::ConversationKind;
 use super::archive::{is_enabled_for, query::PAGE, results};
 use super::roster::storage_failed;
 use super::{Feature, Module, Spec};
-use conversations::{Conversation, Conversations, Selection};
+use conversations::{COUNTED_WITH_PAGE, Conversation, Conversations, Selection};
 
 /// The module.
 pub(super) const MODULE: Inbox = Inbox;
@@ -32,8 +32,6 @@ pub(super) const MODULE: Inbox = Inbox;
 pub(super) const INBOX: &str = "urn:xmpp:inbox:1";
 /// The namespace of details that the XEP cannot express, such as a count that has stopped at a limit.
 const DETAILS: &str = "urn:althing:inbox";
-/// If a request sets a page size, its totals cover only this many conversations, so that a page's cost does not grow with the list.
-const COUNTED_WITH_PAGE: u64 = 100;
 
 pub(super) struct Inbox;
 

@@ -1,6 +1,6 @@
 //! Lists the conversations of a user.
 
-use althing_modules::inbox::conversations::{self, Selection};
+use althing_modules::inbox::conversations::{self, COUNTED_WITH_PAGE, Selection};
 use althing_storage::{ConversationKind, MAX_PAGE_BYTES};
 
 use super::ArchivedMessage;
@@ -57,6 +57,10 @@ pub struct ConversationPage {
     pub next: Option<String>,
     /// True if old conversations may be missing because the search has stopped at a limit.
     pub truncated: bool,
+    /// The number of unread messages in all conversations. Null after the first page.
+    pub unread_total: Option<u64>,
+    /// False if `unread_total` is a lower bound. Null after the first page.
+    pub unread_total_is_exact: Option<bool>,
 }
 
 impl Operation for ListConversations {
@@ -67,12 +71,14 @@ impl Operation for ListConversations {
 
     async fn run(self, call: &Call<'_>) -> Result<ConversationPage, Error> {
         let user = call.archive_owner(&self.user)?;
+        // On a later page, the total would need a second search.
+        let has_total = self.after.is_none();
         let selection = Selection {
             after: self.after.map(|after| after.parse()).transpose().map_err(Error::invalid)?,
             limit: self.limit.0,
             max_bytes: MAX_PAGE_BYTES,
             is_unread_only: self.unread_only,
-            counted: 0,
+            counted: if has_total { COUNTED_WITH_PAGE } else { 0 },
         };
 
         call.need_existing(&user).await?;
@@ -81,6 +87,8 @@ impl Operation for ListConversations {
 
         let next = found.next().map(|position| position.to_string());
         let truncated = !found.is_complete;
+        let unread_total = has_total.then_some(found.totals.unread_messages);
+        let unread_total_is_exact = has_total.then_some(found.totals.is_exact);
         let items = found.page.into_iter().map(|conversation| Conversation {
             with: conversation.with.to_string(),
             is_room: conversation.kind == ConversationKind::Room,
@@ -93,7 +101,7 @@ impl Operation for ListConversations {
             unread: conversation.unread,
             unread_is_exact: conversation.is_exact,
         });
-        Ok(ConversationPage { items: items.collect(), next, truncated })
+        Ok(ConversationPage { items: items.collect(), next, truncated, unread_total, unread_total_is_exact })
     }
 }
 

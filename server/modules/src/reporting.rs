@@ -6,11 +6,15 @@
 //! user, and a command shows the queue. Neither the server of the reported user nor third parties get reports, so the options of
 //! §5 have no effect.
 
+pub mod evidence;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use minidom::Element;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use althing_base::config::Config;
 use althing_base::metrics;
@@ -30,7 +34,8 @@ use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::name;
 use althing_proto::{jid, ns};
 use althing_storage::{
-    AbuseReport, DeletePrivate, FileReport, ListPrivate, ReadReports, RemoveReport, Reporter, StorageError,
+    AbuseReport, DeletePrivate, Evidence, FileReport, FileReportWithEvidence, ListPrivate, ReadReports,
+    RemoveReport, Reporter, StorageError,
 };
 
 use super::{Feature, Module, Spec, truncate_to_bytes};
@@ -57,6 +62,9 @@ const MAX_STANZAS: usize = 20;
 
 /// Maximum length of `by` and of `id` of a reported stanza, in bytes.
 const MAX_ID_BYTES: usize = 256;
+
+/// The time for which one request searches for its reported messages. The reporter's later stanzas wait meanwhile.
+const SEARCH_TIME: Duration = Duration::from_secs(5);
 
 /// Maximum number of open reports. Rules can fill only half of the queue, so that the reports of users still fit.
 const MAX_OPEN_REPORTS: u32 = 10_000;
@@ -101,7 +109,8 @@ impl Module for Reporting {
         };
         let context = Arc::clone(node);
         node.runtime.spawn(
-            node.begin_write().during(async move { file(&context, report, MAX_OPEN_REPORTS / 2).await }),
+            node.begin_write()
+                .during(async move { file(&context, report, Vec::new(), MAX_OPEN_REPORTS / 2).await }),
         );
     }
 }
@@ -151,7 +160,9 @@ pub(super) fn read(item: &Element, about: &Jid) -> Option<Result<Report, ()>> {
     let stanzas = report.children().filter(|child| child.is("stanza-id", ns::STANZA_ID));
     let short = |text: &str| truncate_to_bytes(text, MAX_TEXT).to_owned();
     let id = |text: &str| truncate_to_bytes(text, MAX_ID_BYTES).to_owned();
-    let named = stanzas.filter_map(|stanza| Some((id(stanza.attr("by")?), id(stanza.attr("id")?))));
+    // Conversations leaves `by` out.
+    let by = |stanza: &Element| id(stanza.attr("by").unwrap_or_default());
+    let named = stanzas.filter_map(|stanza| Some((by(stanza), id(stanza.attr("id")?))));
     let text = report.get_child("text", ns::REPORTING).map(Element::text).unwrap_or_default();
     Some(Ok(Report {
         about: about.to_string(),
@@ -173,6 +184,7 @@ pub(super) async fn take(
     reports: Vec<Result<Report, ()>>,
 ) -> Effects {
     let readers = readers(node);
+    let deadline = Instant::now() + SEARCH_TIME;
     let mut effects = Vec::new();
     for report in reports {
         let report = report.ok().and_then(|report| Some((jid::parse(&report.about).ok()?, report)));
@@ -202,14 +214,22 @@ pub(super) async fn take(
             text: report.text,
             stanzas: report.stanzas,
         };
-        file(node, report, MAX_OPEN_REPORTS).await;
+        let evidence = Box::pin(evidence::collect(node, from, &report, deadline)).await;
+        file(node, report, evidence, MAX_OPEN_REPORTS).await;
     }
     effects
 }
 
 /// Adds a report to the queue, unless it has `limit` reports.
-async fn file(node: &NodeContext, report: AbuseReport, limit: u32) {
-    match node.storage.run(FileReport { report, limit }).await {
+async fn file(node: &NodeContext, report: AbuseReport, evidence: Vec<Evidence>, limit: u32) {
+    let filing = FileReport { report, limit };
+    let filed = if evidence.is_empty() {
+        node.storage.run(filing).await
+    } else {
+        node.storage.run(FileReportWithEvidence { filing, evidence }).await
+    };
+
+    match filed {
         Ok(Some(_)) => return,
         Ok(None) => tracing::warn!(
             "abuse report not stored because the queue is full: close some with `althing report close`"
@@ -229,7 +249,8 @@ fn message(report: &Report, from: &BareJid, reader: &BareJid) -> Stanza {
         words.push_str("\n\n");
         words.push_str(&report.text);
     }
-    let stanzas = report.stanzas.iter().map(|(by, id)| {
+    // XEP-0359 requires `by`.
+    let stanzas = report.stanzas.iter().filter(|(by, _)| !by.is_empty()).map(|(by, id)| {
         Element::builder("stanza-id", ns::STANZA_ID).set(name!("by"), by).set(name!("id"), id).build()
     });
     let text = Some(&report.text).filter(|text| !text.is_empty());

@@ -21,6 +21,7 @@ use althing_engine::auth::{disable_account, life_cycle};
 use althing_engine::core::context::NodeContext;
 use althing_engine::session::forgetting;
 use althing_modules::remove_account;
+use althing_modules::reporting::evidence::read_open;
 use althing_modules::rooms::erasure::{OccupantIds, RoomStep, erase_step, has_words_of, occupant_id};
 use althing_modules::rooms::operator::RoomError;
 use althing_modules::rooms::purge;
@@ -29,11 +30,11 @@ use althing_proto::stanza::{Kind, PresenceType};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::server::Pair;
 use althing_storage::{
-    ArchiveQuery, EndPendingErasure, EraseFromRoomTombstone, FindArchivedFrom, FindItemsOf,
-    FindRoomTombstonesOf, FindWaitingFrom, GetAccess, LifeCycle, ListOutboxes, ListPendingErasures,
-    ListRooms, ListStoredDomains, PendingErasure, PublishedItem, PubsubChange, ReadArchive, ReadOutbox,
-    ReadReports, ReceivedMessage, RecordErasure, RemoveReport, Reporter, RetractItems, RetractMessage,
-    SettleOutbox, StorageError, Traces,
+    ArchiveQuery, DropEvidence, EndPendingErasure, EraseFromRoomTombstone, Evidence, EvidenceKind,
+    FindArchivedFrom, FindItemsOf, FindRoomTombstonesOf, FindWaitingFrom, GetAccess, LifeCycle, ListOutboxes,
+    ListPendingErasures, ListRooms, ListStoredDomains, OpenReport, PendingErasure, PublishedItem,
+    PubsubChange, ReadArchive, ReadOutbox, ReceivedMessage, RecordErasure, RemoveReport, Reporter,
+    RetractItems, RetractMessage, SettleOutbox, StorageError, Traces,
 };
 
 /// A call begins no further step after this time.
@@ -268,12 +269,18 @@ impl Erasure<'_> {
         if !self.room_services.iter().any(|service| service.domain() == sender.domain()) {
             return Ok(sender == *self.user);
         }
-        if !self.occupant_ids.contains_key(&sender) {
-            let id = occupant_id(self.node, &sender, self.user).await?;
-            self.occupant_ids.insert(sender.clone(), id);
+        let user = self.user;
+        let id = self.occupant_ids_in(&sender).await?;
+        Ok(own_xml::read_stanza(xml).is_some_and(|stanza| has_words_of(stanza.element(), user, id)))
+    }
+
+    /// The user's ids in a room; `None` if it does not exist.
+    async fn occupant_ids_in(&mut self, room: &BareJid) -> Result<Option<&OccupantIds>, RoomError> {
+        if !self.occupant_ids.contains_key(room) {
+            let id = occupant_id(self.node, room, self.user).await?;
+            self.occupant_ids.insert(room.clone(), id);
         }
-        let id = self.occupant_ids.get(&sender).and_then(Option::as_ref);
-        Ok(own_xml::read_stanza(xml).is_some_and(|stanza| has_words_of(stanza.element(), self.user, id)))
+        Ok(self.occupant_ids.get(room).and_then(Option::as_ref))
     }
 
     /// Retracts those of the messages that the user has written.
@@ -392,11 +399,13 @@ impl Erasure<'_> {
         Ok(next.map_or(Position::Reports(0), Position::Items))
     }
 
-    /// Deletes the reports that the user has filed, and those in which a rule quotes a message of the user.
+    /// Deletes the reports that the user has filed, and those in which a rule quotes a message of the user. Other reports lose
+    /// their copies of the user's messages.
     async fn reports(&mut self, after: u64) -> Next {
-        let storage = &self.node.storage;
-        let page = storage.ask(ReadReports { after }).await?;
-        for (number, report) in &page.rows {
+        let node = self.node;
+        let storage = &node.storage;
+        let page = read_open(node, after, u64::MAX).await?;
+        for OpenReport { number, report, evidence } in &page.rows {
             let author = match &report.reporter {
                 Reporter::User(user) => user.clone(),
                 Reporter::Rule { .. } => report.about.to_bare(),
@@ -405,10 +414,36 @@ impl Erasure<'_> {
                 self.removed.reports += u64::from(
                     self.is_preview || storage.run(RemoveReport { number: *number, domains: None }).await?,
                 );
+            } else {
+                self.drop_evidence(*number, evidence).await?;
             }
         }
 
-        Ok(if page.more { page.rows.last().map(|(number, _)| Position::Reports(*number)) } else { None })
+        Ok(if page.more { page.rows.last().map(|last| Position::Reports(last.number)) } else { None })
+    }
+
+    /// Deletes the user's messages from the evidence of a report.
+    async fn drop_evidence(&mut self, number: u64, evidence: &[Evidence]) -> Result<(), RoomError> {
+        let mut ids = Vec::new();
+        for message in evidence {
+            let is_written = match (&message.author, &message.kind) {
+                (Some(author), _) => author == self.user,
+                (None, EvidenceKind::Private { occupant_id }) => {
+                    let own = self.occupant_ids_in(&message.from.to_bare()).await?;
+                    own.is_some_and(|own| own.contains(occupant_id))
+                }
+                (None, _) => false,
+            };
+            if is_written {
+                ids.push(message.id);
+            }
+        }
+
+        self.removed.messages += ids.len() as u64;
+        if !ids.is_empty() && !self.is_preview {
+            self.node.storage.run(DropEvidence { number, ids }).await?;
+        }
+        Ok(())
     }
 }
 

@@ -22,11 +22,12 @@ use althing_engine::core::jobs::{Job, Next, Scope};
 use althing_engine::core::shares::{divide, hand_out, is_lister, workers};
 use althing_engine::routing::rooms::host_of;
 use althing_modules::invitations;
+use althing_modules::reporting::evidence::read_open;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    FindDueAmong, FindOldSends, ForgetSends, ListMailboxes, ReadReports, RemoveReport, Reporter,
-    StorageError, SweepPace, SweepRules, Swept,
+    DropEvidence, Evidence, EvidenceKind, FindDueAmong, FindOldSends, ForgetSends, ListMailboxes, OpenReport,
+    RemoveReport, Reporter, StorageError, SweepPace, SweepRules, Swept,
 };
 
 /// Time from the beginning of one round to the next, at least and at most.
@@ -219,15 +220,24 @@ async fn expire_on(node: &NodeContext, host: NodeId, mut share: ExpiryShare) -> 
     Ok(all)
 }
 
-/// Deletes the open reports that quote a message, once the archives would no longer have that message.
+/// Deletes the reports of rules, and the evidence of other reports, once the archives would no longer have their messages.
 async fn delete_old_reports(node: &NodeContext, now: Timestamp) -> anyhow::Result<Next> {
     let mut after = 0;
     loop {
-        let page = node.storage.ask(ReadReports { after }).await?;
-        for (number, report) in page.rows {
-            let expiry = node.config().sweep_rules(&report.domain, now).archive_before;
+        let page = read_open(node, after, u64::MAX).await?;
+        for OpenReport { number, report, evidence } in page.rows {
+            let has_expired = |message: &&Evidence| {
+                let is_post = message.kind == EvidenceKind::Post;
+                let archive = if is_post { message.from.domain().as_str() } else { &report.domain };
+                is_past_retention(node, archive, message.time, now)
+            };
+            let ids: Vec<_> = evidence.iter().filter(has_expired).map(|message| message.id).collect();
+            if !ids.is_empty() {
+                node.storage.run(DropEvidence { number, ids }).await?;
+            }
+
             if matches!(report.reporter, Reporter::Rule { .. })
-                && expiry.is_some_and(|expiry| report.at < expiry)
+                && is_past_retention(node, &report.domain, report.at, now)
             {
                 node.storage.run(RemoveReport { number, domains: None }).await?;
                 tracing::info!(
@@ -241,6 +251,11 @@ async fn delete_old_reports(node: &NodeContext, now: Timestamp) -> anyhow::Resul
             return Ok(Next::Interval);
         }
     }
+}
+
+/// Whether the archives of `domain` no longer keep a message from `time`.
+fn is_past_retention(node: &NodeContext, domain: &str, time: Timestamp, now: Timestamp) -> bool {
+    node.config().sweep_rules(domain, now).archive_before.is_some_and(|expiry| time < expiry)
 }
 
 /// Deletes the records of sends that can no longer be repeated.
@@ -323,8 +338,8 @@ mod tests {
     use althing_proto::jid::Jid;
     use althing_proto::stanza_id::StanzaId;
     use althing_storage::{
-        ArchiveDefault, ArchiveQuery, GetInboxSummary, GetSend, InboxDelivery, InboxShares, MessageOwner,
-        ReadArchive, SendKey, Storage, StoreMessage,
+        AbuseReport, ArchiveDefault, ArchiveQuery, FileReport, FileReportWithEvidence, GetInboxSummary,
+        GetSend, InboxDelivery, InboxShares, MessageOwner, ReadArchive, SendKey, Storage, StoreMessage,
     };
 
     use super::*;
@@ -399,6 +414,40 @@ mod tests {
         ] {
             round(&node, day(today), 0, Duration::ZERO).await.unwrap();
             assert_eq!(there(&node.storage).await, left, "on day {today}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_report_loses_its_evidence_when_the_archive_would() {
+        let node = node().await;
+        let romeo = Jid::new("romeo@localhost").unwrap();
+        let message = |number: u8| Evidence {
+            id: StanzaId::from_bytes([number; 16]),
+            kind: EvidenceKind::Chat,
+            from: romeo.clone(),
+            author: Some(romeo.to_bare()),
+            time: day(number.into()),
+            texts: vec!["an insult".to_owned()],
+            is_encrypted: false,
+            files: Vec::new(),
+        };
+        let evidence = vec![message(1), message(3)];
+        let report = AbuseReport {
+            at: day(300),
+            domain: "localhost".to_owned(),
+            reporter: Reporter::User(juliet()),
+            about: romeo.clone(),
+            reason: "abuse".to_owned(),
+            text: String::new(),
+            stanzas: Vec::new(),
+        };
+        let filing = FileReport { report, limit: 1 };
+        node.storage.run(FileReportWithEvidence { filing, evidence }).await.unwrap();
+
+        for (today, left) in [(366, 2), (367, 1), (369, 0), (999, 0)] {
+            delete_old_reports(&node, day(today)).await.unwrap();
+            let open = read_open(&node, 0, 1).await.unwrap().rows;
+            assert_eq!(open[0].evidence.len(), left, "on day {today}");
         }
     }
 

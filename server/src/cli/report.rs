@@ -4,13 +4,12 @@ use anyhow::ensure;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use althing_admin::operations::reports::{CloseReport, ListReports, Report};
+use althing_admin::operations::reports::{CloseReport, ListReports, Report, ReportedMessage};
 use althing_admin::operations::values::Limit;
 
 use super::CommonOptions;
-use super::console::print_next;
+use super::console::{print_json, print_next};
 use super::destruction::{Losses, Outcome, Pass, Safeguards};
-use super::room::print_json;
 use super::table::table;
 
 /// Maximum number of characters of a user's text in the table.
@@ -18,7 +17,7 @@ const SHOWN_CHARACTERS: usize = 80;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ReportCommand {
-    /// List the open reports, oldest first; --json includes the full text
+    /// List the open reports, oldest first; --json includes all texts in full
     List {
         /// Only the reports of this domain
         #[arg(long)]
@@ -71,23 +70,44 @@ fn read_reports(domain: Option<String>, common: &CommonOptions) -> anyhow::Resul
     common.open()?.list(&ListReports { domain, after: None, limit: Limit(25) })
 }
 
+fn shorten(text: &str) -> String {
+    text.chars().take(SHOWN_CHARACTERS).collect()
+}
+
+fn summarize(message: &ReportedMessage) -> String {
+    match &message.text {
+        None => "(retracted)".to_owned(),
+        Some(text) if message.encrypted => format!("(encrypted) {}", shorten(text)),
+        Some(text) if !message.earlier_texts.is_empty() => format!("(edited) {}", shorten(text)),
+        Some(text) => shorten(text),
+    }
+}
+
 fn list(domain: Option<String>, common: &CommonOptions) -> anyhow::Result<()> {
     let reports = read_reports(domain, common)?;
     if common.format.json {
         return reports.iter().try_for_each(print_json);
     }
-    let short = |text: String| text.chars().take(SHOWN_CHARACTERS).collect::<String>();
     let row = |report: Report| {
         let by = report.reporter.or(report.rule).unwrap_or_default();
+        let first = report.messages.first();
+        let author = first.and_then(|message| message.author.clone()).unwrap_or_default();
+        let mut message = first.map(summarize).unwrap_or_default();
+        if report.messages.len() > 1 {
+            message = format!("{message} (and {} more)", report.messages.len() - 1);
+        }
+
         vec![
             report.id,
             report.time.0.to_xep0082(),
             by,
             report.about,
-            short(report.reason),
-            short(report.text),
+            shorten(&report.reason),
+            shorten(&report.text),
+            author,
+            message,
         ]
     };
-    let head = ["ID", "TIME", "BY", "ABOUT", "REASON", "TEXT"];
+    let head = ["ID", "TIME", "BY", "ABOUT", "REASON", "TEXT", "AUTHOR", "MESSAGE"];
     print_next(table(&head, reports.into_iter().map(row)).trim_end())
 }

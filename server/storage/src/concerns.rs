@@ -328,7 +328,7 @@ concerns! {
     uploads
         changes {
             190 StoreUpload since 2, 191 DropUploads since 2, 193 RecordUpload since 4, 194 SettleUploadSlots since 4,
-            970 RecordUploadExpiry since 7,
+            970 RecordUploadExpiry since 7, 2042 WithholdUpload since ReportEvidence,
         }
         queries {
             190 GetUploads, 191 CheckUploadSpace, 192 FindDueUploads, 193 FindDueSlots, 210 ListUploads,
@@ -431,8 +431,11 @@ concerns! {
         }
         queries { 470 ListWebhooks, 471 GetWebhookSecrets }
     reports
-        changes { 485 FileReport since 5, 486 RemoveReport since 5 }
-        queries { 485 ReadReports }
+        changes {
+            485 FileReport since 5, 486 RemoveReport since 5, 2040 FileReportWithEvidence since ReportEvidence,
+            2041 DropEvidence since ReportEvidence,
+        }
+        queries { 485 ReadReports, 2040 ReadOpenReports since ReportEvidence }
     block_lists
         changes { 490 ChangeBlockList since 5, 491 DeleteBlockList since 5 }
         queries { 490 GetBlockLists, 491 ReadBlockList }

@@ -15,7 +15,7 @@ use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
 use althing_storage::{
     ArchivePage, ArchiveQuery, ArchivedMessage, ListRoomsOfUser, MAX_PAGE, ReadArchive, ReadRoomArchive,
-    StorageError,
+    StorageError, UploadId,
 };
 
 use super::applications::FileError;
@@ -55,6 +55,11 @@ fn linked_paths(message: &ArchivedMessage) -> Vec<String> {
     paths.dedup();
     paths.truncate(MAX_LINKS);
     paths
+}
+
+/// PURE: the ids of the files that a message shares. They need not exist.
+pub fn linked_files(message: &ArchivedMessage) -> Vec<UploadId> {
+    linked_paths(message).iter().filter_map(|path| slot::read_path(path)).map(|(id, _)| id).collect()
 }
 
 impl RemovedMessage {

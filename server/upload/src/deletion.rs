@@ -9,7 +9,7 @@ use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_storage::{IN_BUCKET, RecordUpload, StorageError, Upload, UploadId};
 
 use super::applications::{FileError, delete_file};
-use super::{http, listing, quota, slot};
+use super::{http, listing, quota, reported, slot};
 
 /// Deletes the file whose URL the request names, if `owner` has uploaded it.
 ///
@@ -39,7 +39,7 @@ pub(super) async fn delete(
     Ok(())
 }
 
-/// Deletes a file. Returns `false` if `owner` has not uploaded it.
+/// Deletes a file, or leaves it to the moderators if it was reported. Returns `false` if `owner` has not uploaded it.
 ///
 /// # Errors
 /// The store or the bucket is unavailable.
@@ -49,6 +49,9 @@ pub(super) async fn delete_own(
     id: UploadId,
     file: Upload,
 ) -> Result<bool, FileError> {
+    if reported::withhold(node, owner, id, &file).await? {
+        return Ok(true);
+    }
     if !delete_file(node, owner, &slot::id_text(&id)).await? {
         return Ok(false);
     }

@@ -25,6 +25,7 @@
 //! | `applications.rs` | slots and deletions for the HTTP API                          |
 //! | `deletion.rs`   | deletes a file at the request of its owner's client             |
 //! | `attachments.rs` | deletes a file with its retracted message                      |
+//! | `reported.rs`   | keeps the file of a reported message for moderators             |
 //! | `listing.rs`    | lists and finds files for operators                             |
 //! | `expiry.rs`     | applies a lowered `upload.expiry_days` to existing files        |
 //! | `check.rs`      | slots for `althing check`                                       |
@@ -61,6 +62,7 @@ mod quota;
 mod receive;
 mod remote;
 mod repair;
+mod reported;
 mod scrub;
 mod service;
 mod slot;
@@ -86,7 +88,7 @@ use althing_engine::routing::components::host;
 
 use admission::Admission;
 pub use applications::{FileError, delete_file, grant_slot};
-pub use attachments::RemovedMessage;
+pub use attachments::{RemovedMessage, linked_files};
 pub use backup::{Absence, FileRestore, copy_restored, read_for_backup};
 use bucket::Bucket;
 pub use check::{CHECK_USER_PREFIX, test_slot};
@@ -104,6 +106,7 @@ use quota::AgedFiles;
 pub use remote::{delete_here, find_here, read_here};
 use repair::Repair;
 pub use repair::lacks;
+pub use reported::reported_files;
 pub use service::Granted;
 use service::Service;
 pub use slot::{PATH, file_name};

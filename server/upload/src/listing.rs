@@ -20,7 +20,7 @@ pub struct OwnedFile {
 }
 
 impl OwnedFile {
-    fn new(node: &NodeContext, id: &UploadId, owner: BareJid, upload: Upload) -> Self {
+    pub(super) fn new(node: &NodeContext, id: &UploadId, owner: BareJid, upload: Upload) -> Self {
         let config = node.config();
         let domain = owner.domain().as_str();
         // Every domain serves every file, so any of them will do for a component.

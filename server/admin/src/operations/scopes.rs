@@ -60,7 +60,7 @@ scopes! {
     MessagesSend = "messages:send", "send and retract messages on behalf of users and rooms, mark them as read, and upload and delete files";
     RoomsRead = "rooms:read", "read rooms, their members and occupants";
     RoomsWrite = "rooms:write", "create, change and destroy rooms, and change their members";
-    ReportsRead = "reports:read", "read abuse reports, including their text";
+    ReportsRead = "reports:read", "read abuse reports, including the reported messages";
     ReportsWrite = "reports:write", "close abuse reports";
     EventsRead = "events:read", "read events, without message bodies";
     ServerRead = "server:read", "read the cluster, domains, other servers, bans, statistics, and with `events:read` the audit log";

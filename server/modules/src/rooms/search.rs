@@ -188,7 +188,7 @@ async fn find_message(
 }
 
 /// The corrections of a message, and the message that it corrects.
-async fn find_versions(
+pub(super) async fn find_versions(
     node: &NodeContext,
     room: &BareJid,
     message: &RoomMessage,

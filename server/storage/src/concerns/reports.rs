@@ -1,5 +1,7 @@
 //! The open reports of abuse, by users (XEP-0377) and by filter rules. Closing a report deletes it.
 
+mod evidence;
+
 use std::ops::Bound::Excluded;
 use std::time::Duration;
 
@@ -8,14 +10,18 @@ use althing_proto::jid::Jid;
 use super::events::{self, Fact};
 use crate::concern::prelude::*;
 use crate::concern::within;
-use crate::keyspace::{Keyspace, RowContent, number_in};
+use crate::keyspace::{Keyspace, RowContent};
+pub use evidence::{
+    DropEvidence, Evidence, EvidenceKind, FileReportWithEvidence, MAX_REPORTED_FILES, OpenReport,
+    ReadOpenReports,
+};
 
-/// `[` number: an [`AbuseReport`]. `[` alone: the [`Counts`].
+/// `[` number: an [`AbuseReport`], followed by its [`Evidence`] if it has any. `[` alone: the [`Counts`].
 const REPORTS: Keyspace = Keyspace::of_nobody(b'[', RowContent::Data);
 pub(crate) const ROWS: &[Keyspace] = &[REPORTS];
 
 /// Maximum size of the texts of a report together, in bytes.
-const MAX_REPORT_BYTES: usize = 16 << 10;
+pub const MAX_REPORT_BYTES: usize = 16 << 10;
 /// Maximum number of reports in a page.
 const MAX_PAGE_REPORTS: usize = 50;
 /// In a full queue, a report of this age gives way to a new one. So a flood erases no recent report.
@@ -68,6 +74,14 @@ pub struct AbuseReport {
     pub stanzas: Vec<(String, String)>,
 }
 
+impl AbuseReport {
+    /// The bytes that count towards [`MAX_REPORT_BYTES`].
+    pub fn size(&self) -> usize {
+        let ids: usize = self.stanzas.iter().map(|(by, id)| by.len() + id.len()).sum();
+        self.reason.len() + self.text.len() + ids
+    }
+}
+
 /// Adds a report. Returns its number, or `None` if the queue is full.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileReport {
@@ -81,12 +95,16 @@ impl Apply for FileReport {
     type Outcome = Option<u64>;
 
     fn check(&self) -> Result<(), StorageError> {
-        let AbuseReport { reason, text, stanzas, .. } = &self.report;
-        let ids: usize = stanzas.iter().map(|(by, id)| by.len() + id.len()).sum();
-        within("value", reason.len() + text.len() + ids, MAX_REPORT_BYTES)
+        within("value", self.report.size(), MAX_REPORT_BYTES)
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Option<u64>, Refusal> {
+        self.add(rows, Vec::new())
+    }
+}
+
+impl FileReport {
+    fn add(self, rows: &mut Tx<'_, '_>, mut evidence: Vec<Evidence>) -> Result<Option<u64>, Refusal> {
         let FileReport { report, limit } = self;
         let prefix = counts_key();
         let mut counts: Counts = rows.read(&prefix)?.unwrap_or_default();
@@ -94,18 +112,22 @@ impl Apply for FileReport {
             let Some((key, value)) = rows.scan(&prefix, Excluded(&prefix)).next().transpose()? else {
                 return Ok(None);
             };
-            if report.at.since(decode::<AbuseReport>(&key, &value)?.at) < REPLACEABLE_AGE {
+            let oldest = OpenReport::from_row(&key, &value)?;
+            if report.at.since(oldest.report.at) < REPLACEABLE_AGE {
                 return Ok(None);
             }
-            rows.remove(key);
+            oldest.delete(rows)?;
         } else {
             counts.open += 1;
         }
 
         counts.last_number += 1;
-        rows.put(report_key(counts.last_number), &report)?;
+        evidence::keep_files(rows, &mut evidence)?;
+        let open = OpenReport { number: counts.last_number, report, evidence };
+        open.write(rows)?;
         rows.put(prefix, &counts)?;
 
+        let report = open.report;
         events::record(rows, || Fact::ReportFiled {
             id: counts.last_number.to_string(),
             domain: report.domain,
@@ -138,13 +160,12 @@ impl Apply for RemoveReport {
     const NEEDED_SPACE: SpaceLevel = SpaceLevel::Nothing;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
-        let key = report_key(self.number);
-        let Some(report) = rows.read::<AbuseReport>(&key)? else { return Ok(false) };
-        if self.domains.is_some_and(|domains| !domains.contains(&report.domain)) {
+        let Some(open) = OpenReport::read(rows, self.number)? else { return Ok(false) };
+        if self.domains.is_some_and(|domains| !domains.contains(&open.report.domain)) {
             return Ok(false);
         }
         let counts: Counts = rows.read(&counts_key())?.unwrap_or_default();
-        rows.remove(key);
+        open.delete(rows)?;
         rows.put(counts_key(), &Counts { open: counts.open.saturating_sub(1), ..counts })?;
         Ok(true)
     }
@@ -161,22 +182,29 @@ impl Lookup for ReadReports {
     type Answer = Page<(u64, AbuseReport)>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
-        Page::read(u64::MAX, MAX_PAGE_REPORTS, |limit| {
-            rows.scan(&counts_key(), Some(&report_key(self.after)), limit, |key, value| {
-                Ok((number_in(&key)?, decode(&key, &value)?))
-            })
-        })
+        let Page { rows, more } = scan_reports(rows, self.after, u64::MAX)?;
+        Ok(Page { rows: rows.into_iter().map(|open| (open.number, open.report)).collect(), more })
     }
+}
+
+fn scan_reports(rows: &Rows, after: u64, wanted: u64) -> Result<Page<OpenReport>, Fault> {
+    Page::read(wanted, MAX_PAGE_REPORTS, |limit| {
+        rows.scan(&counts_key(), Some(&report_key(after)), limit, |key, value| {
+            OpenReport::from_row(&key, &value)
+        })
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use althing_proto::stanza_id::StanzaId;
+
     use super::*;
     use crate::conformance::on_every_backend;
     use crate::tagged::assert_golden;
-    use crate::{Command, Query, Storage};
+    use crate::{Command, GetUploads, Query, RecordUpload, Storage, Upload, WithholdUpload};
 
-    on_every_backend!(a_full_queue_gives_up_only_old_reports);
+    on_every_backend!(a_full_queue_gives_up_only_old_reports, a_withheld_file_expires_with_its_last_report);
 
     fn file(at: Timestamp) -> FileReport {
         let report = AbuseReport {
@@ -207,13 +235,78 @@ mod tests {
         assert_eq!(page.rows.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [3, 4]);
     }
 
+    /// A report about a message that shares a file of the component `m`.
+    fn file_with_evidence(at: Timestamp) -> FileReportWithEvidence {
+        let message = Evidence {
+            id: StanzaId::from_bytes([1; 16]),
+            kind: EvidenceKind::Chat,
+            from: Jid::new("m").unwrap(),
+            author: BareJid::new("m").ok(),
+            time: Timestamp::from_millis(5),
+            texts: vec!["x".to_owned()],
+            is_encrypted: false,
+            files: vec![[2; 16]],
+        };
+        FileReportWithEvidence { filing: file(at), evidence: vec![message] }
+    }
+
+    fn withhold(name: &str) -> WithholdUpload {
+        WithholdUpload { owner: BareJid::new("m").unwrap(), id: [2; 16], name: name.to_owned() }
+    }
+
+    async fn a_withheld_file_expires_with_its_last_report(storage: Storage) {
+        let stored = Timestamp::from_millis(7);
+        let upload = Upload {
+            size: 1,
+            name: "public".to_owned(),
+            media_type: "image/png".to_owned(),
+            node: 1,
+            stored,
+            expires: None,
+            is_lasting: false,
+        };
+        let owner = BareJid::new("m").unwrap();
+        storage
+            .run(RecordUpload { owner, id: [2; 16], upload, limit_bytes: None, slot: None })
+            .await
+            .unwrap();
+        let read = async || storage.ask(GetUploads { ids: vec![[2; 16]] }).await.unwrap().remove(0).unwrap();
+        assert_eq!(storage.run(withhold("early")).await, Ok(false));
+
+        for number in [1, 2] {
+            assert_eq!(storage.run(file_with_evidence(stored)).await, Ok(Some(number)));
+        }
+        for name in ["secret", "repeated"] {
+            assert_eq!(storage.run(withhold(name)).await, Ok(true));
+        }
+        assert_eq!(read().await.name, "secret");
+
+        let drop = DropEvidence { number: 2, ids: vec![StanzaId::from_bytes([1; 16])] };
+        assert_eq!(storage.run(drop.clone()).await, Ok(true));
+        assert_eq!(storage.run(drop).await, Ok(false));
+        let page = storage.ask(ReadOpenReports { after: 0, limit: 9 }).await.unwrap();
+        assert_eq!(page.rows.iter().map(|open| open.evidence.len()).collect::<Vec<_>>(), [1, 0]);
+        assert_eq!(read().await.expires, None);
+
+        // The full queue evicts the first report.
+        assert_eq!(storage.run(file(stored.after(REPLACEABLE_AGE))).await, Ok(Some(3)));
+        assert_eq!(read().await.expires, Some(stored));
+    }
+
     #[test]
     fn golden_bytes() {
-        let commands: [(&str, Command); 2] = [
+        let commands: [(&str, Command); 5] = [
+            (
+                "07f80701640003614064016d017201740002010101010101010101010101010101010100016d01016d05010178000102020202020202020202020202020202",
+                file_with_evidence(Timestamp::from_millis(7)).into(),
+            ),
+            ("07f90700", DropEvidence { number: 7, ids: Vec::new() }.into()),
+            ("07fa016d02020202020202020202020202020202016e", withhold("n").into()),
             ("01e50701640003614064016d017201740002", file(Timestamp::from_millis(7)).into()),
             ("01e60700", RemoveReport { number: 7, domains: None }.into()),
         ];
         assert_golden!(Command, commands);
         assert_golden!(Query, [("01e507", Query::from(ReadReports { after: 7 }))]);
+        assert_golden!(Query, [("07f80701", Query::from(ReadOpenReports { after: 7, limit: 1 }))]);
     }
 }

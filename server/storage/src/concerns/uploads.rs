@@ -5,12 +5,16 @@
 //! a file without this row no longer exists for anybody.
 
 mod quota;
+mod reported;
 mod slots;
 
 use crate::concern::within;
 use crate::keyspace::{Keyspace, RowContent};
 pub use quota::{CheckUploadSpace, MIN_UPLOAD_BYTES, UploadLimit, UploadSpace, counted_upload_bytes};
 use quota::{count_step, space_for, write_upload};
+use reported::REPORTED;
+pub use reported::WithholdUpload;
+pub(crate) use reported::{keep_for_report, release_from_report};
 use slots::slot_key;
 
 use crate::concern::prelude::*;
@@ -26,7 +30,7 @@ const TOTALS: Keyspace = Keyspace::of_users(b'T', RowContent::Data);
 const SLOTS: Keyspace = Keyspace::of_ids(b'B', RowContent::Data);
 /// `0xbc`: the days of [`RecordUploadExpiry`]. It is not restored, so a restore with a lower setting deletes no files.
 const LONGEST_EXPIRY: Keyspace = Keyspace::of_nobody(0xbc, RowContent::Data).left_out();
-pub(crate) const ROWS: &[Keyspace] = &[UPLOADS, OWNERS, TOTALS, SLOTS, LONGEST_EXPIRY];
+pub(crate) const ROWS: &[Keyspace] = &[UPLOADS, OWNERS, TOTALS, SLOTS, LONGEST_EXPIRY, REPORTED];
 
 /// Maximum size of a file name and of a media type, in bytes.
 pub const MAX_UPLOAD_TEXT: usize = 255;

@@ -159,11 +159,11 @@ mod tests {
     #[test]
     fn the_tables_and_locks_of_kinds_stay_as_they_are() {
         assert_eq!(kinds(|kind| kind.is_cold), "Mcefn");
-        assert_eq!(kinds(|kind| kind.scope == LockScope::Key), "#,<=?BNVck\u{90}\u{c1}");
+        assert_eq!(kinds(|kind| kind.scope == LockScope::Key), "#,<=?BNVck\u{90}\u{c1}\u{db}");
         assert_eq!(kinds(|kind| kind.scope == LockScope::Fields(1)), "QY");
         assert_eq!(
             kinds(|kind| kind.scope == LockScope::Fields(2) && !kind.of_users),
-            "068ADEFGHLMOPW\u{a1}\u{a4}\u{a6}"
+            "068ADEFGHLMOPW\u{a1}\u{a4}\u{a6}\u{a7}"
         );
         assert_eq!(kinds(|kind| kind.scope == LockScope::Bucketed), "\x7f");
         assert_eq!(Lock::of_key(b"\x7f\0d\0a\0"), Lock::of_key(b"ud\0a\0"));

@@ -2,12 +2,12 @@
 
 use althing_storage::RemoveReport;
 
-use super::covered_domains;
+use super::{covered_domains, no_report};
 use crate::operations::prelude::*;
 
 /// Close an abuse report
 ///
-/// The report is deleted. Nothing happens to the reported address, and the reporter is not told.
+/// The report is deleted, with its copies of messages. Nothing happens to the reported address, and the reporter is not told.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CloseReport {
@@ -25,10 +25,9 @@ impl Operation for CloseReport {
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let domains = covered_domains(call, self.domain.as_deref())?;
-        let missing = || Error::not_found(format!("no open report has the id {}", self.id));
-        let number = self.id.parse().map_err(|_| missing())?;
+        let number = self.id.parse().map_err(|_| no_report(&self.id))?;
         if !call.node.storage.run(RemoveReport { number, domains }).await? {
-            return Err(missing());
+            return Err(no_report(&self.id));
         }
         call.name_target(&self.id);
         tracing::info!(report = self.id, "report closed by {}", call.caller.role);

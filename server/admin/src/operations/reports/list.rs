@@ -1,8 +1,9 @@
 //! Lists the open reports.
 
-use althing_storage::{AbuseReport, ReadReports, Reporter};
+use althing_modules::reporting::evidence::read_open;
+use althing_storage::{OpenReport, Reporter};
 
-use super::covered_domains;
+use super::{ReportedMessage, covered_domains};
 use crate::operations::prelude::*;
 
 /// Maximum number of pages of the store that one call examines.
@@ -44,21 +45,24 @@ pub struct Report {
     pub reason: String,
     /// The user's comment, or the text that the rule has matched. Up to 2,000 bytes; can be empty.
     pub text: String,
-    /// The reported messages.
+    /// The ids that the reporter has given.
     pub stanzas: Vec<ReportedStanza>,
+    /// Those of the messages that the archives had. Later retractions and corrections do not change them.
+    #[serde(default)]
+    pub messages: Vec<ReportedMessage>,
 }
 
 /// A reported message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReportedStanza {
-    /// The user or the room whose archive has it, according to the client.
+    /// The user or the room whose archive has it, according to the client. Can be empty.
     pub by: String,
     /// Its id in that archive.
     pub id: String,
 }
 
 impl Report {
-    fn new(number: u64, report: AbuseReport) -> Self {
+    pub(super) fn new(call: &Call<'_>, OpenReport { number, report, evidence }: OpenReport) -> Self {
         let (reporter, rule, to) = match report.reporter {
             Reporter::User(user) => (Some(user.to_string()), None, None),
             Reporter::Rule { name, to } => (None, Some(name), Some(to.to_string())),
@@ -74,6 +78,7 @@ impl Report {
             reason: report.reason,
             text: report.text,
             stanzas: report.stanzas.into_iter().map(|(by, id)| ReportedStanza { by, id }).collect(),
+            messages: evidence.into_iter().map(|message| ReportedMessage::new(call, message)).collect(),
         }
     }
 }
@@ -90,14 +95,14 @@ impl Operation for ListReports {
         let mut after = after.map_err(|_| Error::invalid("`after` is not a `next` cursor from this list"))?;
         let mut items = Vec::new();
         for _ in 0..MAX_STORE_PAGES {
-            let page = call.node.storage.ask(ReadReports { after }).await?;
-            for (number, report) in page.rows {
+            let page = read_open(call.node, after, u64::MAX).await?;
+            for open in page.rows {
                 if items.len() == self.limit.0 {
                     return Ok(Page { items, next: Some(after.to_string()) });
                 }
-                after = number;
-                if domains.as_ref().is_none_or(|domains| domains.contains(&report.domain)) {
-                    items.push(Report::new(number, report));
+                after = open.number;
+                if domains.as_ref().is_none_or(|domains| domains.contains(&open.report.domain)) {
+                    items.push(Report::new(call, open));
                 }
             }
             if !page.more {

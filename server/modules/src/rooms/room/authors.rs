@@ -57,7 +57,7 @@ impl OccupantIds {
     }
 
     /// Whether `id` belongs to any holder of the address.
-    pub(crate) fn contains(&self, id: &str) -> bool {
+    pub fn contains(&self, id: &str) -> bool {
         id.parse::<StanzaId>()
             .is_ok_and(|id| id == self.sign(id.tag()) || id == self.of(AccountId::default()))
     }

@@ -159,7 +159,7 @@
   document.addEventListener("DOMContentLoaded", () => {
     // The notice of a change is shown once.
     const address = new URL(location.href);
-    ["done", "seal", "result"].forEach((name) => address.searchParams.delete(name));
+    ["done", "unchanged", "seal", "result"].forEach((name) => address.searchParams.delete(name));
     history.replaceState(null, "", address);
     prepare();
     setTimeout(refresh, REFRESH_MS);

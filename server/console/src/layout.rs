@@ -48,8 +48,10 @@ pub(crate) fn bare(title: &str, body: &Html) -> Html {
 
 /// A page with the navigation, in which the section with the path `current` is marked.
 pub(crate) fn full(visit: &Visit, current: &str, title: &str, actions: &Html, body: &Html) -> Html {
-    let notice = visit.fields.get("done");
-    let has_notice = !notice.is_empty() && visit.session.seal(notice) == visit.fields.get("seal");
+    let sealed = |name| {
+        let notice = visit.fields.get(name);
+        (!notice.is_empty() && visit.session.seal(notice) == visit.fields.get("seal")).then_some(notice)
+    };
     let name = visit.node.config().node.name.clone();
     let frame = html! {
         a.skip href="#content" { "Skip to content" }
@@ -83,7 +85,8 @@ pub(crate) fn full(visit: &Visit, current: &str, title: &str, actions: &Html, bo
         main id="content" tabindex="-1" {
             div.title { h1 { (title) } div.actions { (actions) } }
             p.notice.warning id="stale" role="status" hidden { "The server is not responding. This page may be out of date." }
-            @if has_notice { (ui::notice(Tone::Good, notice)) }
+            @if let Some(notice) = sealed("done") { (ui::notice(Tone::Good, notice)) }
+            @if let Some(notice) = sealed("unchanged") { (ui::notice(Tone::Warning, format!("Nothing was changed. {notice}"))) }
             (body)
         }
     };

@@ -20,6 +20,8 @@ pub(crate) fn of_form(path: &str, task: &str) -> &'static str {
         ("rooms", "create") | ("room", "options") => "put_room",
         ("room", "destroy") => "destroy_room",
         ("room", "kick") => "kick_occupant",
+        ("room", "mute") => "mute_room_user",
+        ("room", "unmute") => "unmute_room_user",
         ("room", "affiliate") => "ban_from_room",
         ("room", "remove") => "remove_room_member",
         ("room", "purge") => "purge_room_messages",
@@ -31,6 +33,8 @@ pub(crate) fn of_form(path: &str, task: &str) -> &'static str {
         ("groups", "add") => "add_group_member",
         ("groups", "remove") => "remove_group_member",
 
+        ("report", "remove-post") => "remove_room_message",
+        ("report", "remove-private") => "remove_user_message",
         ("moderation", "close") => "close_report",
         ("moderation", "ban") => "add_ban",
         ("moderation", "unban") => "remove_ban",

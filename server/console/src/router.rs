@@ -188,6 +188,9 @@ fn show(visit: &Visit, section: &str, answer: Answer) -> Response<Bytes> {
         Ok(Reply::Done { location, notice }) => {
             redirect(&url(&location, &[("done", &notice), ("seal", &visit.session.seal(&notice))]))
         }
+        Ok(Reply::Unchanged { location, notice }) => {
+            redirect(&url(&location, &[("unchanged", &notice), ("seal", &visit.session.seal(&notice))]))
+        }
         Err(error) => {
             if error.kind == ErrorKind::Internal {
                 tracing::error!(%error, "a console operation failed with an internal error");

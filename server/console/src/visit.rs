@@ -79,6 +79,13 @@ impl Visit {
         Ok((original != self.fields.get(name)).then(|| self.field(name)))
     }
 
+    /// Whether any field differs from its `ui::original`.
+    pub(crate) fn has_edits(&self) -> bool {
+        self.fields.0.iter().any(|(name, original)| {
+            name.strip_prefix(ORIGINAL_PREFIX).is_some_and(|name| self.fields.get(name) != original)
+        })
+    }
+
     /// Whether a checkbox is checked.
     pub(crate) fn flag(&self, name: &str) -> bool {
         self.optional(name).is_some()
@@ -136,6 +143,7 @@ pub(crate) type Answer = Result<Reply, Error>;
 pub(crate) enum Reply {
     Page { title: String, actions: Html, body: Html },
     Done { location: String, notice: String },
+    Unchanged { location: String, notice: String },
 }
 
 impl Reply {
@@ -147,12 +155,22 @@ impl Reply {
     pub(crate) fn actions(self, actions: Html) -> Self {
         match self {
             Reply::Page { title, body, .. } => Reply::Page { title, actions, body },
-            done @ Reply::Done { .. } => done,
+            redirect @ (Reply::Done { .. } | Reply::Unchanged { .. }) => redirect,
         }
     }
 
     /// Leads to a page, which says what was done.
     pub(crate) fn done(location: impl AsRef<str>, notice: impl AsRef<str>) -> Self {
         Reply::Done { location: location.as_ref().to_owned(), notice: notice.as_ref().to_owned() }
+    }
+
+    /// Leads to a page, which says why there was nothing to do.
+    pub(crate) fn unchanged(location: impl AsRef<str>, notice: impl AsRef<str>) -> Self {
+        Reply::Unchanged { location: location.as_ref().to_owned(), notice: notice.as_ref().to_owned() }
+    }
+
+    /// Chooses between [`done`](Self::done) and [`unchanged`](Self::unchanged).
+    pub(crate) fn done_if(is_changed: bool, location: impl AsRef<str>, done: &str, unchanged: &str) -> Self {
+        if is_changed { Reply::done(location, done) } else { Reply::unchanged(location, unchanged) }
     }
 }

@@ -20,8 +20,8 @@ ROLES = ("administrator", "help_desk", "moderator", "auditor")
 NAMES = (*ROLES, "root", "boss", "mixed", "warden", "ann")
 ACCOUNTS = {name: Account(f"{name}@{DOMAIN}", "a long password") for name in NAMES}
 ANN, ROOM = ACCOUNTS["ann"].jid, f"team@conference.{DOMAIN}"
-OWN = {"user": ANN, "room": ROOM}
-FOREIGN = {"user": f"ben@{OTHER}", "room": f"team@conference.{OTHER}", "domain": OTHER, "group": "staff"}
+OWN = {"user": ANN, "room": ROOM, "id": "1"}
+FOREIGN = {"user": f"ben@{OTHER}", "room": f"team@conference.{OTHER}", "domain": OTHER, "group": "staff", "id": "2"}
 TABLES = "".join(f'{{ role = "{role}", accounts = ["{role}@{DOMAIN}"] }},' for role in ROLES)
 CONFIG = f"""{API}
     xmpp.domains = ["{DOMAIN}", "{OTHER}"]
@@ -41,7 +41,7 @@ SOURCES = "".join(path.read_text() for path in sorted((ROOT / "server/console/sr
 PAGES, FORMS = (re.findall(rf'\b{macro}!\(\s*"([^"]+)"', SOURCES) for macro in ("get", "post"))
 TASKS = {
     "user": "reset disable enable kick revoke remove-push test-push delete delete-owner",
-    "room": "kick affiliate remove options purge destroy",
+    "room": "kick mute unmute affiliate remove options purge destroy",
     "groups": "create add remove delete",
     "moderation": "ban unban",
     "spam": "block unblock purge",
@@ -58,6 +58,12 @@ def node(tmp_path_factory):
             api.put(f"/v1/rooms/{room}", {})
         api.put("/v1/groups/staff", {"domain": OTHER})
         api.post("/v1/invitations", {"domain": OTHER})
+        # The two reports get the ids in `OWN` and `FOREIGN`.
+        report = "<item jid='eve@spam.example'><report xmlns='urn:xmpp:reporting:1' reason='spam'/></item>"
+        for account in (ACCOUNTS["ann"], Account(FOREIGN["user"], "a long password")):
+            client = Client(started, domain=account.domain).open().log_in(account)
+            assert outcome(client.ask("set", f"<block xmlns='urn:xmpp:blocking'>{report}</block>")) == "result"
+            client.close()
         yield started
 
 
@@ -77,7 +83,7 @@ def tasks_on(page):
     return {value for form in forms for name, value in form.fields if name == "task"}
 
 
-ADMINISTERING = "create reset disable delete purge destroy affiliate options"
+ADMINISTERING = "close create reset disable delete purge destroy mute affiliate options"
 
 
 @pytest.mark.quick
@@ -87,8 +93,8 @@ ADMINISTERING = "create reset disable delete purge destroy affiliate options"
         ("administrator", f"Administrator of {DOMAIN}", "users", "invitations moderation", ADMINISTERING),
         ("boss", f"Administrator of {DOMAIN}", "users", "invitations moderation", ADMINISTERING),
         ("help_desk", f"Help desk of {DOMAIN}", "users", "invitations", "create reset disable"),
-        ("moderator", f"Moderator of {DOMAIN}", "moderation", "moderation", "disable purge affiliate"),
-        ("warden", "Moderator", "moderation", "moderation spam", "disable purge affiliate ban block"),
+        ("moderator", f"Moderator of {DOMAIN}", "moderation", "moderation", "close disable purge mute affiliate"),
+        ("warden", "Moderator", "moderation", "moderation spam", "close disable purge mute affiliate ban block"),
         ("auditor", f"Auditor of {DOMAIN}", "users", "invitations moderation", ""),
     ],
 )
@@ -98,7 +104,8 @@ def test_a_role_sees_only_its_pages_forms_and_domain(node, name, title, home, se
     expected = {f"/console/{section}" for section in f"users rooms groups {sections}".split()}
     for path in set(PAGES) - {"/console"}:
         page = visitor.get(path, **OWN)
-        assert page.status == (200 if {path, f"{path}s"} & expected else 403), path
+        section = "/console/moderation" if path == "/console/report" else path
+        assert page.status == (200 if {section, f"{section}s"} & expected else 403), path
         assert set(re.findall(r'href="([^"]+)"', re.findall("<nav.*</nav>", page.text)[0])) == expected
         assert f">{title}<" in page.text and (OTHER not in page.text or name == "warden"), path
         offered |= tasks_on(page)
@@ -169,6 +176,9 @@ def test_each_role_does_its_work(node):
         (desk, "groups", "remove", "", 303),
         (moderator, "room", "affiliate", "owner", 403),
         (moderator, "room", "affiliate", "outcast", 303),
+        (desk, "room", "mute", "", 403),
+        (moderator, "room", "mute", "", 303),
+        (moderator, "room", "unmute", "", 303),
         (moderator, "room", "purge", "", 303),
         (moderator, "room", "remove", "", 303),
         (moderator, "user", "disable", "", 303),

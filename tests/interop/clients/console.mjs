@@ -200,6 +200,8 @@ async function rooms(ann, friend) {
     await person.xmpp.send(xml("presence", { to: `${ROOM}/${nick}` }, xml("x", "http://jabber.org/protocol/muc")));
     await person.presence(`${ROOM}/${nick}`, undefined);
   }
+  await friend.send("message", { to: ROOM, type: "groupchat" }, { body: "spam" });
+  await ann.next("the post", (stanza) => stanza.body === "spam");
   await ann.send("message", { to: ROOM, type: "groupchat" }, { subject: `Subject ${MARKUP}` });
   await eventually(`Subject ${MARKUP}`);
   await inspect("room");
@@ -208,6 +210,8 @@ async function rooms(ann, friend) {
   await see("Occupant kicked.");
   await submit("Remove a user's messages", { user: friend.bare });
   await see("Messages removed.");
+  await submit("Remove a user's messages", { user: friend.bare });
+  await see("Nothing was changed.");
   await submit("Save options", { description: MARKUP, moderated: true });
   await see("Options saved.");
   assert.equal(await main.locator("[name=description]").inputValue(), MARKUP);
@@ -250,6 +254,10 @@ async function moderation(friend) {
   await eventually(`casino ${MARKUP}`);
   await see("report: 1");
   await inspect("moderation");
+  await page.getByRole("link", { name: "Review" }).click();
+  await see("Reported by");
+  await see(`casino ${MARKUP}`);
+  await inspect("report");
   await submit("Close report");
   await see("There are no open reports.");
   await submit("Lift ban");

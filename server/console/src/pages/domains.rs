@@ -91,7 +91,8 @@ async fn act(visit: Visit) -> Answer {
     if only == DomainAction::Create && !change.created {
         return Err(Error::conflict(format!("{} is already a domain of this server", change.domain.domain)));
     }
-    Ok(Reply::done(url(PATH, &[]), notice))
+    let is_changed = change.created || change.changed;
+    Ok(Reply::done_if(is_changed, url(PATH, &[]), notice, "The domain already had this setting."))
 }
 
 async fn show_settings(visit: Visit) -> Answer {
@@ -143,6 +144,7 @@ async fn change_setting(visit: Visit) -> Answer {
         "reset" => (OwnSettings::new(), vec![name]),
         _ => return Err(unknown_action()),
     };
-    visit.run(PutDomainSettings::from_text(&domain, &values, reset)?).await?;
-    Ok(Reply::done(url(SETTINGS_PATH, &[("domain", domain.as_str())]), "Setting changed."))
+    let is_changed = visit.run(PutDomainSettings::from_text(&domain, &values, reset)?).await?.changed;
+    let here = url(SETTINGS_PATH, &[("domain", domain.as_str())]);
+    Ok(Reply::done_if(is_changed, here, "Setting changed.", "The domain already had this setting."))
 }

@@ -138,17 +138,23 @@ async fn act(visit: Visit) -> Answer {
     let notice = match visit.field("task").as_str() {
         "create" => match visit.run(CreateGroup { group, domain }).await?.changed {
             true => "Group created.",
-            false => "The group already exists.",
+            false => return Ok(Reply::unchanged(here, "The group already exists.")),
         },
-        "add" => match visit.run(AddGroupMember { group, user, domain }).await?.skipped {
-            0 => "Member added.",
-            _ => "Member added, but some contacts are missing because a contact list is full.",
-        },
+        "add" => {
+            let added = visit.run(AddGroupMember { group, user, domain }).await?;
+            if !added.changed {
+                return Ok(Reply::unchanged(here, "The user was already a member."));
+            }
+            match added.skipped {
+                0 => "Member added.",
+                _ => "Member added, but some contacts are missing because a contact list is full.",
+            }
+        }
         "remove" => {
             if visit.run(RemoveGroupMember { group, user, domain }).await?.changed {
                 return Ok(super::invitations::after_removal(visit, &here, "Member removed."));
             }
-            "Member removed."
+            return Ok(Reply::unchanged(here, "The user was not a member."));
         }
         "delete" => match visit.run(DeleteGroup { group, domain }).await?.waiting_for {
             None => return Ok(Reply::done(url("/console/groups", &[]), "Group deleted.")),

@@ -8,17 +8,27 @@ use althing_admin::operations::reports::{CloseReport, ListReports, Report};
 use althing_admin::operations::server::{AddBan, GetStatistics, ListBans, RemoveBan, StatisticsReport};
 use althing_base::config::FilterRule;
 
-use super::parts::{hint, listing, more, post_form, text_time, time, unknown_action, user_link, word};
+use super::parts::{
+    hint, listing, more, post_form, report_url, text_time, time, unknown_action, user_link, word,
+};
+use super::report;
 use crate::prelude::*;
 
 pub(super) const SECTION: Section = Section {
     title: "Moderation",
     path: "/console/moderation",
     needs: "list_reports",
-    routes: &[get!("/console/moderation", show), post!("/console/moderation", act)],
+    routes: &[
+        get!("/console/moderation", show),
+        post!("/console/moderation", act),
+        get!("/console/report", report::show),
+        post!("/console/report", report::act),
+    ],
 };
 
 const LIMIT: Limit = Limit(50);
+/// Maximum length of a comment or a message in the list.
+const EXCERPT_CHARACTERS: usize = 120;
 
 async fn show(visit: Visit) -> Answer {
     let visit = &visit;
@@ -80,20 +90,31 @@ async fn show(visit: Visit) -> Answer {
 }
 
 fn report_row(visit: &Visit, report: &Report) -> Html {
-    let close = post_form("/console/moderation", "close", "Close report")
-        .hidden("id", &report.id)
-        .hidden("domain", &report.domain)
-        .confirm("Close this report? It will be permanently deleted, with any text that it quotes.")
-        .command("althing report close {id}");
+    let message = report.messages.first();
+    let author =
+        message.and_then(|message| message.author.as_ref()).filter(|author| **author != report.about);
+    let text = message.and_then(|message| message.text.as_deref()).filter(|text| !text.is_empty());
+
     html! {
         td { (time(Some(report.time))) }
-        td { (user_link(visit, &report.about)) @if let Some(to) = &report.to { div { "to " (to) } } }
-        td {
-            @if let Some(reporter) = &report.reporter { (user_link(visit, reporter)) }
-            @if let Some(rule) = &report.rule { "the rule " code { (rule) } }
+        td.value {
+            (user_link(visit, &report.about))
+            @if let Some(to) = &report.to { div { "to " (to) } }
+            @if let Some(author) = author { div.muted { "by " (author) } }
         }
-        td { (ui::badge(Tone::Warning, &report.reason)) " " (report.text) }
-        td { (close.dialog(visit)) }
+        td.value { (report::reporter(visit, report)) }
+        td.value {
+            (ui::badge(Tone::Warning, &report.reason)) " " bdi { (excerpt(&report.text)) }
+            @if let Some(text) = text { div.muted { q dir="auto" { (excerpt(text)) } } }
+        }
+        td { .actions { a href=(report_url(&report.id)) { "Review" } (report::close_form(report).dialog(visit)) } }
+    }
+}
+
+fn excerpt(text: &str) -> String {
+    match text.char_indices().nth(EXCERPT_CHARACTERS) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
     }
 }
 

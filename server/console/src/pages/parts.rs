@@ -20,8 +20,11 @@ use crate::visit::READ_TIMEOUT;
 /// Number of names that are read between two checks of the deadline.
 const NAMES_PER_READ: usize = 100;
 
+/// The hidden field of a form that was sent from a report's page, with the report's id.
+pub(super) const REPORT: &str = "report";
+
 /// The account at `address`, if it is one of this server that the visitor may see.
-fn visible_account(visit: &Visit, address: &str) -> Option<BareJid> {
+pub(super) fn visible_account(visit: &Visit, address: &str) -> Option<BareJid> {
     let config = visit.node.config();
     let is_local = |user: &Jid| {
         user.node().is_some()
@@ -69,6 +72,15 @@ impl Names {
 
 pub(super) fn room_link(room: &str) -> Html {
     html! { a href=(url("/console/room", &[("room", room)])) { (room) } }
+}
+
+pub(super) fn report_url(id: &str) -> String {
+    url("/console/report", &[("id", id)])
+}
+
+/// The page to which a form leads: the report from which it was sent, or else `own`.
+pub(super) fn report_or(visit: &Visit, own: String) -> String {
+    visit.optional(REPORT).map_or(own, |id| report_url(&id))
 }
 
 /// The links that page through one of several lists. `cursor` is its parameter, and `kept` are the others that stay.

@@ -115,13 +115,23 @@ fn log_row(line: &PluginLogLine) -> Html {
 
 async fn act(visit: Visit) -> Answer {
     let name = visit.field("name");
+    // The list in the API would wait for the reports of all nodes.
+    let heads = visit.node.storage.ask(althing_storage::ListPlugins).await?;
+    let was_enabled = heads.iter().find(|head| head.name == name).map(|head| head.is_enabled);
+
     let notice = match visit.field("task").as_str() {
+        "disable" if was_enabled == Some(false) => {
+            return Ok(Reply::unchanged(PATH, "The plug-in was already disabled."));
+        }
         "disable" => {
             visit.run(DisablePlugin { name }).await?;
             "Plug-in disabled."
         }
         "enable" => {
             visit.run(EnablePlugin { name }).await?;
+            if was_enabled == Some(true) {
+                return Ok(Reply::unchanged(PATH, "The plug-in was already enabled."));
+            }
             "Plug-in enabled."
         }
         "rollback" => {

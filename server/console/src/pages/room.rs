@@ -1,23 +1,23 @@
 //! One room: its occupants, members and options, and its moderation.
 
 use althing_admin::operations::rooms::{
-    DestroyRoom, GetRoom, KickOccupant, ListOccupants, ListRoomMembers, Occupant, PurgeRoomMessages, PutRoom,
-    PutRoomMember, RemoveRoomMember, RoomAffiliation, RoomMember,
+    DestroyRoom, GetRoom, KickOccupant, ListOccupants, ListRoomMembers, Occupant, OccupantRole,
+    PurgeRoomMessages, PutRoom, PutRoomMember, RemoveRoomMember, RoomAffiliation, RoomMember,
 };
 use althing_proto::jid;
 
 use super::parts::{
-    Names, choice, hint, listing, more, post_form, shown_once, unknown_action, user_link, word,
+    Names, choice, hint, listing, more, post_form, report_or, shown_once, unknown_action, user_link, word,
 };
-use super::{invitations, room_options, why};
+use super::{invitations, room_mutes, room_options, why};
 use crate::confirmation::{self, CONFIRMED, Consequence};
 use crate::prelude::*;
 
-const LIMIT: Limit = Limit(50);
+pub(super) const LIMIT: Limit = Limit(50);
 /// The name of the consequence of a ban.
 const BAN: &str = "ban";
 
-fn form(room: &str, action: &'static str, label: &str) -> Form {
+pub(super) fn form(room: &str, action: &'static str, label: &str) -> Form {
     post_form("/console/room", action, label).hidden("room", room)
 }
 
@@ -31,6 +31,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
     )?;
     let names = Names::read(visit, members.items.iter().map(|member| member.user.as_str()).collect()).await;
     let records = Box::pin(why::card(visit, room)).await;
+    let mutes = Box::pin(room_mutes::card(visit, room)).await?;
 
     let destroy = form(room, "destroy", "Destroy")
         .confirm(format!(
@@ -78,6 +79,7 @@ pub(super) async fn show(visit: Visit) -> Answer {
                 (listing(&["Nickname", "Role", "Clients", ""], occupants.items.iter().map(|it| occupant_row(visit, room, it)), "The room is empty."))
                 (more(visit, "/console/room", &["room"], "occupants", occupants.next.as_deref()))
             }))
+            (mutes)
             (records)
             (ui::card("Members and bans", html! {
                 (listing(&["User", "Name", "Affiliation", "Nickname", "Reason", ""], members.items.iter().map(|it| member_row(visit, room, it, &names)), "The room has no members. Add one below."))
@@ -96,20 +98,29 @@ fn occupant_row(visit: &Visit, room: &str, occupant: &Occupant) -> Html {
         .hidden("nick", &occupant.nick)
         .confirm(format!("Kick {} out of the room? They can join again.", occupant.nick))
         .command("althing room kick {room} {nick}");
-    let ban = occupant.clients.first().and_then(|client| client.split('/').next()).map(|user| {
-        form(room, "affiliate", "Ban")
-            .hidden("user", user)
-            .hidden("affiliation", "outcast")
-            .hidden(CONFIRMED, BAN)
-            .confirm(describe_ban(user))
-            .command("althing room affiliate {room} {user} outcast")
-    });
+    let user = occupant.clients.first().and_then(|client| client.split('/').next());
+    let may_be_muted = occupant.role != OccupantRole::Moderator;
+    let mute = user.filter(|_| may_be_muted).map(|user| room_mutes::mute_form(room, Some(user)));
+    let ban = user.map(|user| ban_form(room, user, "Ban"));
     html! {
         td { (occupant.nick) }
         td { (word(&occupant.role)) }
         td { @for client in &occupant.clients { div { (user_link(visit, client)) } } }
-        td { .actions { (kick.dialog(visit)) @if let Some(ban) = ban { (ban.dialog(visit)) } } }
+        td { .actions {
+            @if let Some(mute) = mute { (mute.dialog(visit)) }
+            (kick.dialog(visit))
+            @if let Some(ban) = ban { (ban.dialog(visit)) }
+        } }
     }
+}
+
+pub(super) fn ban_form(room: &str, user: &str, label: &str) -> Form {
+    form(room, "affiliate", label)
+        .hidden("user", user)
+        .hidden("affiliation", "outcast")
+        .hidden(CONFIRMED, BAN)
+        .confirm(describe_ban(user))
+        .command("althing room affiliate {room} {user} outcast")
 }
 
 fn member_row(visit: &Visit, room: &str, member: &RoomMember, names: &Names) -> Html {
@@ -196,7 +207,7 @@ pub(super) async fn act(visit: Visit) -> Answer {
     let visit = &visit;
     let room = visit.field("room");
     let user = visit.field("user");
-    let here = url("/console/room", &[("room", &room)]);
+    let here = report_or(visit, url("/console/room", &[("room", &room)]));
     let reason = visit.optional("reason");
 
     let notice = match visit.field("task").as_str() {
@@ -210,6 +221,8 @@ pub(super) async fn act(visit: Visit) -> Answer {
             visit.run(KickOccupant { room, nick: visit.raw("nick"), reason }).await?;
             "Occupant kicked."
         }
+        "mute" => room_mutes::mute(visit, room, user).await?,
+        "unmute" => room_mutes::unmute(visit, room, user).await?,
         "affiliate" => {
             let affiliation = choice(visit, "affiliation")?;
             if let Some(question) = review_affiliation(visit, Some(affiliation), &here).await? {
@@ -217,13 +230,27 @@ pub(super) async fn act(visit: Visit) -> Answer {
             }
 
             let old = affiliation_of(visit, &room, &user).await?;
+            let is_member = affiliation == RoomAffiliation::Member;
+            if old == Some(affiliation) && reason.is_none() && !is_member {
+                let notice = match affiliation {
+                    RoomAffiliation::Outcast => "The user was already banned.",
+                    _ => "The user already had this affiliation.",
+                };
+                return Ok(Reply::unchanged(here, notice));
+            }
+
             // A member who is promoted knows the room already.
             let invite = matches!(old, None | Some(RoomAffiliation::Outcast));
             visit.run(PutRoomMember { room, user, affiliation, nick: None, reason, invite }).await?;
             if affiliation == RoomAffiliation::Outcast && old != Some(affiliation) {
                 return Ok(invitations::after_removal(visit, &here, "Affiliation updated."));
             }
-            "Affiliation updated."
+            // Setting it again approves a member who has registered alone.
+            if is_member && old == Some(affiliation) {
+                "Membership confirmed."
+            } else {
+                "Affiliation updated."
+            }
         }
         "remove" => {
             if let Some(question) = review_affiliation(visit, None, &here).await? {
@@ -231,7 +258,9 @@ pub(super) async fn act(visit: Visit) -> Answer {
             }
 
             let old = affiliation_of(visit, &room, &user).await?;
-            visit.run(RemoveRoomMember { room, user, reason }).await?;
+            if !visit.run(RemoveRoomMember { room, user, reason }).await?.changed {
+                return Ok(Reply::unchanged(here, "The room had no entry for this user."));
+            }
             if old.is_some_and(|old| old != RoomAffiliation::Outcast) {
                 return Ok(invitations::after_removal(visit, &here, "Entry removed."));
             }
@@ -241,6 +270,9 @@ pub(super) async fn act(visit: Visit) -> Answer {
             // `PutRoom` would create a room that was destroyed since the form was shown.
             let found = visit.read(GetRoom { room: room.clone() }).await?;
             let options = room_options::edits(visit)?;
+            if !visit.has_edits() {
+                return Ok(Reply::unchanged(here, "No option was edited."));
+            }
             let consequences =
                 room_options::consequences(&found, &options, visit.node.config().rooms.history);
             if let Some(question) = confirmation::ask(visit, &room, &consequences, &here) {
@@ -261,10 +293,15 @@ pub(super) async fn act(visit: Visit) -> Answer {
         }
         "purge" => {
             let after = visit.optional("after");
+            let is_continued = after.is_some();
             let purge =
                 PurgeRoomMessages { room: room.clone(), user: user.clone(), reason: reason.clone(), after };
             let purged = visit.run(purge).await?;
-            let Some(next) = purged.next else { return Ok(Reply::done(here, "Messages removed.")) };
+            let Some(next) = purged.next else {
+                let is_changed = is_continued || purged.removed > 0;
+                let none = "The room has no messages by this author. Enter the real address, not a nickname.";
+                return Ok(Reply::done_if(is_changed, here, "Messages removed.", none));
+            };
 
             let rest = form(&room, "purge", "Continue")
                 .hidden("user", &user)

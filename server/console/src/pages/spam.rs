@@ -85,7 +85,10 @@ async fn act(visit: Visit) -> Answer {
     let domain = visit.field("domain");
     let notice = match visit.field("task").as_str() {
         "block" => {
-            visit.run(BlockServer { domain }).await?;
+            let earlier = visit.node.config().federation.block.clone();
+            if earlier.contains(&visit.run(BlockServer { domain }).await?.domain) {
+                return Ok(Reply::unchanged(url(PATH, &[]), "The server was already blocked."));
+            }
             "Server blocked."
         }
         "unblock" => {
@@ -106,6 +109,9 @@ async fn purge(visit: &Visit) -> Answer {
     let removed =
         format!("{messages} messages, {room_messages} room messages and {requests} subscription requests");
     let (Some(stage), Some(next)) = (stage, next) else {
+        if visit.optional("after").is_none() && messages + room_messages + requests == 0 {
+            return Ok(Reply::unchanged(url(PATH, &[]), "The server has nothing from this sender."));
+        }
         return Ok(Reply::done(
             url(PATH, &[]),
             format!("The purge is complete. Its last step removed {removed}."),

@@ -11,6 +11,7 @@ pub(super) mod results;
 pub(super) mod retraction;
 pub(super) mod scheduler;
 pub(super) mod search;
+mod versions;
 
 use std::sync::Arc;
 

@@ -8,9 +8,10 @@ use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
-use althing_storage::ArchiveQuery;
+use althing_storage::{ArchiveQuery, ArchivedMessage};
 
 use super::search::{FULL_TEXT_FIELD, Words};
+use super::versions::{VERSIONS_FIELD, VersionFilter};
 
 /// Maximum number of messages in a page. It is also the default if the client requests no number.
 pub(crate) const PAGE: u32 = 250;
@@ -32,12 +33,32 @@ pub(crate) struct Query {
     pub(crate) id: Option<String>,
     /// The messages that the client wants.
     pub(crate) archive: ArchiveQuery,
-    /// The words that they must contain (XEP-0431).
-    pub(crate) words: Words,
+    /// The conditions on their content.
+    pub(crate) search: Search,
     /// The filter without the limits of the page, to count all messages that match. `None` without a filter, and in a search.
     pub(crate) count: Option<ArchiveQuery>,
     /// Whether the page is sent in reverse order (§4.3.5).
     pub(crate) flipped: bool,
+}
+
+/// The filters for which the store has no index, so that they need a scan.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Search {
+    /// XEP-0431.
+    words: Words,
+    versions: VersionFilter,
+}
+
+impl Search {
+    /// Whether the query needs no scan.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.words.is_empty() && self.versions.is_empty()
+    }
+
+    pub(super) fn matches(&self, message: &ArchivedMessage) -> bool {
+        (self.words.is_empty() || self.words.are_in(message))
+            && (self.versions.is_empty() || self.versions.matches(message))
+    }
 }
 
 impl Query {
@@ -47,16 +68,16 @@ impl Query {
         let namespace = namespace_of(query);
 
         let mut archive = ArchiveQuery::default();
-        let mut words = Words::default();
+        let mut search = Search::default();
         if let Some(form) = Form::find(query).map_err(|error: FormError| bad(error.to_string()))? {
             // ejabberd accepts either form type in both namespaces.
             if form.kind != FormKind::Submit || !matches!(form.form_type(), Some(ns::MAM | ns::LEGACY_MAM)) {
                 return Err(bad(format!("expected a submitted form of type {namespace}")));
             }
-            filter(&form, &mut archive, &mut words)?;
+            filter(&form, &mut archive, &mut search)?;
         }
 
-        let count = (archive != ArchiveQuery::default() && words.is_empty()).then(|| archive.clone());
+        let count = (archive != ArchiveQuery::default() && search.is_empty()).then(|| archive.clone());
 
         let page = PageRequest::find(query).map_err(|error| bad(error.to_string()))?;
         if page.index.is_some() {
@@ -73,7 +94,7 @@ impl Query {
             namespace,
             id: query.attr("queryid").map(str::to_owned),
             archive,
-            words,
+            search,
             count,
             flipped: query.get_child("flip-page", namespace).is_some(),
         })
@@ -81,7 +102,7 @@ impl Query {
 }
 
 /// §4.1: reads the fields of the form. All fields are optional, and unknown ones are refused (§4.1.5).
-fn filter(form: &Form, archive: &mut ArchiveQuery, words: &mut Words) -> Result<(), StanzaError> {
+fn filter(form: &Form, archive: &mut ArchiveQuery, search: &mut Search) -> Result<(), StanzaError> {
     let bad = |text: &str| StanzaError::new(StanzaCondition::BadRequest, text);
     let time = |text: &str| {
         Timestamp::from_xep0082(text).ok_or_else(|| bad("a timestamp is not in XEP-0082 format"))
@@ -92,7 +113,7 @@ fn filter(form: &Form, archive: &mut ArchiveQuery, words: &mut Words) -> Result<
         let Some(var) = field.var.as_deref() else { continue };
         let mut values = field.values.iter().map(String::as_str);
         // A field without a value was not filled out.
-        let value = if matches!(var, "FORM_TYPE" | "ids") {
+        let value = if matches!(var, "FORM_TYPE" | "ids" | VERSIONS_FIELD) {
             None
         } else {
             values.next().filter(|text| !text.is_empty())
@@ -108,6 +129,10 @@ fn filter(form: &Form, archive: &mut ArchiveQuery, words: &mut Words) -> Result<
             ("after-id", Some(after)) => archive.after.push(StanzaId::named(after)),
             ("before-id", Some(before)) => archive.before.push(StanzaId::named(before)),
             (FULL_TEXT_FIELD | WITH_TEXT_FIELD, text) => texts.extend(text),
+            (VERSIONS_FIELD, _) => {
+                search.versions =
+                    VersionFilter::new(&field.values).map_err(|error| bad(&error.to_string()))?
+            }
             ("include-groupchat", Some("true" | "false" | "1" | "0")) => {}
             ("include-groupchat", Some(_)) => return Err(bad("'include-groupchat' must be true or false")),
             ("with" | "start" | "end" | "after-id" | "before-id" | "include-groupchat", None) => {}
@@ -118,7 +143,7 @@ fn filter(form: &Form, archive: &mut ArchiveQuery, words: &mut Words) -> Result<
         }
     }
 
-    *words = Words::parse(&texts.join(" ")).map_err(|error| bad(&error.to_string()))?;
+    search.words = Words::parse(&texts.join(" ")).map_err(|error| bad(&error.to_string()))?;
     Ok(())
 }
 

@@ -146,7 +146,7 @@ mod tests {
             namespace: ns::MAM,
             id: Some("q".to_owned()),
             archive,
-            words: Default::default(),
+            search: Default::default(),
             count: None,
             flipped,
         }

@@ -15,6 +15,7 @@ use althing_engine::session::account_rates::AccountRates;
 use althing_engine::session::workload::Pace;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{StanzaCondition, StanzaError};
+use althing_storage::ArchivedMessage;
 
 use super::query::Query;
 use super::search::{ArchiveOf, Found, SCAN_DURATION};
@@ -76,8 +77,8 @@ pub(crate) async fn read(
     archive: ArchiveOf<'_>,
     query: &Query,
 ) -> Result<Found, StanzaError> {
-    if query.words.is_empty() {
-        return Ok(archive.read(&node.storage, &query.archive, &query.words).await);
+    if query.search.is_empty() {
+        return Ok(archive.read_page(&node.storage, query.archive.clone()).await);
     }
 
     let busy = || {
@@ -114,7 +115,8 @@ pub(crate) async fn read(
     let _turn = timeout(QUEUE_TIMEOUT, turn).await.map_err(|_| busy())?;
 
     let started = Instant::now();
-    let found = archive.read(&node.storage, &query.archive, &query.words).await;
+    let is_match = |message: &ArchivedMessage| query.search.matches(message);
+    let found = Box::pin(archive.scan(&node.storage, &query.archive, &is_match)).await;
     rate.charge_work(started.elapsed().min(MAX_CHARGE), node.state(), Instant::now());
     Ok(found)
 }

@@ -56,7 +56,7 @@ impl Words {
         self.0.is_empty()
     }
 
-    fn are_in(&self, message: &ArchivedMessage) -> bool {
+    pub(super) fn are_in(&self, message: &ArchivedMessage) -> bool {
         !message.retracted && self.may_be_in(&message.xml) && self.are_in_stanza(&message.xml)
     }
 
@@ -177,10 +177,10 @@ impl ArchiveOf<'_> {
         if words.is_empty() {
             return self.read_page(storage, query.clone()).await;
         }
-        Box::pin(self.search(storage, query, words)).await
+        Box::pin(self.scan(storage, query, &|message| words.are_in(message))).await
     }
 
-    async fn read_page(self, storage: &Storage, query: ArchiveQuery) -> Found {
+    pub(super) async fn read_page(self, storage: &Storage, query: ArchiveQuery) -> Found {
         Ok(match self {
             ArchiveOf::User(user) => storage.ask(ReadArchive { user: user.clone(), query }).await?.map(
                 |ArchivePage { messages, complete, count, looked }| MessagePage {
@@ -201,7 +201,13 @@ impl ArchiveOf<'_> {
         })
     }
 
-    async fn search(self, storage: &Storage, query: &ArchiveQuery, words: &Words) -> Found {
+    /// Reads the messages that match `query` and `is_match`, for a limited time.
+    pub(super) async fn scan(
+        self,
+        storage: &Storage,
+        query: &ArchiveQuery,
+        is_match: &(dyn Fn(&ArchivedMessage) -> bool + Sync),
+    ) -> Found {
         let mut found = MessagePage::default();
         let mut bytes = 0;
         // XEP-0059 §2.6: the number of results is optional, and only a scan of the whole archive could tell it.
@@ -227,7 +233,7 @@ impl ArchiveOf<'_> {
 
             found.looked =
                 page.looked.or(page.messages.last().map(|message| message.archived.id)).or(found.looked);
-            for message in page.messages.into_iter().filter(|message| words.are_in(&message.archived)) {
+            for message in page.messages.into_iter().filter(|message| is_match(&message.archived)) {
                 if found.messages.len() >= query.limit as usize || bytes >= MAX_PAGE_BYTES {
                     found.looked = None;
                     break 'pages;

@@ -3,8 +3,8 @@
 //! A subscription is directed presence to the room service, which the session already tracks, also across resumptions. So rooms
 //! keep no subscribers: they notify the absent sessions of their members, and each session decides whether its client gets that.
 //!
-//! Edits, reactions, the user's own read markers and newly listed rooms are reported too. A busy room combines its reports to about
-//! four per second, and fewer if it notifies more than 250 members.
+//! Edits, reactions, the user's own read markers, new names and newly listed rooms are reported too. A busy room combines its reports
+//! to about four per second, and fewer if it notifies more than 250 members.
 
 use althing_base::rules::privacy_rules::Decision;
 use althing_engine::core::context::NodeContext;
@@ -29,11 +29,13 @@ pub(crate) fn is_plain_presence(node: &NodeContext, presence: &Stanza) -> bool {
         && !presence.element().has_child("rai", RAI)
 }
 
-/// §3.1: a notification, extended by the id of the last message.
-pub(crate) fn notification(room: &BareJid, last: Option<StanzaId>) -> Stanza {
+/// §3.1: a notification, extended by the id of the last message, and by the name of a room that was renamed.
+pub(crate) fn notification(room: &BareJid, last: Option<StanzaId>, new_name: Option<&str>) -> Stanza {
     let id = last.map(|id| id.to_string());
-    let activity =
-        Element::builder("activity", RAI).attr(name!("id").to_owned(), id.as_deref()).append(room.as_str());
+    let activity = Element::builder("activity", RAI)
+        .attr(name!("id").to_owned(), id.as_deref())
+        .attr(name!("name").to_owned(), new_name)
+        .append(room.as_str());
     let rai = Element::builder("rai", RAI).append(activity.build()).build();
     Stanza::message(MessageType::Headline, BareJid::from_parts(None, room.domain()), None, [rai])
 }

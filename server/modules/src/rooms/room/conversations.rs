@@ -26,6 +26,7 @@ pub(super) struct Activity {
     is_for_all: bool,
     /// Otherwise only these are: the room is a new conversation for them, or they have marked a message as read.
     users: BTreeSet<BareJid>,
+    is_renamed: bool,
 }
 
 impl Activity {
@@ -40,11 +41,18 @@ impl Activity {
         }
         self.last = Some(id);
     }
+
+    /// Records a new name of the room. Only occupants get the notice of a new configuration, but all members list the name.
+    pub(super) fn record_renaming(&mut self) {
+        self.is_renamed = true;
+        self.is_for_all = true;
+    }
 }
 
 /// Activity, and the members to notify of it.
 pub(crate) struct Report {
     pub(crate) last: Option<StanzaId>,
+    pub(crate) new_name: Option<String>,
     pub(crate) members: Vec<BareJid>,
 }
 
@@ -81,6 +89,11 @@ impl Room {
         }
     }
 
+    /// Tells the other sessions of these members that they have read further, as an archived marker would.
+    pub(crate) fn record_readers(&mut self, readers: Vec<BareJid>) {
+        self.activity.users.extend(readers);
+    }
+
     /// Whether there is activity to report.
     pub(crate) fn has_activity(&self) -> bool {
         self.activity.is_for_all || !self.activity.users.is_empty()
@@ -93,7 +106,7 @@ impl Room {
         candidates: impl FnOnce() -> Option<Vec<BareJid>>,
         is_wanted: impl Fn(&Room, &BareJid) -> bool,
     ) -> Report {
-        let Activity { last, is_for_all, users } = std::mem::take(&mut self.activity);
+        let Activity { last, is_for_all, users, is_renamed } = std::mem::take(&mut self.activity);
         let room = &*self;
         let is_readable = room.is_archived() && room.settings.is_readable_by_members();
         let is_recipient = |user: &&BareJid| {
@@ -109,6 +122,7 @@ impl Room {
             },
             false => users.iter().filter(is_recipient).cloned().collect(),
         };
-        Report { last, members }
+        let new_name = is_renamed.then(|| room.settings.options.name.clone());
+        Report { last, new_name, members }
     }
 }

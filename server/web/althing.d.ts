@@ -104,8 +104,7 @@ export interface Chat {
   /**
    * Searches the server's archives for messages that contain all words of `text`, newest first. Without `conversation`,
    * it covers all chats and groups, including bookmarked ones. `before` is a page's `next`, and `limit` defaults to 20.
-   * A page can be short or empty although `next` is set. Results are not added to `messages`, and can lack reactions
-   * and much later edits.
+   * A page can be short or empty although `next` is set. Results are not added to `messages`, and can lack reactions.
    */
   search(text: string, options?: { conversation?: string; before?: string | null; limit?: number }): Promise<SearchPage>;
   /**
@@ -226,6 +225,8 @@ export interface Conversation {
   readonly topic: string;
   /** The user's role in a group. It is known after `enter()` or `members()`, and is null for a guest and in a chat. */
   readonly role: Member["role"] | null;
+  /** Why the user cannot write or react in a group. It is known after `enter()`. */
+  readonly restriction: Restriction | null;
   /** Which messages notify the user, on all devices. The default is `always`, except `on-mention` in an open group. */
   readonly notify: Notify;
   readonly unread: number;
@@ -244,6 +245,8 @@ export interface Conversation {
   history(options?: { before?: string | null; limit?: number }): Promise<Page<Message>>;
   /** Loads the surroundings of a message of any age. Only the latest excerpt is updated and can be acted on. */
   around(id: string): Promise<Excerpt>;
+  /** Loads one message of any age. The last ten that were recalled are updated and can be acted on. */
+  recall(id: string): Promise<Message>;
   /** Whether a search result still has its text. It asks the server only after an edit, retraction or lost session. */
   recheck(result: Message): Promise<boolean>;
   /**
@@ -257,7 +260,7 @@ export interface Conversation {
    */
   sendFile(file: File, options?: { signal?: AbortSignal; onProgress?: (fraction: number) => void } & QueueOptions): Promise<Message>;
   /**
-   * Sends a message that an earlier page had queued, unless the archive has it. One that is older than a day fails with
+   * Sends a message or reaction that an earlier page had queued, unless the archive has it. One that is older than a day fails with
    * `timeout`. With `error`, the message is only shown as `failed`. Call this in one tab, in the original order.
    * An unarchived message, such as a slash command, can be sent twice.
    */
@@ -270,8 +273,8 @@ export interface Conversation {
    * block stops chats, but does not hide messages in groups.
    */
   report(message: MessageRef, reason?: string): Promise<void>;
-  /** Replaces the user's reactions to a message. */
-  react(message: MessageRef, emojis: readonly string[]): Promise<void>;
+  /** Replaces the user's reactions to a message. They show immediately, and are undone if sending fails. */
+  react(message: MessageRef, emojis: readonly string[], options?: QueueOptions): Promise<void>;
   /** Marks all messages as read; for other devices and senders, only up to an encrypted one. Repeating it is free. */
   markRead(): Promise<void>;
   /** Like `markRead`, but later messages stay unread. The position never moves back. */
@@ -285,7 +288,7 @@ export interface Conversation {
   members(): Promise<Member[]>;
   /** The slash commands that the server's plug-ins offer in a group. To run one, `send` `/name text`. */
   commands(): Promise<Command[]>;
-  /** Sets `notify` for a group. Needs full access. */
+  /** Sets `notify` for a group. */
   setNotify(value: Notify): Promise<void>;
   /** Changes a group's title. Needs full access, and an owner. */
   rename(title: string): Promise<void>;
@@ -293,6 +296,10 @@ export interface Conversation {
   setTopic(text: string): Promise<void>;
   /** Retracts anyone's message in a group. Needs full access, and an owner or admin. */
   moderate(message: MessageRef): Promise<void>;
+  /** Stops a user from writing in a group. Like the next two, it needs full access, and an owner or admin. */
+  mute(id: string): Promise<void>;
+  unmute(id: string): Promise<void>;
+  mutedUsers(): Promise<string[]>;
   /**
    * Adds a member, who then has the group in `conversations()` and gets its messages. An invitation is sent too, for
    * other clients. Needs full access, and an owner or admin. Rejects with `item-not-found` if an address of this server
@@ -307,6 +314,12 @@ export interface Conversation {
   leave(): Promise<void>;
   /** Deletes a group and its history for everyone. Needs full access, and an owner. */
   destroy(): Promise<void>;
+}
+
+export interface Restriction {
+  readonly reason: "muted" | "read-only" | "moderated";
+  /** The end of a temporary mute. */
+  readonly until: Date | null;
 }
 
 export interface QueueOptions {
@@ -373,7 +386,7 @@ export interface Message {
   /** The address of a group to which this message invites. */
   readonly invitation: string | null;
   readonly reactions: readonly Reaction[];
-  /** `read` means that someone else has read the user's message. Other people's messages are always `sent`. */
+  /** `read` means that someone else has read the user's message; large groups do not report it. Other people's messages are always `sent`. */
   readonly status: "sending" | "sent" | "read" | "failed";
   /** Why the message has failed. */
   readonly error: string | null;

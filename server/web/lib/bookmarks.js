@@ -1,7 +1,9 @@
 // The user's bookmarks of groups (XEP-0402), and the notification settings in them (XEP-0492).
+//
+// Bookmarks can hold passwords, so a chat token may not read them. It has a request for only the settings instead.
 
 import { parse } from "./parser.js";
-import { ChatError, keep, retry, takeTurns, tolerate } from "./util.js";
+import { ChatError, hasCode, keep, retry, takeTurns, tolerate } from "./util.js";
 import { NS, attr, child, children, copy, privateItem, text, xml } from "./xml.js";
 
 /** @import { Notify } from "../althing.js" */
@@ -11,6 +13,7 @@ const VERSIONS = ["urn:xmpp:notification-settings:1", "urn:xmpp:notification-set
 const VALUES = /** @type {const} */ (["always", "on-mention", "never"]);
 /** The category, type and older client type of the settings that apply to this client, most specific first (§3). */
 const SCOPES = ["client/web/", "//web", "client//", "//"];
+const CLOSED = ["forbidden", "service-unavailable"];
 
 /** @param {Element | undefined} bookmark */
 const findNotify = (bookmark) =>
@@ -46,6 +49,8 @@ function readBookmark(id, bookmark) {
 export class Bookmarks {
   /** @type {Map<string, ReturnType<typeof readBookmark>>} */
   all = new Map();
+  /** The settings by group, if the bookmarks are closed to this login. @type {Map<string, Notify> | undefined} */
+  #settings;
   #inTurn = takeTurns();
   #stream;
   #onChange;
@@ -58,7 +63,7 @@ export class Bookmarks {
 
   /** @param {string} id */
   settingOf(id) {
-    return this.all.get(id)?.notify;
+    return this.#settings ? this.#settings.get(id) : this.all.get(id)?.notify;
   }
 
   /** @param {string} id @param {Element} [bookmark] */
@@ -76,9 +81,22 @@ export class Bookmarks {
     return child(await this.#stream.request("get", query).catch(tolerate("item-not-found")), "items");
   }
 
-  /** Loads the bookmarks for a new session. A chat token may not read them. */
+  /** Loads the bookmarks for a new session, or else the settings. */
   async load() {
-    const items = await retry(() => this.#read()).catch(tolerate("forbidden", "service-unavailable"));
+    try {
+      this.#replace(await retry(() => this.#read()));
+      this.#settings = undefined;
+    } catch (error) {
+      if (!hasCode(error, ...CLOSED)) throw error;
+      this.#settings ??= new Map();
+      this.#replace(undefined);
+      const read = () => this.#stream.request("get", xml`<notify xmlns="${NS.notify}"/>`);
+      this.receiveSettings(await retry(read).catch(tolerate(...CLOSED)));
+    }
+  }
+
+  /** @param {Element | undefined} items */
+  #replace(items) {
     const ids = new Set(children(items, "item").map((item) => attr(item, "id")));
     for (const id of this.all.keys()) if (!ids.has(id)) this.#set(id);
     this.receive(items);
@@ -89,11 +107,32 @@ export class Bookmarks {
     for (const item of children(items, "*")) this.#set(attr(item, "id"), child(item, "conference", NS.bookmarks));
   }
 
+  /** Takes the list of all settings from the user's own account. @param {Element | undefined} list */
+  receiveSettings(list) {
+    const before = this.#settings;
+    if (!before) return;
+    const after = new Map(children(list, "room").flatMap((room) =>
+      VALUES.filter((value) => value === attr(room, "value")).map((value) => [attr(room, "jid"), value])));
+    this.#settings = after;
+    for (const id of new Set([...before.keys(), ...after.keys()])) {
+      if (before.get(id) !== after.get(id)) this.#onChange(id);
+    }
+  }
+
+  /** @param {string} id @param {Notify} value */
+  async #saveSetting(id, value) {
+    await this.#stream.request("set", xml`<notify xmlns="${NS.notify}"><room jid="${id}" value="${value}"/></notify>`);
+    this.#settings?.set(id, value);
+    this.#onChange(id);
+  }
+
   /** Stores a new setting or, without one, that the user has joined. @param {string} id @param {Notify} [value] */
   save = (id, value) => this.#inTurn(async () => {
     if (value !== undefined && !VALUES.includes(value)) {
       throw new ChatError("bad-request", `notify must be one of ${VALUES.join(", ")}`);
     }
+    if (value && this.#settings) return this.#saveSetting(id, value);
+
     const stored = child(child(await this.#read(id), "item"), "conference", NS.bookmarks);
     if (stored && !value && readBookmark(id, stored).isJoined) return;
     const bookmark = stored ?? parse(`<conference xmlns="${NS.bookmarks}" autojoin="true"/>`);

@@ -14,11 +14,11 @@ import { NS, attr, child, stanza, xml } from "./xml.js";
 
 const FEATURES = [
   `${NS.bookmarks}+notify`, NS.caps, NS.correction, `${NS.displayed}+notify`, NS.info, NS.invitation, NS.markers,
-  NS.moderation, `${NS.nick}+notify`, NS.oob, NS.reactions, NS.reference, NS.reply, NS.retraction,
-  NS.states, NS.styling,
+  NS.moderation, `${NS.nick}+notify`, `${NS.notify}+notify`, NS.oob, NS.reactions, NS.reference, NS.reply,
+  NS.retraction, NS.states, NS.styling,
 ];
 /** The hash of the identity and `FEATURES` (XEP-0115). A unit test checks it. */
-const CAPS = xml`<c xmlns="${NS.caps}" hash="sha-1" node="urn:althing:web" ver="p6ph3/proUH24K1dd26Z9QwP6u4="/>`;
+const CAPS = xml`<c xmlns="${NS.caps}" hash="sha-1" node="urn:althing:web" ver="jMP+VIiGaShnjKvHmTTEYBQ2SBk="/>`;
 const SHOW = { online: "", away: "away", busy: "dnd" };
 
 /** @param {string} node */

@@ -3,15 +3,15 @@
 import { BOUNCE, readEntry } from "./entry.js";
 import { Excerpt } from "./excerpt.js";
 import { Feed } from "./feed.js";
-import { Group } from "./group.js";
+import { EXCLUDED, Group } from "./group.js";
 import { writeMention } from "./mentions.js";
 import { Outbox } from "./outbox.js";
 import { parse } from "./parser.js";
 import { Timeline } from "./timeline.js";
 import { upload } from "./upload.js";
 import {
-  ChatError, Deferred, bareOf, coalesce, keep, later, limitConcurrency, parseAddress, parsePerson, randomId, takeTurns,
-  toChatError, tolerate, unlessAborted, within,
+  ChatError, Deferred, bareOf, coalesce, evict, keep, later, limitConcurrency, parseAddress, parsePerson, randomId,
+  takeTurns, toChatError, tolerate, unlessAborted, within,
 } from "./util.js";
 import { NS, Xml, privateItem, stanza, xml } from "./xml.js";
 
@@ -28,6 +28,7 @@ const CONCURRENT_UPLOADS = 2;
 const QUOTATION_LENGTH = 200;
 /** A page of history waits this long for the older messages that it quotes. */
 const ORIGINALS_WAIT_MS = 2_000;
+const KEPT_RECALLED = 10;
 
 /** @param {unknown} data */
 const json = (data) => data !== undefined && xml`<json xmlns="${NS.json}">${JSON.stringify(data)}</json>`;
@@ -57,11 +58,15 @@ export class Conversation {
   #outbox;
   /** The latest one. @type {Excerpt | undefined} */
   #excerpt;
+  /** The excerpts of the messages that were recalled last, by id. @type {Map<string, Excerpt>} */
+  #recalled = new Map();
   /** Increases whenever a message that is not loaded may have been edited or retracted. */
   revision = 0;
   #hasAskedList = false;
   /** The messages that are being sent or have failed, by key. @type {Map<string, Message>} */
   #unsent = new Map();
+  /** @type {Set<Entry>} */
+  #unsentReactions = new Set();
   /** @type {Message[]} */
   #messages = [];
   #areMessagesStale = false;
@@ -83,7 +88,8 @@ export class Conversation {
     this.#context = context;
     this.#feed = isGroup ? new Feed(context, id, (entry) => this.add(entry)) : list.feed;
     const nameOf = (id = "") => context.people.peek(id).name;
-    const reader = { user: context.stream.user, nickname: () => this.#group?.nickname ?? "", nameOf };
+    const nickname = () => this.#group?.nickname ?? "";
+    const reader = { user: context.stream.user, nickname, nameOf, unsentReactions: this.#unsentReactions };
     this.timeline = new Timeline(reader, (message) => this.#update(message));
     this.#group = isGroup ? new Group(id, list, this.#feed, this.timeline, () => this.#announce()) : undefined;
     this.#host = list.isOccupant(id) ? list.get(bareOf(id)) : undefined;
@@ -109,6 +115,10 @@ export class Conversation {
 
   get role() {
     return this.#group?.role ?? null;
+  }
+
+  get restriction() {
+    return this.#group?.restriction ?? null;
   }
 
   /** @returns {Notify} */
@@ -155,14 +165,47 @@ export class Conversation {
     return { items, next: end > limit || !timeline.start.isComplete ? (items[0]?.id ?? null) : null };
   }
 
-  /** @type {Api["around"]} */
-  async around(id) {
+  /** An excerpt of one message. @param {string} id */
+  async #fetchExcerpt(id) {
     const [{ entries }] = await Promise.all([this.query({ ids: id }, "", 1), this.history({ limit: 1 })]);
     if (!entries.length) throw new ChatError("item-not-found", "the conversation has no such message");
-    const excerpt = (this.#excerpt = new Excerpt(this, entries, (message) => this.#update(message)));
+    const excerpt = new Excerpt(this, entries, (message) => this.#update(message));
     excerpt.isJoined = Boolean(this.timeline.find(id));
-    await Promise.all([excerpt.extend("older"), excerpt.extend("newer")]);
     return excerpt;
+  }
+
+  /** @type {Api["around"]} */
+  async around(id) {
+    const excerpt = (this.#excerpt = await this.#fetchExcerpt(id));
+    await Promise.all([excerpt.loadPage("older"), excerpt.loadPage("newer")]);
+    await excerpt.findEdits();
+    return excerpt;
+  }
+
+  /** @type {Api["recall"]} */
+  async recall(id) {
+    if (!this.timeline.find(id)) {
+      const known = this.#excerpts.find(({ timeline }) => timeline.find(id));
+      const excerpt = known ?? (await this.#fetchExcerpt(id));
+      if (!known) await excerpt.findEdits();
+      this.#recalled.delete(id);
+      evict(this.#recalled.set(id, excerpt), KEPT_RECALLED);
+    }
+    return this.#timelineOf(id).view(this.#find(id));
+  }
+
+  /** The excerpts that are kept up to date. @returns {Excerpt[]} */
+  get #excerpts() {
+    return [...new Set([this.#excerpt ?? [], ...this.#recalled.values()].flat())];
+  }
+
+  get #timelines() {
+    return [this.timeline, ...this.#excerpts.map(({ timeline }) => timeline)];
+  }
+
+  /** The original of a reply, if any timeline has it. @param {Entry} reply */
+  #findParent(reply) {
+    return this.#timelines.map((it) => it.resolve(reply, reply.content?.repliesTo ?? "")?.item).find(Boolean);
   }
 
   /** @type {Api["recheck"]} */
@@ -173,7 +216,9 @@ export class Conversation {
   #loadOlder = coalesce(async () => {
     const { start, oldestId } = this.timeline;
     if (start.isComplete) return;
-    if (this.#host) this.timeline.readUpTo(await this.#list.fetchPosition(this.id));
+    // A large group archives no markers, so its read messages would count as unread until the list has loaded.
+    const needsPosition = this.#host || (this.isGroup && !oldestId && !this.timeline.summary);
+    if (needsPosition) this.timeline.readUpTo(await this.#list.fetchPosition(this.id));
     const query = this.query({}, xml`<before>${oldestId}</before>`);
     // If the oldest loaded entry has expired, so have all before it.
     const page = await (oldestId ? query.catch(tolerate("item-not-found")) : query);
@@ -189,15 +234,17 @@ export class Conversation {
   #findOriginals = coalesce(async () => {
     const { timeline } = this;
     await Promise.allSettled(timeline.items.filter((item) => timeline.lacksOriginal(item)).map(async ({ entry }) => {
-      const known = this.#excerpt?.timeline.resolve(entry, entry.content?.repliesTo ?? "")?.item?.entry.id;
+      const known = this.#findParent(entry)?.entry.id;
       const original = await this.#list.search.findOriginal(this, entry, known).catch(tolerate("item-not-found"));
-      timeline.setOriginal(entry, original ?? null);
+      // The archive confirms that it still exists, but only an excerpt has its distant edits.
+      const parent = original && this.#findParent(entry);
+      timeline.setOriginal(entry, parent ? this.#timelineOf(parent.entry.key).view(parent) : (original ?? null));
     }));
   });
 
   /** The timeline that has this message. @param {string} id */
   #timelineOf(id) {
-    return !this.timeline.find(id) && this.#excerpt ? this.#excerpt.timeline : this.timeline;
+    return this.#timelines.find((timeline) => timeline.find(id)) ?? this.timeline;
   }
 
   /** @param {MessageRef} message */
@@ -261,8 +308,19 @@ export class Conversation {
 
   /** @param {Entry} entry @param {string | null} error */
   #showUnsent(entry, error) {
-    const draft = this.timeline.view(this.timeline.draft(entry));
-    this.#unsent.set(entry.key, { ...draft, status: error ? "failed" : "sending", error });
+    const item = { ...this.timeline.draft(entry), parent: this.#findParent(entry) };
+    this.#unsent.set(entry.key, { ...this.timeline.view(item), status: error ? "failed" : "sending", error });
+    if (this.timeline.lacksOriginal(item)) this.#context.run(this.#findOriginalOfUnsent(entry));
+    this.changed();
+  }
+
+  /** A resumed reply needs its original too, or sending it again would make it a plain message. @param {Entry} reply */
+  async #findOriginalOfUnsent(reply) {
+    const original = await this.#list.search.findOriginal(this, reply).catch(tolerate(...EXCLUDED));
+    const unsent = this.#unsent.get(reply.key);
+    if (!original || !unsent) return;
+    const { id, name, body } = original;
+    this.#unsent.set(reply.key, { ...unsent, originalId: id, replyTo: { id: null, name, body } });
     this.changed();
   }
 
@@ -284,10 +342,13 @@ export class Conversation {
     const { user } = this.#context.stream;
     const message = parse(text);
     const entry = { ...readEntry(message, user, time), key, address: user };
-    if (message.getAttribute("to") !== this.id || entry.clientId !== key || !entry.content || !Number.isFinite(time)) {
+    const isIntact = entry.clientId === key && (entry.content || entry.reactsTo) && Number.isFinite(time);
+    if (message.getAttribute("to") !== this.id || !isIntact) {
       throw new ChatError("bad-request", "this is not a queued message of this conversation");
     }
-    if (this.#unsent.has(key) || this.timeline.find(key)) return this.changed();
+    const isQueued = this.#unsent.has(key) || [...this.#unsentReactions].some((reaction) => reaction.key === key);
+    if (isQueued || this.timeline.find(key)) return this.changed();
+    if (entry.reactsTo) return this.#sendReaction(new Xml(text), entry, true);
     if (error) return this.#showUnsent(entry, error);
     await this.#enqueue(new Xml(text), entry, true);
     // The archive had it already, so it is part of the history.
@@ -366,11 +427,28 @@ export class Conversation {
   }
 
   /** @type {Api["react"]} */
-  async react(message, emojis) {
-    const { entry } = this.#find(message);
-    const reactions = emojis.map((emoji) => xml`<reaction>${emoji}</reaction>`);
-    await this.#sendFollowUp(xml`<reactions xmlns="${NS.reactions}" id="${this.#referTo(entry, entry.originId)}">
-      ${reactions}</reactions>`);
+  async react(message, emojis, { onQueue } = {}) {
+    const target = this.#find(message).entry;
+    const id = this.#referTo(target, target.originId);
+    const { element, entry } = this.#compose(xml`<reactions xmlns="${NS.reactions}" id="${id}">
+      ${emojis.map((emoji) => xml`<reaction>${emoji}</reaction>`)}</reactions>`);
+    onQueue?.({ key: entry.key, time: entry.time, stanza: element.text });
+    await this.#sendReaction(element, entry);
+  }
+
+  /** Shows it while it is queued, so that the next one builds on it. @param {Xml} element @param {Entry} entry */
+  async #sendReaction(element, entry, isResumed = false) {
+    const refresh = () => this.#timelines.forEach((timeline) => timeline.refreshTarget(entry));
+    this.#unsentReactions.add(entry);
+    try {
+      // An application that reacts in a listener for `update` must not overtake this reaction.
+      const sending = this.#outbox.send(element, entry, isResumed);
+      refresh();
+      await sending;
+    } finally {
+      this.#unsentReactions.delete(entry);
+      refresh();
+    }
   }
 
   markRead = coalesce(async () => {
@@ -464,6 +542,22 @@ export class Conversation {
   }
 
   /** @param {string} id */
+  async mute(id) {
+    await this.#requireGroup().setMuted(parseAddress(id), true);
+  }
+
+  /** @param {string} id */
+  async unmute(id) {
+    await this.#requireGroup().setMuted(parseAddress(id), false);
+  }
+
+  async mutedUsers() {
+    const users = await this.#requireGroup().readMuted();
+    for (const id of users) this.#context.people.meet(id, "");
+    return users;
+  }
+
+  /** @param {string} id */
   async addMember(id) {
     const user = parseAddress(id);
     const group = this.#requireGroup();
@@ -550,7 +644,7 @@ export class Conversation {
 
   /** Shows a person's new name. @param {string} id */
   showName(id) {
-    for (const timeline of [this.timeline, this.#excerpt?.timeline]) timeline?.rename(id);
+    for (const timeline of this.#timelines) timeline.rename(id);
     const isInTitle = id === this.id || id === this.#host?.id;
     if (isInTitle || [...this.#typists.values()].some((typist) => typist.id === id)) this.#announce();
   }
@@ -611,7 +705,7 @@ export class Conversation {
       && (isUnattributed || (timeline.isOwn(entry) && !timeline.resolve(entry, entry.marks)));
     if ((entry.retracts || isUnplaced) && this.unread) this.#askList();
     const message = timeline.append(entry);
-    if (timeline.strays.has(entry)) this.#excerpt?.timeline.append(entry);
+    if (timeline.strays.has(entry)) this.#excerpts.forEach((excerpt) => excerpt.timeline.append(entry));
     if (timeline.strays.has(entry) && !entry.reactsTo) this.revision += 1;
     // After a reconnection, the message that ends the typing can come from the archive.
     if (message) this.#setTypist(entry, false);
@@ -676,7 +770,9 @@ export class Conversation {
   /** Catches up in a new session. */
   recover() {
     this.revision += 1;
-    if (this.unread || (this.isGroup && this.timeline.preview)) this.#askList();
+    // The list also has the name of a group, which may have changed meanwhile.
+    const { preview, summary } = this.timeline;
+    if (this.unread || (this.isGroup && (preview || (summary && !this.hasLeft)))) this.#askList();
     if (!this.#group) return;
     this.#group.visit = undefined;
     this.#context.run(this.#group.recover());

@@ -46,7 +46,7 @@ export class Feed {
 
   /**
    * Reads a page (XEP-0313), and the names of its authors.
-   * @param {Record<string, string | undefined>} filter @param {import("./xml.js").Value} position
+   * @param {Record<string, string | string[] | undefined>} filter @param {import("./xml.js").Value} position
    */
   async query(filter, position, size = PAGE_SIZE) {
     const { stream, people } = this.#context;

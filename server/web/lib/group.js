@@ -3,7 +3,7 @@
 import { ChatError, Deferred, bareOf, coalesce, hasCode, nameOf, resourceOf, retry, sleep, tolerate } from "./util.js";
 import { NS, attr, child, children, form, stanza, xml } from "./xml.js";
 
-/** @import { Member } from "../althing.js" */
+/** @import { Member, Restriction } from "../althing.js" */
 /** @import { Element } from "./parser.js" */
 
 /** Well below the default of `rooms.joined_per_session`. */
@@ -30,6 +30,11 @@ export class Group {
   role = null;
   topic = "";
   isMembersOnly = true;
+  /** @type {Restriction | null} */
+  restriction = null;
+  #isReadOnly = false;
+  /** The user's last presence, while that has the role visitor. @type {Element | undefined} */
+  #visitorPresence;
   /** The nickname that the user has, or would enter with. */
   nickname;
   /** @type {Promise<void> | undefined} */
@@ -64,7 +69,9 @@ export class Group {
     return !this.role && this.#wanted.has(this);
   }
 
-  /** @param {Partial<Pick<Group, "hasLeft" | "role" | "topic" | "isMembersOnly" | "nickname">>} changes */
+  /**
+   * @param {Partial<Pick<Group, "hasLeft" | "role" | "topic" | "isMembersOnly" | "nickname" | "restriction">>} changes
+   */
   update(changes) {
     const { nickname } = this;
     if (Object.entries(changes).every(([name, value]) => Reflect.get(this, name) === value)) return;
@@ -76,6 +83,17 @@ export class Group {
   /** @param {string} affiliation */
   #setRole(affiliation) {
     this.update({ role: ROLES.find((role) => role === affiliation) ?? null });
+  }
+
+  /** The role decides whether the user may write. The rest only explains it. */
+  #updateRestriction() {
+    if (!this.#visitorPresence) return this.update({ restriction: null });
+    const mute = child(this.#visitorPresence, "muted", NS.voice);
+    const reason = mute ? "muted" : this.#isReadOnly ? "read-only" : "moderated";
+    const until = attr(mute, "until") ? new Date(attr(mute, "until")) : null;
+    const before = this.restriction;
+    if (before?.reason === reason && before.until?.getTime() === until?.getTime()) return;
+    this.update({ restriction: { reason, until } });
   }
 
   /** @param {"get" | "set"} type @param {import("./xml.js").Xml} payload */
@@ -112,6 +130,8 @@ export class Group {
     this.#context.people.update(this.#id, { name: attr(child(info, "identity"), "name") });
     const features = children(info, "feature").map((feature) => attr(feature, "var"));
     this.update({ isMembersOnly: !features.includes("muc_open") });
+    this.#isReadOnly = features.includes(`${NS.voice}#read-only`);
+    this.#updateRestriction();
     return features;
   }
 
@@ -185,6 +205,8 @@ export class Group {
     this.#context.people.noticePresence(address, presence);
     if (!has("110")) return;
     this.#setRole(attr(item, "affiliation"));
+    this.#visitorPresence = attr(item, "role") === "visitor" ? presence : undefined;
+    this.#updateRestriction();
     if (!attr(presence, "type")) {
       // Only the first one has the room's status codes.
       this.visit ??= { address: attr(presence, "from"), isAnonymous: !has("100") };
@@ -246,7 +268,9 @@ export class Group {
   }
 
   async destroy() {
-    await this.#request("set", xml`<query xmlns="${NS.muc}#owner"><destroy/></query>`);
+    // The response to an earlier attempt may have been lost.
+    const request = xml`<query xmlns="${NS.muc}#owner"><destroy/></query>`;
+    await this.#request("set", request).catch(tolerate("item-not-found", "gone"));
     this.quit();
     await this.#bookmarks.remove(this.#id);
   }
@@ -273,6 +297,17 @@ export class Group {
     );
     this.#setRole(members.find(({ id }) => id === this.#context.stream.user)?.role ?? "");
     return members;
+  }
+
+  /** The addresses of the muted users. A server without this request has none. */
+  async readMuted() {
+    const list = await this.#request("get", xml`<mutes xmlns="${NS.voice}"/>`).catch(tolerate("service-unavailable"));
+    return children(list, "muted").map((item) => attr(item, "jid"));
+  }
+
+  /** Unlike §8.4, this also works for a user who has left. @param {string} user @param {boolean} isMuted */
+  async setMuted(user, isMuted) {
+    await this.#request("set", xml`<${isMuted ? "mute" : "unmute"} xmlns="${NS.voice}" jid="${user}"/>`);
   }
 
   /** @param {string} user @param {"owner" | "member" | "none"} affiliation */

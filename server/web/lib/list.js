@@ -196,7 +196,8 @@ export class List {
   /** The published read position (XEP-0490), for a conversation that the server does not list. @param {string} id */
   async fetchPosition(id) {
     const query = xml`<pubsub xmlns="${NS.pubsub}"><items node="${NS.displayed}"><item id="${id}"/></items></pubsub>`;
-    const stored = await this.context.stream.request("get", query).catch(tolerate("item-not-found"));
+    const request = this.context.stream.request("get", query);
+    const stored = await request.catch(tolerate("item-not-found", "service-unavailable"));
     return readPosition(child(child(stored, "items"), "item"));
   }
 
@@ -255,11 +256,17 @@ export class List {
       this.context.people.noticeChange(from, "publishedNick", text(child(child(items, "item"), "nick", NS.nick)));
     } else if (own && node === NS.bookmarks) {
       this.bookmarks.receive(items);
+    } else if (own && node === NS.notify) {
+      this.bookmarks.receiveSettings(child(child(items, "item"), "notify", NS.notify));
     } else if (own && node === NS.displayed) {
       for (const item of children(items, "item")) this.find(attr(item, "id"))?.readUpTo(readPosition(item));
     } else if (this.#services.has(from)) {
       const rooms = children(child(message, "rai", NS.rai), "activity");
-      for (const room of rooms) this.get(text(room)).noticeActivity(attr(room, "id"));
+      for (const room of rooms) {
+        const name = room.getAttribute("name");
+        if (name !== undefined) this.context.people.update(text(room), { name });
+        this.get(text(room)).noticeActivity(attr(room, "id"));
+      }
     } else {
       this.find(from)?.receiveNotice(message);
       const entry = readEntry(carbon ?? message, user, this.context.now());

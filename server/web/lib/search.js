@@ -4,12 +4,14 @@
 
 import { EXCLUDED } from "./group.js";
 import { ChatError, limitConcurrency, tolerate } from "./util.js";
+import { findEarlierVersions, findLaterVersions } from "./versions.js";
 import { xml } from "./xml.js";
 
 /** @import { Message } from "../althing.js" */
 /** @import { Conversation } from "./conversation.js" */
 /** @import { Entry } from "./entry.js" */
 /** @typedef {Record<string, string | null>} Cursor The id at which each archive continues, or null at its end. */
+/** @typedef {{earlier?: Entry[], later?: Entry[]}} Versions Those of an entry's message, before and after it. */
 
 const FULL_TEXT = "{urn:xmpp:fulltext:0}fulltext";
 const LIST_PAGE_SIZE = 100;
@@ -29,7 +31,10 @@ const unfinished = (cursor) => Object.keys(cursor).filter((id) => cursor[id] !==
 
 export class Search {
   #enqueue = limitConcurrency(CONCURRENT_QUERIES);
-  /** The matching version of each result. @type {WeakMap<Message, {id: string, revision: number}>} */
+  /**
+   * The matching version of each result, and the versions before it.
+   * @type {WeakMap<Message, {id: string, revision: number, earlier: Entry[]}>}
+   */
   #sources = new WeakMap();
   #list;
 
@@ -38,22 +43,26 @@ export class Search {
     this.#list = list;
   }
 
-  /** The current state of a message, unless retracted. @param {Conversation} conversation @param {Entry} entry */
-  async #resolve(conversation, entry) {
+  /**
+   * The current state of a message, unless retracted.
+   * @param {Conversation} conversation @param {Entry} entry @param {Versions} versions
+   */
+  async #resolve(conversation, entry, { earlier = [], later = [] } = {}) {
     const { revision } = conversation;
     let { timeline } = conversation;
     if (!timeline.find(entry.id)?.item) {
       // An edit can arrive after the retraction, so it counts only together with its original.
       const [before, after] = await this.#enqueue(() => Promise.all([
-        entry.replaces ? conversation.query({}, xml`<before>${entry.id}</before>`) : undefined,
+        entry.replaces && !earlier.length ? conversation.query({}, xml`<before>${entry.id}</before>`) : undefined,
         conversation.query({}, xml`<after>${entry.id}</after>`, FOLLOW_UP_ENTRIES),
       ]));
-      const entries = [...(before?.entries ?? []), entry, ...after.entries];
+      const distant = later.filter(({ id }) => !after.entries.some((it) => it.id === id));
+      const entries = [...(before?.entries ?? earlier), entry, ...after.entries, ...distant];
       if (!timeline.find(entry.id)?.item) timeline = timeline.excerpt(entries);
     }
     const item = timeline.find(entry.id)?.item;
     if (!item?.content) return undefined;
-    this.#sources.set(timeline.view(item), { id: entry.id, revision });
+    this.#sources.set(timeline.view(item), { id: entry.id, revision, earlier });
     return timeline.view(item);
   }
 
@@ -62,21 +71,23 @@ export class Search {
     const loaded = conversation.timeline.find(result.id)?.item;
     if (loaded) return loaded.content?.body === result.body;
     const { revision } = conversation;
-    const source = this.#sources.get(result) ?? { id: result.id, revision: -1 };
+    const source = this.#sources.get(result) ?? { id: result.id, revision: -1, earlier: [] };
     if (source.revision === revision) return true;
-    const current = await this.#lookUp(conversation, source.id).catch(tolerate(...EXCLUDED));
-    if (current?.body === result.body) this.#sources.set(result, { id: source.id, revision });
+    // The timeline has all edits since the search.
+    const current = await this.#lookUp(conversation, source.id, source.earlier).catch(tolerate(...EXCLUDED));
+    if (current?.body === result.body) this.#sources.set(result, { ...source, revision });
     return current?.body === result.body;
   }
 
-  /** @param {Conversation} conversation @param {string} id an archive id */
-  async #lookUp(conversation, id) {
+  /** @param {Conversation} conversation @param {string} id an archive id @param {Entry[]} earlier */
+  async #lookUp(conversation, id, earlier = []) {
     const [entry] = (await this.#enqueue(() => conversation.query({ ids: id }, "", 1))).entries;
-    return entry && this.#resolve(conversation, entry);
+    return entry && this.#resolve(conversation, entry, { earlier });
   }
 
   /**
    * The message to which an entry replies. Its sender's quotation can be forged, or retracted by now.
+   * Later edits are not scanned for: one reply would make every reader of a large group scan its archive.
    * @param {Conversation} conversation @param {Entry} reply @param {string} [archiveId] the original's, if known
    */
   async findOriginal(conversation, { id, content }, archiveId) {
@@ -87,7 +98,9 @@ export class Search {
     const filter = { [FULL_TEXT]: [...word].slice(0, MAX_WORD_LENGTH).join("") };
     const { entries } = await this.#enqueue(() => conversation.query(filter, xml`<before>${id}</before>`));
     const original = entries.findLast((it) => [it.id, it.clientId, it.originId, it.replaces].includes(repliesTo));
-    return original && this.#resolve(conversation, original);
+    if (!original) return undefined;
+    const earlier = await this.#enqueue(() => findEarlierVersions(conversation, original));
+    return this.#resolve(conversation, original, { earlier });
   }
 
   /** @param {Conversation | undefined} only @param {string | null | undefined} before @returns {Promise<Cursor>} */
@@ -132,6 +145,46 @@ export class Search {
     return matches;
   }
 
+  /**
+   * The messages whose current text is that of a matching entry. One scan finds the later edits of all of them.
+   * @param {Conversation} conversation @param {Entry[]} matches newest first
+   */
+  async #keepCurrent(conversation, matches) {
+    const unloaded = matches.filter(({ id }) => !conversation.timeline.find(id)?.item);
+    const after = unloaded.at(-1)?.id ?? "";
+    const versions = await this.#enqueue(() => findLaterVersions(conversation, unloaded, after));
+
+    return Promise.all(matches.map(async (entry) => {
+      const earlier = unloaded.includes(entry) && entry.replaces
+        ? await this.#enqueue(() => findEarlierVersions(conversation, entry)) : [];
+      const later = versions.slice(versions.findIndex(({ id }) => id === entry.id) + 1);
+      const message = await this.#resolve(conversation, entry, { earlier, later }).catch(tolerate("item-not-found"));
+      return message?.body === entry.content?.body ? message : undefined;
+    }));
+  }
+
+  /**
+   * The results for the entries that the server has matched, in the same order.
+   * @param {Entry[]} entries @param {string[]} words
+   */
+  async #toResults(entries, words) {
+    /** @type {Map<Conversation, Entry[]>} */
+    const byConversation = new Map();
+    for (const entry of entries) {
+      const body = fold(entry.content?.body ?? "");
+      const conversation = !entry.inviter && words.every((word) => body.includes(word)) && this.#list.route(entry);
+      if (conversation) byConversation.set(conversation, [...(byConversation.get(conversation) ?? []), entry]);
+    }
+
+    /** @type {Map<Entry, Message | undefined>} */
+    const results = new Map();
+    await Promise.all(Array.from(byConversation, async ([conversation, matches]) => {
+      const messages = await this.#keepCurrent(conversation, matches).catch(tolerate("item-not-found"));
+      for (const [index, entry] of matches.entries()) results.set(entry, messages?.[index]);
+    }));
+    return entries.flatMap((entry) => results.get(entry) ?? []);
+  }
+
   /** @param {string} text @param {Conversation} [only] @param {string | null} [before] */
   async find(text, only, before, limit = 20) {
     const words = fold(text).split(/\s+/).filter(Boolean);
@@ -139,13 +192,8 @@ export class Search {
     /** @type {Map<string, Message>} */
     const found = new Map();
     for (let round = 0; round < MAX_ROUNDS && !found.size && unfinished(cursor).length; round += 1) {
-      const messages = await Promise.all((await this.#match(text, only, cursor, limit)).map(async (entry) => {
-        const body = entry.content?.body ?? "";
-        const conversation = !entry.inviter && words.every((it) => fold(body).includes(it)) && this.#list.route(entry);
-        const message = conversation && (await this.#resolve(conversation, entry).catch(tolerate("item-not-found")));
-        return message && message.body === body ? [message] : [];
-      }));
-      for (const message of messages.flat()) found.set(`${message.conversation} ${message.id}`, message);
+      const messages = await this.#toResults(await this.#match(text, only, cursor, limit), words);
+      for (const message of messages) found.set(`${message.conversation} ${message.id}`, message);
     }
     const [open, total] = [unfinished(cursor), Object.keys(cursor).length];
     const id = open.find((it) => cursor[it]) ?? "";

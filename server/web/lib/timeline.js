@@ -24,6 +24,7 @@ import { evict } from "./util.js";
  * @property {string} user
  * @property {() => string} nickname Empty in a chat.
  * @property {(id: string) => string} nameOf
+ * @property {Set<Entry>} unsentReactions Oldest first.
  */
 /** @typedef {{position: number, item?: Item}} Place */
 
@@ -267,6 +268,12 @@ export class Timeline {
         || [...reactions.values()].some(isShown)));
   }
 
+  /** Updates the target of a reaction that has joined or left the unsent ones. @param {Entry} reaction */
+  refreshTarget(reaction) {
+    const item = this.resolve(reaction, reaction.reactsTo)?.item;
+    if (item) this.#refresh([item]);
+  }
+
   /** Updates the mentions after the user's nickname has changed. */
   refreshAll() {
     this.#refresh(this.items);
@@ -375,11 +382,22 @@ export class Timeline {
     }
   }
 
+  /** Each author's latest reactions. The user's count before they are sent. @param {Item} item */
+  #votesOf({ entry, reactions }) {
+    const votes = [...reactions.values()];
+    const isForItem = (/** @type {Entry} */ it) => this.resolve(it, it.reactsTo)?.item?.entry === entry;
+    const unsent = [...this.#reader.unsentReactions].findLast(isForItem);
+    const index = votes.findIndex((vote) => this.isOwn(vote));
+    if (unsent) votes[index < 0 ? votes.length : index] = unsent;
+    return votes;
+  }
+
   /** @param {Item} item @returns {Message} */
-  #describe({ entry, position, content, isEdited, reactions, parent, callOutcome }) {
+  #describe(item) {
+    const { entry, position, content, isEdited, parent, callOutcome } = item;
     const isOwn = this.isOwn(entry);
     const error = content && (this.#errors.get(entry) ?? null);
-    const votes = content ? [...reactions.values()] : [];
+    const votes = content ? this.#votesOf(item) : [];
     const nameOf = (/** @type {Entry} */ authored) => this.#reader.nameOf(this.personOf(authored));
     const original = this.#originals.get(entry);
     const replyTo = parent

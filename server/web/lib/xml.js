@@ -34,6 +34,7 @@ export const NS = {
   muc: "http://jabber.org/protocol/muc",
   mucUser: "http://jabber.org/protocol/muc#user",
   nick: "http://jabber.org/protocol/nick",
+  notify: "urn:althing:notify:0",
   occupant: "urn:xmpp:occupant-id:0",
   oob: "jabber:x:oob",
   pubsub: "http://jabber.org/protocol/pubsub",
@@ -56,6 +57,7 @@ export const NS = {
   upload: "urn:xmpp:http:upload:0",
   uploadDeletion: "urn:althing:upload:0",
   vcard: "vcard-temp",
+  voice: "urn:althing:voice:0",
   webPush: "urn:althing:web-push:0",
 };
 
@@ -89,11 +91,13 @@ export function stanza(name, attributes, content) {
   return xml`<${name} xmlns="${NS.client}"${written}>${content}</${name}>`;
 }
 
-/** A submitted form (XEP-0004) of the defined fields. @param {string} type @param {Record<string, Value>} fields */
+/**
+ * A submitted form (XEP-0004) of the defined fields.
+ * @param {string} type @param {Record<string, Value | Value[]>} fields
+ */
 export function form(type, fields) {
-  const written = Object.entries(fields).map(
-    ([name, value]) => value !== undefined && xml`<field var="${name}"><value>${value}</value></field>`,
-  );
+  const written = Object.entries(fields).map(([name, values]) => values !== undefined
+    && xml`<field var="${name}">${[values].flat().map((value) => xml`<value>${value}</value>`)}</field>`);
   return xml`<x xmlns="jabber:x:data" type="submit">
     <field var="FORM_TYPE" type="hidden"><value>${type}</value></field>${written}</x>`;
 }

@@ -1,5 +1,6 @@
 // The dialogs in which users change their name, picture and password.
 
+import { isTemporary } from "../lib/util.js";
 import { form, show, whileOpen } from "./dialogs.js";
 import { avatar, button, fill, h, iconButton, link, update } from "./dom.js";
 import { t } from "./language.js";
@@ -77,12 +78,26 @@ function changePassword(app) {
     h("label", {}, t("Repeat the password"), repeated),
     h("small", {}, t("Your other devices will have to log in again.")),
   ];
+
+  /** The new password of an attempt that got no response. It may be the current one by now. */
+  let unconfirmed = "";
+  async function change() {
+    const wanted = password.value;
+    try {
+      await app.chat.changePassword(wanted, current.value);
+    } catch (error) {
+      if (isTemporary(error)) unconfirmed ||= wanted;
+      if (!unconfirmed || codeOf(error) !== "not-authorized") throw error;
+      await app.chat.changePassword(wanted, unconfirmed);
+    }
+  }
+
   const dialog = show(app, t("Change password"), form(t("Change password"), fields, async () => {
     if (password.value !== repeated.value) throw new Error(t("The passwords do not match."));
     if ([...password.value].length < MIN_PASSWORD_LENGTH) {
       throw new Error(t("Use at least {minimum} characters.", { minimum: MIN_PASSWORD_LENGTH }));
     }
-    await withTokenLock(() => app.chat.changePassword(password.value, current.value)).catch((error) => {
+    await withTokenLock(change).catch((error) => {
       throw codeOf(error) === "not-authorized" ? new Error(t("The current password is wrong.")) : error;
     });
     dialog.close();

@@ -1,6 +1,8 @@
 // The input of a conversation. It outlives the view, so a reply or edit survives switching conversations.
 
+import { EXCLUDED } from "../lib/group.js";
 import { cleanPhoto } from "../lib/picture.js";
+import { retry, tolerate } from "../lib/util.js";
 import { suggestCommands } from "./commands.js";
 import { form, show } from "./dialogs.js";
 import { h, iconButton, update } from "./dom.js";
@@ -28,6 +30,8 @@ export class Composer {
   #target = null;
   /** @type {string | undefined} The id of the message that the saved draft replies to, until it is loaded. */
   #savedReply;
+  /** The user has asked to send that draft before its original was loaded. */
+  #isSubmitWaiting = false;
   /** The stored draft's text, as this composer has last read or written it. */
   #savedText = "";
   #quote = h("div", { class: "pending" });
@@ -88,13 +92,32 @@ export class Composer {
     this.#savedReply = replyTo;
     this.#savedText = text;
     this.#setText(text);
+    if (replyTo) void this.#restoreReply(replyTo);
+  }
+
+  /** Loads the original of a saved reply, which can be of any age. @param {string} id */
+  async #restoreReply(id) {
+    const original = await retry(() => this.#conversation.recall(id))
+      .catch(tolerate(...EXCLUDED)).catch(this.#app.report);
+    if (this.#savedReply !== id) return;
+
+    const isSubmitWaiting = this.#isSubmitWaiting;
+    if (original) this.#setTarget(original, false);
+    else this.#clearTarget();
+    this.render();
+    // Without its original, the text may mean something else, so the user decides again.
+    if (isSubmitWaiting && this.#target) this.#submit();
+  }
+
+  /** Takes a change of any message, including one that is too old for `messages`. @param {Message} message */
+  follow(message) {
+    const target = this.#target;
+    if (target?.message.key === message.key && message.conversation === this.#conversation.id) target.message = message;
   }
 
   /** Follows the message that is being replied to or edited, which can change or be deleted at any time. */
   render() {
     const { messages } = this.#conversation;
-    const saved = this.#savedReply && messages.findLast(({ id }) => id === this.#savedReply);
-    if (saved) this.#setTarget(saved, false);
     const target = this.#target;
     if (target) target.message = messages.findLast(({ key }) => key === target.message.key) ?? target.message;
     if (target?.message.isRetracted) this.#clearTarget();
@@ -109,10 +132,11 @@ export class Composer {
 
   /**
    * @param {string} body
-   * @param {string | null | undefined} replyTo
+   * @param {string | undefined} replyTo
+   * @param {() => void} onQueue called once the outbox has the text. Until then, the caller must keep it.
    */
-  send(body, replyTo) {
-    const options = { mentions: this.mentions.find(body), ...(replyTo && { replyTo }) };
+  send(body, replyTo, onQueue) {
+    const options = { mentions: this.mentions.find(body), onQueue, ...(replyTo && { replyTo }) };
     return this.#app.outbox.send(this.#conversation, body, options);
   }
 
@@ -185,24 +209,25 @@ export class Composer {
   #setTarget(message, isEdit) {
     this.#clearTarget();
     this.#target = { message, isEdit, draft: this.#input.value };
+    // A jump to another old message would unload this one.
+    this.#conversation.recall(message.id).catch(this.#app.report);
     this.#saveDraft();
     this.#renderTarget();
   }
 
   #renderTarget() {
     const { message, isEdit } = this.#target ?? {};
-    update(this.#quote, [message, isEdit], () => {
-      if (!message) return [];
+    update(this.#quote, [message, isEdit, this.#savedReply], () => {
+      const cancel = iconButton("close", t("Cancel"), () => {
+        this.#clearTarget();
+        this.focus();
+      });
+      if (!message) return this.#savedReply ? [h("blockquote", { class: "grow" }, t("Loading…")), cancel] : [];
+
       const name = authorOf(this.#conversation, message);
       const replying = message.isOwn ? t("Replying to yourself") : t("Replying to {name}", { name });
       const title = h("b", { class: "line" }, isEdit ? t("Editing") : replying);
-      return [
-        h("blockquote", { class: "grow" }, title, h("bdi", { class: "line" }, summary(message))),
-        iconButton("close", t("Cancel"), () => {
-          this.#clearTarget();
-          this.focus();
-        }),
-      ];
+      return [h("blockquote", { class: "grow" }, title, h("bdi", { class: "line" }, summary(message))), cancel];
     });
   }
 
@@ -210,6 +235,7 @@ export class Composer {
     if (this.#target?.isEdit) this.#setText(this.#target.draft);
     this.#target = null;
     this.#savedReply = undefined;
+    this.#isSubmitWaiting = false;
     this.#saveDraft();
     this.#renderTarget();
   }
@@ -217,7 +243,8 @@ export class Composer {
   /** An edit is not saved, because its message could be deleted while the page is closed. */
   #saveDraft() {
     const target = this.#target;
-    const draft = target?.isEdit ? { text: target.draft } : { text: this.#input.value, replyTo: target?.message.id };
+    const replyTo = target?.message.id ?? this.#savedReply;
+    const draft = target?.isEdit ? { text: target.draft } : { text: this.#input.value, replyTo };
     const { outbox } = this.#app;
     outbox.saveDraft(this.#conversation, draft);
     // A full storage keeps the earlier text.
@@ -244,7 +271,7 @@ export class Composer {
     const last = event.key === "ArrowUp" && !this.#input.value && this.#conversation.messages.filter(isEditable).at(-1);
     if (last) this.edit(last);
     else if (event.key === "Enter" && !event.shiftKey && !hasTouchKeyboard()) this.#submit();
-    else if (event.key === "Escape" && this.#target) this.#clearTarget();
+    else if (event.key === "Escape" && (this.#target || this.#savedReply)) this.#clearTarget();
     else return;
     event.preventDefault();
   }
@@ -253,22 +280,43 @@ export class Composer {
     const body = trimMessage(this.#input.value);
     const target = this.#target;
     if (!body) return;
-    this.#setText("");
-    this.#clearTarget();
     this.focus();
-    if (!target?.isEdit) {
-      this.send(body, target?.message.id).catch(this.#app.report);
-      this.onSend();
-    } else if (body !== target.message.body) {
-      this.#conversation.edit(target.message, body).catch((error) => {
+
+    if (this.#savedReply) {
+      this.#isSubmitWaiting = true;
+    } else if (target?.isEdit) {
+      this.#clearTarget();
+      if (body === target.message.body) return;
+      this.#app.outbox.edit(this.#conversation, target.message, body).catch((error) => {
         this.#app.report(error);
-        // Unlike a failed message, a failed edit has no bubble that keeps its text.
-        if (this.#target || this.#input.value !== target.draft) return;
-        this.#setTarget(target.message, true);
-        this.#setText(body);
-        this.render();
+        this.#restoreEdit(target.message, body, target.draft);
       });
+    } else {
+      this.send(body, target?.message.id, () => {
+        this.#setText("");
+        this.#clearTarget();
+        this.onSend();
+      }).catch(this.#app.report);
     }
+  }
+
+  /**
+   * Unlike a failed message, a failed edit has no bubble that keeps its text. If the user has moved on, the text joins
+   * the draft.
+   * @param {Message} message @param {string} body @param {string} draft the one at the time of the edit
+   */
+  #restoreEdit(message, body, draft) {
+    const target = this.#target;
+    if (!target && this.#input.value === draft) {
+      this.#setTarget(message, true);
+      this.#setText(body);
+    } else if (target?.isEdit) {
+      target.draft = `${body}\n${target.draft}`;
+    } else {
+      this.#setText(`${body}\n${this.#input.value}`);
+    }
+    this.#saveDraft();
+    this.render();
   }
 
   /** @param {File} file */

@@ -55,6 +55,9 @@ function manageGroup(app, group, dialog, parent) {
   const list = h("ul", { "aria-label": t("Members"), tabindex: "-1" });
   /** @type {Member[]} */
   let members = [];
+  const mutedList = h("ul", { "aria-label": t("Muted people"), tabindex: "-1" });
+  /** @type {string[]} */
+  let muted = [];
   const isOwner = () => canModerate(app, group) && group.role === "owner";
 
   /** @param {Member} member */
@@ -75,11 +78,26 @@ function manageGroup(app, group, dialog, parent) {
     );
   }
 
-  const renderList = () =>
+  /** @param {string} id */
+  function renderMuted(id) {
+    const person = app.chat.person(id);
+    const unmute = () => confirmAction(app, t("Let {name} write again?", { name: person.name }), t("Unmute"),
+      () => group.unmute(id).then(load));
+    return h("li", { class: "title" },
+      avatar(person),
+      h("b", { class: "line grow", title: id }, person.name),
+      button(t("Unmute"), unmute),
+    );
+  }
+
+  function renderList() {
     update(list, [members, ...members.map(({ id }) => app.chat.person(id))], () => members.map(renderMember));
+    update(mutedList, muted.map((id) => app.chat.person(id)), () => muted.map(renderMuted));
+  }
 
   async function load() {
     members = await group.members();
+    muted = canModerate(app, group) ? await group.mutedUsers() : [];
     const address = canModerate(app, group) && addressField(app, t("User name or address"));
     const edit = () => {
       dialog.close();
@@ -90,6 +108,7 @@ function manageGroup(app, group, dialog, parent) {
     renderList();
     fill(parent,
       canModerate(app, group) && button(isOwner() ? t("Edit name and topic") : t("Edit topic"), edit),
+      muted.length > 0 && h("div", { class: "muted-people" }, h("small", {}, t("Muted people")), mutedList),
       list,
       address && form(t("Add member"), [address.element], () => group.addMember(address.read()).then(load)),
       isOwner() && button(t("Delete group"), destroy, "danger"),
@@ -98,6 +117,15 @@ function manageGroup(app, group, dialog, parent) {
 
   whileOpen(dialog, app.chat.on("person", renderList));
   load().catch((error) => fill(parent, explain(error)));
+}
+
+/** @param {App} app @param {Conversation} group @param {string} id */
+export function confirmMute(app, group, id) {
+  const hint = h("small", {}, t("They can still read this group. You can undo this under Details."));
+  const dialog = show(app, t("Mute {name}?", { name: app.chat.person(id).name }), form(t("Mute"), [hint], async () => {
+    await group.mute(id);
+    dialog.close();
+  }));
 }
 
 /** @param {App} app @param {Conversation} group */

@@ -2,7 +2,7 @@
 
 import { button, fill, h, iconButton, link } from "./dom.js";
 import { addressField } from "./finder.js";
-import { t } from "./language.js";
+import { listOf, t } from "./language.js";
 import { explain } from "./text.js";
 
 /** @import { Conversation, Message } from "../althing.js" */
@@ -35,6 +35,7 @@ export function form(label, fields, submit) {
   const element = h("form", {}, ...fields, problem, confirm);
   element.addEventListener("submit", async (event) => {
     event.preventDefault();
+    if (confirm.disabled) return;
     confirm.disabled = true;
     fill(problem);
     try {
@@ -101,9 +102,23 @@ export function startGroup(app) {
     choices.length > 0 && h("fieldset", {}, h("legend", {}, t("Members")), ...choices),
     h("small", {}, t("You can add more people later, under Details.")),
   ];
+
+  // If a member cannot be added, the form is sent again. That must neither create a second group nor invite twice.
+  /** @type {Conversation | undefined} */
+  let created;
+  const added = new Set([app.chat.user]);
   const dialog = show(app, t("New group"), form(t("Create group"), fields, async () => {
-    const members = boxes.filter(({ box }) => box.checked).map(({ id }) => id);
-    const group = await app.chat.createGroup({ title: title.value.trim(), members });
+    const name = title.value.trim();
+    if (created && created.title !== name) await created.rename(name);
+    const group = (created ??= await app.chat.createGroup({ title: name }));
+
+    const missing = boxes.filter(({ id, box }) => box.checked && !added.has(id));
+    const results = await Promise.allSettled(missing.map(({ id }) => group.addMember(id).then(() => added.add(id))));
+    const failure = results.find((result) => result.status === "rejected");
+    if (failure) {
+      const names = listOf(missing.filter(({ id }) => !added.has(id)).map((contact) => contact.name));
+      throw new Error(`${t("The group was created without {names}.", { names })} ${explain(failure.reason)}`);
+    }
     dialog.close();
     app.open(group.id);
   }));

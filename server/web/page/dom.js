@@ -27,6 +27,7 @@ const ICONS = {
   send: "M12 19V5M6 11l6-6 6 6",
   sending: "M12 4a8 8 0 1 0 .01 0M12 8v4l3 2",
   sent: "M5 13l4 4L19 7",
+  silence: "M4 5h16v11h-9l-4 4v-4H4zM9.5 8l5 5M14.5 8l-5 5",
 };
 
 /**

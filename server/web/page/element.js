@@ -134,6 +134,7 @@ export class AlthingChat extends Base {
       chat.on("contacts", refresh),
       chat.on("person", refresh),
       chat.on("update", ({ isRetracted, isEdited }) => (isRetracted || isEdited) && fill(this.#announcer)),
+      chat.on("update", (message) => this.#composers.forEach((composer) => composer.follow(message))),
       chat.on("conversation", (conversation) => {
         this.#sidebar?.track(conversation);
         refresh();

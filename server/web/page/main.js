@@ -258,7 +258,7 @@ function warnOfUnsentMessages(chat, outbox, signal) {
     if (messages.some(({ status }) => status === "sending")) unsent.add(id);
     else unsent.delete(id);
   });
-  const isSending = () => unsent.size > 0 || outbox.isUploading;
+  const isSending = () => unsent.size > 0 || outbox.needsPage;
   addEventListener("beforeunload", (event) => isSending() && event.preventDefault(), { signal });
 }
 

@@ -1,7 +1,8 @@
 // One message: its bubble, reactions and actions.
 
+import { resourceOf, tolerate } from "../lib/util.js";
 import { confirmDeletionWithFile, isLocalFile, renderAttachment } from "./attachment.js";
-import { canModerate, linkToChat } from "./details.js";
+import { canModerate, confirmMute, linkToChat } from "./details.js";
 import { confirmAction, pickReaction, reportMessage } from "./dialogs.js";
 import { avatar, button, h, icon, iconButton, link, spoken, tinted } from "./dom.js";
 import { listOf, locale, t } from "./language.js";
@@ -154,12 +155,23 @@ function actions(context, message) {
     if (isOwn && file && isLocalFile(app, file)) confirmDeletionWithFile(context, message, file);
     else confirmAction(app, t("Delete this message for everyone?"), t("Delete"), remove);
   };
+  const react = () => pickReaction(app, (emoji) => toggleReaction(context, message, emoji));
+
+  const { isOwn, from } = message;
+  const report = !isOwn && iconButton("flag", t("Report"), () => reportMessage(app, conversation, message));
+  if (conversation.restriction) return report && h("div", { class: "actions" }, report);
+
+  const isModerator = canModerate(app, conversation);
+  // A nickname may belong to someone else by now.
+  const hasAddress = from !== conversation.id && !resourceOf(from);
   return h("div", { class: "actions" },
-    iconButton("react", t("React"), () => pickReaction(app, (emoji) => toggleReaction(context, message, emoji))),
+    iconButton("react", t("React"), react),
     iconButton("reply", t("Reply"), () => composer.reply(message)),
     isEditable(message) && iconButton("edit", t("Edit"), () => composer.edit(message)),
-    (message.isOwn || canModerate(app, conversation)) && iconButton("delete", t("Delete"), confirmRemoval),
-    !message.isOwn && iconButton("flag", t("Report"), () => reportMessage(app, conversation, message)),
+    (isOwn || isModerator) && iconButton("delete", t("Delete"), confirmRemoval),
+    isModerator && !isOwn && hasAddress
+      && iconButton("silence", t("Mute author"), () => confirmMute(app, conversation, from)),
+    report,
   );
 }
 
@@ -170,7 +182,8 @@ function actions(context, message) {
 function reactions(context, message) {
   const buttons = message.reactions.map(({ emoji, names, isOwn }) => {
     const click = () => toggleReaction(context, message, emoji);
-    const attributes = { type: "button", "aria-pressed": String(isOwn), title: listOf(names), click };
+    const disabled = context.conversation.restriction !== null;
+    const attributes = { type: "button", "aria-pressed": String(isOwn), title: listOf(names), disabled, click };
     return h("button", attributes, `${emoji} ${names.length}`);
   });
   return h("div", { class: "reactions" }, ...buttons);
@@ -184,7 +197,7 @@ function reactions(context, message) {
 function toggleReaction({ app, conversation }, message, emoji) {
   const own = new Set(message.reactions.filter(({ isOwn }) => isOwn).map((reaction) => reaction.emoji));
   if (!own.delete(emoji)) own.add(emoji);
-  conversation.react(message, [...own]).catch(app.report);
+  app.outbox.react(conversation, message, [...own]).catch(app.report);
 }
 
 /**
@@ -193,10 +206,20 @@ function toggleReaction({ app, conversation }, message, emoji) {
  */
 function failure({ app, conversation, composer }, message) {
   const discard = () => conversation.retract(message).catch(app.report);
-  const retry = () => Promise.all([discard(), composer.send(message.body, message.replyTo?.id)]).catch(app.report);
+  const retry = button(t("Retry"), async () => {
+    retry.disabled = true;
+    try {
+      const { originalId } = message;
+      const original = originalId ? await conversation.recall(originalId).catch(tolerate("item-not-found")) : undefined;
+      await composer.send(message.body, original?.id, discard);
+    } catch (error) {
+      app.report(error);
+    }
+    retry.disabled = false;
+  });
   return h("div", { class: "failure" },
     h("span", { class: "error" }, t("Not delivered: {reason}", { reason: explain(message.error ?? "") })),
-    !message.file && button(t("Retry"), retry),
+    !message.file && !conversation.restriction && retry,
     button(t("Discard"), discard),
   );
 }

@@ -6,15 +6,16 @@
 import { ChatError, Deferred, randomId } from "../lib/util.js";
 import { explain, toConversation } from "./text.js";
 
-/** @import { Chat, Conversation, QueuedMessage } from "../althing.js" */
+/** @import { Chat, Conversation, Message, QueuedMessage } from "../althing.js" */
 /** @typedef {Pick<Storage, "getItem" | "setItem" | "removeItem">} OutboxStorage */
 /** @typedef {{ text: string, replyTo?: string }} Draft A reply is an id, so a draft never holds another's text. */
 /**
- * @typedef {object} Unsent A stored message or upload.
+ * @typedef {object} Unsent A stored message, reaction or upload.
  * @property {string} owner
  * @property {string} conversation
  * @property {boolean} isGroup
  * @property {QueuedMessage} [message]
+ * @property {boolean} [isReaction]
  * @property {string} [name] The file name of an upload. The file itself is not stored.
  * @property {string} [error]
  */
@@ -57,6 +58,10 @@ export class Outbox {
   #claims = new AbortController();
   /** This tab's messages, by key. @type {Map<string, { conversation: Conversation, isFailed: boolean }>} */
   #messages = new Map();
+  /** The keys of this tab's reactions. @type {Set<string>} */
+  #reactions = new Set();
+  /** Like the draft of an edit, a queued one is not stored. */
+  #editCount = 0;
   /** @type {Set<Upload>} */
   #uploads = new Set();
   /** A group on another domain is known as a group only once the list has loaded. @type {[string, Unsent][]} */
@@ -143,13 +148,15 @@ export class Outbox {
     return [...this.#uploads].filter((upload) => upload.conversation === conversation);
   }
 
-  get isUploading() {
-    return [...this.#uploads].some(({ error }) => !error);
+  /** Whether closing the page would lose an upload or an edit. */
+  get needsPage() {
+    return this.#editCount > 0 || [...this.#uploads].some(({ error }) => !error);
   }
 
-  /** Whether this tab has a message or an upload that is queued or has failed. */
+  /** Whether this tab has anything that is queued or has failed. */
   get hasUnsent() {
-    return this.#messages.size + this.#uploads.size + this.#postponed.length > 0;
+    return this.#messages.size + this.#reactions.size + this.#editCount + this.#uploads.size
+      + this.#postponed.length > 0;
   }
 
   /** An archived message that has bounced counts only while it is the last. @param {Conversation} conversation */
@@ -161,7 +168,42 @@ export class Outbox {
 
   /** @param {Conversation} conversation @param {string} body @param {Parameters<Conversation["send"]>[1]} [options] */
   send(conversation, body, options) {
-    return conversation.send(body, { ...options, onQueue: (message) => this.#addMessage(conversation, message) });
+    return conversation.send(body, {
+      ...options,
+      onQueue: (message) => {
+        this.#addMessage(conversation, message);
+        options?.onQueue?.(message);
+      },
+    });
+  }
+
+  /** @param {Conversation} conversation @param {Message} message @param {string} body */
+  async edit(conversation, message, body) {
+    this.#editCount += 1;
+    this.#notify();
+    try {
+      await conversation.edit(message, body);
+    } finally {
+      this.#editCount -= 1;
+      this.#notify();
+    }
+  }
+
+  /** @param {Conversation} conversation @param {Message} message @param {string[]} emojis */
+  async react(conversation, message, emojis) {
+    let key = "";
+    const onQueue = (/** @type {QueuedMessage} */ queued) => {
+      key = queued.key;
+      this.#reactions.add(key);
+      this.#store(key, conversation, { message: queued, isReaction: true });
+    };
+    await conversation.react(message, emojis, { onQueue }).finally(() => this.#removeReaction(key));
+  }
+
+  /** @param {string} key */
+  #removeReaction(key) {
+    this.#reactions.delete(key);
+    this.#write(UNSENT_PREFIX + key, undefined);
   }
 
   /**
@@ -264,10 +306,15 @@ export class Outbox {
 
   /** @param {string} key @param {Unsent} unsent */
   #resume(key, unsent) {
-    if (this.#messages.has(key) || [...this.#uploads].some((upload) => upload.key === key)) return;
+    const isUpload = [...this.#uploads].some((upload) => upload.key === key);
+    if (this.#messages.has(key) || this.#reactions.has(key) || isUpload) return;
     const conversation = toConversation(this.#chat, unsent.conversation);
     if (conversation?.isGroup !== unsent.isGroup) {
       this.#postponed.push([key, unsent]);
+    } else if (unsent.message && unsent.isReaction) {
+      this.#reactions.add(key);
+      // A refused reaction disappears from its message.
+      void conversation.resume(unsent.message).catch(console.warn).finally(() => this.#removeReaction(key));
     } else if (unsent.message) {
       this.#messages.set(key, { conversation, isFailed: Boolean(unsent.error) });
       // A refusal shows at the message. A damaged entry yields no message, so the review removes it.
@@ -280,7 +327,10 @@ export class Outbox {
     }
   }
 
-  /** @param {string} key @param {Conversation} conversation @param {Pick<Unsent, "message" | "name">} content */
+  /**
+   * @param {string} key @param {Conversation} conversation
+   * @param {Pick<Unsent, "message" | "isReaction" | "name">} content
+   */
   #store(key, { id, isGroup }, content) {
     this.#write(UNSENT_PREFIX + key, { owner: this.#owner, conversation: id, isGroup, ...content });
   }

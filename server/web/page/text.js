@@ -2,7 +2,7 @@
 
 import { isolate, language, locale, t } from "./language.js";
 
-/** @import { Chat, Conversation, Message } from "../althing.js" */
+/** @import { Chat, Conversation, Message, Restriction } from "../althing.js" */
 
 export const APPS_URL = "https://xmpp.org/software/";
 
@@ -120,6 +120,15 @@ export function day(time, dateStyle = "full") {
 /** @param {Date} time */
 export const shortTime = (time) =>
   time.toDateString() === new Date().toDateString() ? clock(time) : day(time, "short");
+
+/** Says why the user cannot write in a group. @param {Restriction} restriction */
+export function describeRestriction({ reason, until }) {
+  if (reason === "read-only") return t("This group is read-only. Only its moderators can write.");
+  if (reason === "moderated") return t("You need a moderator's permission to write in this group.");
+  if (!until) return t("A moderator has muted you in this group.");
+  const time = format(until, { dateStyle: "medium", timeStyle: "short" });
+  return t("A moderator has muted you until {time}.", { time });
+}
 
 /**
  * Removes direction overrides, which can disguise the extension of a file.

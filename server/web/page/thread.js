@@ -7,7 +7,7 @@ import { canModerate, chooseNotify, showDetails } from "./details.js";
 import { arrange, avatar, button, fill, h, icon, iconButton, update, useArrowKeys } from "./dom.js";
 import { listOf, t } from "./language.js";
 import { renderMessage } from "./message.js";
-import { day, explain, faceOf } from "./text.js";
+import { day, describeRestriction, explain, faceOf } from "./text.js";
 import { Uploads } from "./uploads.js";
 
 /** @import { Context } from "./message.js" */
@@ -35,7 +35,7 @@ export class Thread {
   #scroller = h("div", { class: "messages", tabindex: "0", role: "group", "aria-label": t("Messages") },
     this.#top, this.#list, this.#typing);
   #jump = iconButton("down", t("Go to the newest message"), () => this.#follow());
-  #notice = h("div", { class: "note" });
+  #notice = h("div", { class: "note", role: "status" });
   #resizes = new ResizeObserver(() => this.render());
   #dialogs = new MutationObserver(() => this.#markSeen());
   /** @type {Map<string, HTMLElement>} The rendered messages by key, oldest first. */
@@ -136,7 +136,8 @@ export class Thread {
 
   /** Moves the focus here, without opening an on-screen keyboard. */
   focus() {
-    (hasTouchKeyboard() ? this.#scroller : this.#context.composer).focus();
+    const { composer } = this.#context;
+    (hasTouchKeyboard() || composer.element.hidden ? this.#scroller : composer).focus();
   }
 
   /** @param {number} older the number of loaded messages to add at the top */
@@ -160,7 +161,7 @@ export class Thread {
 
   #renderFrame() {
     const { app, conversation, composer } = this.#context;
-    const { id, title, topic, notify, typing, isGroup, hasLeft } = conversation;
+    const { id, title, topic, notify, typing, isGroup, hasLeft, restriction } = conversation;
     const face = faceOf(app.chat, conversation);
     // Users of a remote server can choose the names of local users.
     const [domain, ownDomain] = [id, app.chat.user].map((address) => address.split("@").pop());
@@ -176,15 +177,17 @@ export class Thread {
       avatar(face, contact?.presence),
       h("div", { class: "grow" }, h("h2", { class: "line" }, title), h("small", { class: "line" }, subtitle)),
     ]);
-    this.#mute.hidden = !isGroup || hasLeft || app.isManaged;
+    this.#mute.hidden = !isGroup || hasLeft;
     update(this.#mute, [notify], () => [icon(notify === "always" ? "bell" : "muted")]);
     composer.render();
     const isBlocked = app.chat.blocked.includes(id);
-    composer.element.hidden = isBlocked || hasLeft;
-    update(this.#notice, [isBlocked, hasLeft], () =>
+    const isClosed = isBlocked || hasLeft || restriction !== null;
+    if (isClosed && composer.element.matches(":focus-within")) this.#scroller.focus({ preventScroll: true });
+    composer.element.hidden = isClosed;
+    update(this.#notice, [isBlocked, hasLeft, restriction], () =>
       isBlocked
         ? [t("You have blocked this user."), button(t("Unblock"), () => app.chat.unblock(id).catch(app.report))]
-        : [hasLeft && t("You are no longer in this group.")],
+        : [hasLeft ? t("You are no longer in this group.") : restriction && describeRestriction(restriction)],
     );
   }
 
@@ -207,7 +210,8 @@ export class Thread {
       row.classList.toggle("sought", message.id === this.#sought);
       const author = conversation.isGroup && app.chat.person(message.from);
       const mentions = message.body.includes("@") ? pattern : undefined;
-      update(row, [message, date, isFirstUnread, author, mentions, canModerate(app, conversation)], () => [
+      const permissions = [canModerate(app, conversation), conversation.restriction];
+      update(row, [message, date, isFirstUnread, author, mentions, ...permissions], () => [
         date && h("div", { class: "divider" }, date),
         isFirstUnread && h("div", { class: "divider unread" }, t("Unread messages")),
         ...renderMessage(this.#context, message, mentions),

@@ -243,6 +243,10 @@ export class Server {
     rows = rows.filter((row) => row.peer === (filter.with ?? row.peer) && row.time >= (filter.start ?? ""));
     const words = filter["{urn:xmpp:fulltext:0}fulltext"]?.split(" ") ?? [];
     rows = rows.filter((row) => row.id === (filter.ids ?? row.id) && words.every((word) => text(child(parse(row.xml), "body")).includes(word)));
+    const versions = children(child(query, "x", "*"), "field").find((field) => attr(field, "var") === "{urn:althing:versions:0}ids");
+    const named = children(versions, "value").map(text);
+    const idsOf = (message) => [message, child(message, "origin-id", NS.ids), child(message, "replace", NS.correction)].map((it) => attr(it, "id"));
+    if (versions) rows = rows.filter((row) => [row.id, ...idsOf(parse(row.xml))].some((id) => named.includes(id)));
     // Short pages exercise the paging.
     const size = Math.min(7, Number(text(child(child(query, "set", NS.rsm), "max"))));
     const page = before ? rows.slice(-size) : rows.slice(0, size);

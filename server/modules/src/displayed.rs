@@ -148,7 +148,8 @@ fn is_marker_enough(node: &NodeContext, session: &SessionState, marker: &Stanza,
         return false;
     }
     if is_room(node, with) {
-        // The room reports the marker as activity to the user's sessions that have not joined.
+        // The room reports the marker as activity to the user's sessions that have not joined. If it is too large to archive
+        // markers, or the user has no voice, it stores the position itself.
         return is_archived_in_room(marker.element()) && session.occupancy(with).is_some();
     }
     let gets_pending = session.presence().and_then(Stanza::priority) >= Some(0) && !session.fetches();

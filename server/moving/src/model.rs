@@ -110,6 +110,8 @@ pub enum Record {
     RoomAffiliation { jid: String, affiliation: String, nick: Option<String> },
     /// The subject of the room, and the nickname of its author.
     Subject { text: String, nick: Option<String>, stamp: Option<Timestamp> },
+    /// A user who may not post in the room, until this time or for good.
+    RoomMute { jid: String, until: Option<Timestamp> },
     /// A shared roster group, with the addresses of its members.
     Group { name: String, members: Vec<String> },
     /// An uploaded file (XEP-0363). It ends the current owner.

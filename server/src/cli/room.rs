@@ -3,10 +3,15 @@
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use serde_json::json;
 
 use althing_admin::control::protocol::{Answer, Request};
 use althing_admin::operations::domains::Domain;
-use althing_admin::operations::rooms::{PreviewRoomPurge, PurgeRoomMessages, PurgedRoomMessages};
+use althing_admin::operations::rooms::{
+    ListRoomMutes, MuteRoomUser, PreviewRoomPurge, PurgeRoomMessages, PurgedRoomMessages, RoomMute,
+    UnmuteRoomUser,
+};
+use althing_admin::operations::values::{Limit, Time};
 use althing_modules::rooms::operator::{
     Change, Hat, PASSWORD_OPTION, RoomDetails, RoomOption, RoomSummary, Update,
 };
@@ -15,9 +20,9 @@ use althing_proto::muc::Affiliation;
 
 use super::CommonOptions;
 use super::connection::Connection;
-use super::console::print_next;
+use super::console::{print_json, print_next};
 use super::destruction::{Losses, Outcome, Pass, Safeguards};
-use super::invite::AdmittingLinks;
+use super::invite::{AdmittingLinks, parse_seconds};
 use super::table::{Table, table};
 use super::user::read_password;
 
@@ -101,6 +106,30 @@ pub(super) enum RoomCommand {
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
+    /// Stop a user from posting, even after rejoining
+    Mute {
+        #[command(flatten)]
+        target: Target,
+        /// user@domain
+        #[arg(value_parser = parse_address)]
+        user: BareJid,
+        /// How long, such as 30m, 12h or 7d; by default, until lifted
+        #[arg(long = "for", value_name = "TIME", value_parser = parse_seconds)]
+        duration_s: Option<u64>,
+        /// The reason, shown to the occupants
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+    },
+    /// Lift a mute
+    Unmute {
+        #[command(flatten)]
+        target: Target,
+        /// user@domain
+        #[arg(value_parser = parse_address)]
+        user: BareJid,
+    },
+    /// List the muted users of a room
+    Mutes(Target),
     /// Remove all of a user's messages from a room's archive and from clients (XEP-0425)
     Purge {
         #[command(flatten)]
@@ -196,6 +225,11 @@ pub(super) fn room(command: RoomCommand) -> anyhow::Result<()> {
     let (target, change) = match command {
         RoomCommand::List { domain, common } => return list(domain.as_deref(), &common),
         RoomCommand::Show(target) => return show(target),
+        RoomCommand::Mute { target, user, duration_s, reason } => {
+            return mute(&target, &user, duration_s, reason);
+        }
+        RoomCommand::Unmute { target, user } => return unmute(&target, &user),
+        RoomCommand::Mutes(target) => return list_mutes(&target),
         RoomCommand::Purge { target, user, reason, safeguards } => {
             let action = format!("Permanently remove the messages of {user} from {}", target.room);
             let perform = |pass| purge(&target, &user, reason.as_deref(), pass);
@@ -391,6 +425,34 @@ fn purge(
     })
 }
 
+fn mute(
+    Target { room, common }: &Target,
+    user: &BareJid,
+    duration_s: Option<u64>,
+    reason: Option<String>,
+) -> anyhow::Result<()> {
+    let input = MuteRoomUser { room: room.to_string(), user: user.to_string(), duration_s, reason };
+    let mute = common.open()?.run(&input)?;
+
+    let end =
+        mute.muted_until.map(|Time(until)| format!(" until {}", until.to_xep0082())).unwrap_or_default();
+    common.format.confirm(&json!(mute), format_args!("{room}: {user} is muted{end}"))
+}
+
+fn unmute(Target { room, common }: &Target, user: &BareJid) -> anyhow::Result<()> {
+    let outcome = common.open()?.run(&UnmuteRoomUser { room: room.to_string(), user: user.to_string() })?;
+    let state = if outcome.changed { "is no longer muted" } else { "was not muted" };
+    common.format.confirm(&json!(outcome), format_args!("{room}: {user} {state}"))
+}
+
+fn list_mutes(Target { room, common }: &Target) -> anyhow::Result<()> {
+    let input = ListRoomMutes { room: room.to_string(), after: None, limit: Limit(Limit::MAX) };
+    let cells = |RoomMute { user, muted_until }: RoomMute| {
+        row(&[&user, &muted_until.map(|Time(until)| until.to_xep0082()).unwrap_or_default()])
+    };
+    common.format.list(&["USER", "UNTIL"], common.open()?.list(&input)?, cells)
+}
+
 /// Prints one page after the other, so neither side needs memory for more than one.
 fn list(domain: Option<&str>, common: &CommonOptions) -> anyhow::Result<()> {
     let mut node = common.open()?;
@@ -474,23 +536,5 @@ fn describe(details: &RoomDetails) -> String {
 
 /// Empty values are shown as "-".
 fn row(cells: &[&str]) -> Vec<String> {
-    cells.iter().map(|cell| if cell.is_empty() { "-".to_owned() } else { escape_controls(cell) }).collect()
-}
-
-pub(super) fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
-    print_next(escape_controls(&serde_json::to_string(value)?))
-}
-
-/// Escapes the characters by which a user could control the terminal, begin a line, or reverse the direction of the text. The
-/// notation is that of JSON, so a JSON text keeps its meaning.
-fn escape_controls(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for character in text.chars() {
-        if character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
-        } else {
-            escaped.push(character);
-        }
-    }
-    escaped
+    cells.iter().map(|&cell| if cell.is_empty() { "-" } else { cell }).map(str::to_owned).collect()
 }

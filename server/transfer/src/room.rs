@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use althing_modules::rooms::operator::Mute;
 use althing_modules::rooms::subscriptions::{Node, Subscription};
 use althing_modules::rooms::{ImportedRoom, RoomImportError};
 use althing_moving::model::{Record, RoomSubscription, Setting};
@@ -13,7 +14,7 @@ use althing_storage::ImportData;
 use crate::account::{Context, fields};
 use crate::messages::{Message, SameTime, Unusable, address};
 
-/// Maximum number of affiliations: the highest value of `rooms.affiliations`.
+/// Maximum number of affiliations, and of mutes: the highest value of `rooms.affiliations`.
 const MAX_AFFILIATIONS: usize = 100_000;
 /// Maximum number of subscribers: the highest value of `rooms.subscribers`.
 const MAX_SUBSCRIBERS: usize = 10_000;
@@ -118,6 +119,13 @@ impl Room {
                 {
                     self.rows.affiliate(user, affiliation, nick.as_deref())?;
                 }
+            }
+
+            Record::RoomMute { .. } if self.rows.mute_count() >= MAX_AFFILIATIONS => {
+                return Err(Unusable::Skipped(format!("a room can have at most {MAX_AFFILIATIONS} mutes")));
+            }
+            Record::RoomMute { jid, until } => {
+                self.rows.mute(Mute { user: address(&jid, "the muted user")?.into_bare(), until });
             }
 
             Record::Subject { text, nick, stamp } => {

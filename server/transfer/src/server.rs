@@ -5,6 +5,7 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 
 use althing_base::config::OwnSettings;
+use althing_cluster::feature::Feature;
 use althing_modules::rooms::operator::Change;
 use althing_modules::rooms::subscriptions::Subscriber;
 use althing_proto::jid::BareJid;
@@ -32,6 +33,11 @@ pub trait Server {
     /// Whether all nodes can forget the deletion of an account.
     fn has_deleted_names(&mut self) -> anyhow::Result<bool> {
         Ok(true)
+    }
+
+    /// Whether all nodes know mutes and read-only rooms. These came with the same protocol version.
+    fn has_lasting_voice(&mut self) -> anyhow::Result<bool> {
+        self.has_deleted_names()
     }
 
     /// The values that a domain has instead of the server's settings.
@@ -102,6 +108,10 @@ pub(crate) struct LocalStore {
 impl Server for LocalStore {
     fn settings(&mut self) -> anyhow::Result<ImportSettings> {
         Ok(self.settings.clone())
+    }
+
+    fn has_lasting_voice(&mut self) -> anyhow::Result<bool> {
+        Ok(self.storage.engine.supports(Feature::LastingVoice))
     }
 
     fn ask(&mut self, query: Query) -> anyhow::Result<Answer> {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use althing_base::runtime::clock;
 use althing_modules::rooms::export::ExportedSettings;
-use althing_modules::rooms::operator::Membership;
+use althing_modules::rooms::operator::{Membership, Mute};
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{
@@ -194,6 +194,17 @@ impl Store {
     pub(super) fn room_members(&mut self, room: &BareJid) -> anyhow::Result<Vec<Membership>> {
         let rows = self.list(ReadRoomRows::new(room, RoomPart::Affiliations))?;
         rows.iter().map(|row| Ok(Membership::from_row(&row.value)?)).collect()
+    }
+
+    /// The mutes of a room that are in effect.
+    pub(super) fn room_mutes(&mut self, room: &BareJid) -> anyhow::Result<Vec<Mute>> {
+        if !self.server.has_lasting_voice()? {
+            return Ok(Vec::new());
+        }
+        let rows = self.list(ReadRoomRows::new(room, RoomPart::Mutes))?;
+        let mut mutes = rows.iter().map(|row| Mute::from_row(&row.value)).collect::<Result<Vec<_>, _>>()?;
+        mutes.retain(|mute| mute.is_in_effect(clock::now()));
+        Ok(mutes)
     }
 
     /// Waits while the account is being deleted, because the deletion would remove imported data too.

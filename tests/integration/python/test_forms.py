@@ -19,7 +19,7 @@ OPENFIRE_FIELDS = [f"x-muc#roomconfig_{name}" for name in ("reservednick", "canc
 TYPES = {
     "muc#roomconfig_": {
         "boolean": "allowinvites changesubject enablearchiving enablelogging membersonly moderatedroom "
-        "passwordprotectedroom persistentroom publicroom",
+        "passwordprotectedroom persistentroom publicroom readonly",
         "jid-multi": "roomadmins roomowners",
         "list-multi": "presencebroadcast",
         "list-single": "allowpm maxusers whois",

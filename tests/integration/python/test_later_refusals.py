@@ -112,6 +112,8 @@ class Site:
         node.run("room", "affiliate", BOARD, self.dan.jid, "member")
         node.run("room", "affiliate", LOBBY, "troll@far.test", "outcast")
         node.run("room", "set", LOBBY, "membersonly=true")
+        node.run("room", "mute", BOARD, "loud@far.test")
+        node.run("room", "set", LOBBY, "readonly=true")
         node.run("group", "remove", "staff", self.cleo.jid)
         self.api.delete(f"/v1/users/{self.owner.jid}/contacts/{self.dan.jid}")
         self.affiliate(node, "none")
@@ -136,6 +138,8 @@ class Site:
             "room admin": members(api, BOARD)[self.dan.jid] == "admin",
             "room without a ban": "troll@far.test" not in members(api, LOBBY),
             "open room": not api.get(f"/v1/rooms/{LOBBY}")["options"]["members_only"],
+            "voice": not api.items(f"/v1/rooms/{BOARD}/mutes"),
+            "writable room": not api.get(f"/v1/rooms/{LOBBY}")["options"]["read_only"],
             "group": self.cleo.jid in node.run("group", "show", "staff"),
             "presence in the group": roster.get(self.cleo.jid) == "both",
             "presence": roster.get(self.dan.jid) == "both",

@@ -190,9 +190,11 @@ def test_a_restriction_that_rooms_cannot_apply_is_reported(stopped, tmp_path):
     assert "captcha_protected" in str(report_of(stopped, write(tmp_path, text), code=LEFT_BEHIND))
 
 
-def test_a_muted_occupant_is_reported(stopped, tmp_path):
+def test_a_muted_occupant_stays_muted(tmp_path):
     text = (DATA / "ejabberd.dump").read_text().replace("<<>>},moderator}", "<<>>},visitor}")
-    assert "muted occupants" in str(report_of(stopped, write(tmp_path, text), code=LEFT_BEHIND))
+    with Node(tmp_path / "node", KEEP_ALL, DOMAIN) as node:
+        report_of(node, write(tmp_path, text))
+        assert node.rows("room", "mutes", ROOM) == [{"user": f"bob@{DOMAIN}", "muted_until": None}]
 
 
 def test_the_output_of_export2sql_is_named(stopped, tmp_path):

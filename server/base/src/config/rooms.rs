@@ -22,6 +22,8 @@ section! {
         occupants: usize = 10_000, in 2..=100000 => Kept, Reload;
         /// Number of occupants whose presence a large room sends to the others. Moderators and recent speakers are shown in addition.
         broadcast_occupants: usize = 250, in 1..=2000 => Kept, Reload;
+        /// In a room with more members or occupants, markers, receipts and chat states reach only their sender.
+        signal_members: usize = 50, in 0..=200000 => Kept, Reload;
         /// Maximum total number of owners, admins, members and bans per room.
         affiliations: usize = 10_000, in 1..=100000 => Kept, Reload;
         /// Messages, invitations and presence changes that a user can send to a room in a minute; 0 for no limit. A stanza counts once for

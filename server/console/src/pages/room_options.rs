@@ -20,6 +20,7 @@ pub(super) fn fields(options: &RoomOptions) -> Html {
         (flag_field("Public: listed in the room directory", "public", options.public))
         (flag_field("Only members can join", "members_only", options.members_only))
         (flag_field("Moderated: non-members need permission to post", "moderated", options.moderated))
+        (flag_field("Read-only: only owners, admins and moderators can post", "read_only", options.read_only))
         (flag_field("Messages are archived: turning this off deletes the archive", "archived", options.archived))
         (flag_field("Members can invite", "members_can_invite", options.members_can_invite))
         (flag_field("Participants can change the subject", "subject", options.participants_can_change_subject))
@@ -58,6 +59,7 @@ pub(super) fn edits(visit: &Visit) -> Result<RoomOptionChanges, Error> {
         public: flag("public")?,
         members_only: flag("members_only")?,
         moderated: flag("moderated")?,
+        read_only: flag("read_only")?,
         archived: flag("archived")?,
         members_can_invite: flag("members_can_invite")?,
         participants_can_change_subject: flag("subject")?,

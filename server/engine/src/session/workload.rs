@@ -25,6 +25,7 @@ use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::routing::rooms::is_room;
 use crate::routing::rooms::listeners::RoomListeners;
+use crate::routing::rooms::rates::count_receivers;
 
 /// The work of a login, with its handshake and the commits of its route.
 pub const LOGIN_WORK: Duration = Duration::from_millis(5);
@@ -114,7 +115,8 @@ fn of_handling(node: &NodeContext, effect: &Effect) -> Duration {
             (_, Some(to)) => in_room(stanza, || {
                 // The other nodes have about as many occupants.
                 let here = node.state::<RoomListeners>().count(&to.to_bare());
-                of_stanza(stanza, here * node.nodes_up().len().max(1))
+                let occupants = here * node.nodes_up().len().max(1);
+                of_stanza(stanza, count_receivers(stanza, occupants, &node.config().rooms))
             }),
         },
         Effect::Notify { .. } | Effect::Session(_) | Effect::Resume(_) => Duration::ZERO,

@@ -46,6 +46,7 @@ use super::foreign::Delivery;
 use super::operator::{Change, SubscriptionChange, with_condition};
 use super::other_servers::Outboxes;
 use super::publisher::Publisher;
+use super::read_positions::ReadPositions;
 use super::room::{
     Facts, Found, Incoming, Read, Requester, Room, Sender, Step, needs_commands, retracted_id,
 };
@@ -126,6 +127,7 @@ struct Actor<'a> {
     former_members: BTreeSet<BareJid>,
     outboxes: Outboxes,
     searches: TextSearches,
+    positions: ReadPositions,
     withheld: WithheldEvents,
     /// The occupants' sessions that have ended, and until when their unavailable presence is awaited.
     departing: BTreeMap<BindIndex, Instant>,
@@ -145,7 +147,7 @@ fn load_of(request: &Request, room: &Room) -> Load {
     let Some(stanza) = shared.stanza() else { return Load::default() };
 
     let bytes = shared.xml().len();
-    let work = workload::of_room_stanza(stanza, bytes, room.occupant_count());
+    let work = workload::of_room_stanza(stanza, bytes, room.count_receivers(stanza));
     Load { stanzas: 1, bytes: bytes as u64, work }
 }
 
@@ -161,6 +163,7 @@ pub(super) async fn run(node: &Arc<NodeContext>, jid: &BareJid, mailbox: mpsc::R
         former_members: BTreeSet::new(),
         outboxes: Outboxes::new(node, jid),
         searches: TextSearches::default(),
+        positions: ReadPositions::default(),
         withheld: WithheldEvents::new(),
         departing: BTreeMap::new(),
         component_timed_out: None,
@@ -195,6 +198,7 @@ pub(super) async fn run(node: &Arc<NodeContext>, jid: &BareJid, mailbox: mpsc::R
     }
 
     std::mem::take(&mut actor.searches).abort(node);
+    std::mem::take(&mut actor.positions).detach(node, jid);
 }
 
 impl Actor<'_> {
@@ -234,13 +238,7 @@ impl Actor<'_> {
             }
 
             room.begin_step(self.facts());
-            if !room.knows_unlisted() {
-                let unlisted = match room.revision() {
-                    Some(_) => stored::unlisted(self.node, self.jid).await?,
-                    None => Vec::new(),
-                };
-                room.set_unlisted(unlisted);
-            }
+            self.read_remaining_rows(room).await?;
             let has_lost_node = node_changes != self.node.routes.losses();
             if has_lost_node || placement_index != self.node.routes.placement_index() {
                 // Another node may have had the room in between.
@@ -256,6 +254,7 @@ impl Actor<'_> {
                 next_upkeep = self.departing.values().copied().fold(Instant::now() + interval, Instant::min);
                 room.check_remote_clients();
                 room.forget_absent_accounts();
+                room.review_mutes(self.node.expiry_time());
             }
 
             self.decide(room).await?;
@@ -279,7 +278,8 @@ impl Actor<'_> {
                 tokio::task::yield_now().await;
                 continue;
             }
-            let is_waiting = !self.searches.is_empty() || !self.withheld.is_empty();
+            let is_waiting =
+                !self.searches.is_empty() || !self.withheld.is_empty() || !self.positions.is_empty();
             if !room.is_active() && !is_waiting && (is_upkeep || room.revision().is_none()) {
                 return Ok(());
             }
@@ -291,9 +291,26 @@ impl Actor<'_> {
                 envelope = self.mailbox.recv() => self.envelopes.extend(envelope),
                 () = self.searches.wait(), if !self.searches.is_empty() => {}
                 () = self.withheld.wait(), if !self.withheld.is_empty() => {}
+                () = self.positions.wait(), if !self.positions.is_empty() => {}
                 () = sleep_until(wake) => {}
             }
         }
+    }
+
+    /// Reads the unlisted members and the mutes, unless the room has them. Mutes begin when the last node is upgraded.
+    async fn read_remaining_rows(&self, room: &mut Room) -> Result<(), Interruption> {
+        let is_stored = room.revision().is_some();
+        if !room.knows_unlisted() {
+            room.set_unlisted(if is_stored {
+                stored::unlisted(self.node, self.jid).await?
+            } else {
+                Vec::new()
+            });
+        }
+        if !room.stores_mutes() && stored::supports_mutes(self.node) {
+            room.set_mutes(if is_stored { stored::mutes(self.node, self.jid).await? } else { Vec::new() });
+        }
+        Ok(())
     }
 
     /// All accounts with a session, if listing them is cheaper than this many lookups in the route table.
@@ -317,7 +334,7 @@ impl Actor<'_> {
         if !report.members.is_empty() {
             broadcast::to_accounts(
                 self.node,
-                activity::notification(self.jid, report.last),
+                activity::notification(self.jid, report.last, report.new_name.as_deref()),
                 &report.members,
                 None,
             );
@@ -726,6 +743,7 @@ impl Actor<'_> {
             reads,
             messages,
             mentions,
+            read_marks,
             texts,
             fan_out,
             withholding,
@@ -751,6 +769,7 @@ impl Actor<'_> {
         }
 
         self.withheld.record_step(node, self.jid, withholding);
+        room.record_readers(self.positions.advance(node, self.jid, read_marks));
         self.refusal = None;
         self.former_members.clear();
         self.count_occupants(room.occupant_count());

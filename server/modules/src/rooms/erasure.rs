@@ -208,7 +208,7 @@ async fn replace_messages(
     Ok(())
 }
 
-/// Erases `user` from the occupants, the subject and the stored events. Returns `false` if it has to be called again.
+/// Erases `user` from the occupants, the mutes, the subject and the stored events. Returns `false` if it has to be called again.
 async fn erase_state(node: &Arc<NodeContext>, room: &BareJid, user: &BareJid) -> Result<bool, RoomError> {
     let settings = stored::settings(node, room).await?.filter(Settings::is_in_use);
     let Some(head) = node.storage.ask(GetRoomHead { room: room.clone() }).await? else { return Ok(true) };
@@ -225,6 +225,7 @@ async fn erase_state(node: &Arc<NodeContext>, room: &BareJid, user: &BareJid) ->
 
     if settings.as_ref().is_some_and(|it| it.has_subject_of(user))
         || is_occupant(node, room, &head, user).await?
+        || stored::mutes(node, room).await?.iter().any(|mute| mute.user == *user)
     {
         ask(node, room, Erasure::Presence(user.clone())).await?;
         return Ok(false);

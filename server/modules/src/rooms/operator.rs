@@ -29,11 +29,11 @@ use althing_storage::{
 };
 
 use super::bot_access::{excluded_bots, exclusion_text};
-use super::options::{MAX_OCCUPANTS_OPTION, NO_LIMIT};
+use super::options::{MAX_OCCUPANTS_OPTION, NO_LIMIT, READ_ONLY_OPTION};
 pub use super::options::{Options, PREFIX};
 pub use super::room::Membership;
 use super::room::Settings;
-pub use super::room::{Erasure, Hat};
+pub use super::room::{Erasure, Hat, Mute};
 use super::stored::{self, Interruption};
 use super::subscriptions::Subscriber;
 
@@ -168,6 +168,15 @@ pub enum Change {
     /// An update of one member of an existing room, which also reserves a nickname. An empty one ends the reservation. Since
     /// version 6.
     UpdateWithNick(Update, String),
+    /// Mutes a user, in place of an earlier mute. Since version 11.
+    Mute {
+        /// The user, and the end of the mute.
+        mute: Mute,
+        /// The reason, which the occupants see.
+        reason: Option<String>,
+    },
+    /// Lifts a mute. If there is none, the refusal has the condition `unexpected-request`. Since version 11.
+    Unmute(BareJid),
 }
 
 /// A change of a room's subscribers (MucSub). It travels in place of a [`Change`], with a number that no `Change`
@@ -219,6 +228,8 @@ impl Change {
             Change::Destroy { .. } => "destroyed",
             Change::Moderate { .. } => "messages removed",
             Change::Erase(_) => "user erased",
+            Change::Mute { .. } => "user muted",
+            Change::Unmute(_) => "user unmuted",
         }
     }
 
@@ -238,7 +249,13 @@ impl Change {
             }
             Change::Kick { reason, .. } | Change::Destroy { reason, .. } => check_reason(reason.as_deref()),
             Change::Moderate { reason, .. } => check_reason(reason.as_deref()),
-            Change::Erase(_) => Ok(()),
+            Change::Mute { mute: Mute { user, .. }, .. } if user.node().is_none() => {
+                let text =
+                    format!("{user} is a domain, which can only be banned: write a user as user@domain");
+                Err(RoomError::Invalid(text))
+            }
+            Change::Mute { reason, .. } => check_reason(reason.as_deref()),
+            Change::Erase(_) | Change::Unmute(_) => Ok(()),
             Change::UpdateWithNick(update, nick) => {
                 check_text("the nickname", nick)?;
                 Change::Update(update.clone()).check()
@@ -255,10 +272,25 @@ impl Change {
         }
     }
 
+    /// Whether it concerns a mute, or makes a room read-only. An older node would not say why it refuses that.
+    fn needs_lasting_voice(&self) -> bool {
+        let is_read_only = |option: &RoomOption| {
+            option.name == READ_ONLY_OPTION && matches!(option.value.as_str(), "true" | "1")
+        };
+        match self {
+            Change::Mute { .. } | Change::Unmute(_) => true,
+            Change::Create { options, .. }
+            | Change::Configure(options)
+            | Change::Update(Update { options, .. }) => options.iter().any(is_read_only),
+            _ => false,
+        }
+    }
+
     /// The users who must have an account. After a typing error, their rights would belong to whoever registers that name.
     fn needed_accounts(&self, node: &NodeContext) -> Vec<&BareJid> {
         match self {
             Change::Create { owner, .. } => vec![owner],
+            Change::Mute { mute, .. } if node.serves(mute.user.domain().as_str()) => vec![&mute.user],
             Change::Update(update) | Change::UpdateWithNick(update, _) => {
                 let members = update.affiliations.iter().filter(|(_, new)| **new >= Affiliation::Member);
                 members.map(|(user, _)| user).filter(|user| node.serves(user.domain().as_str())).collect()
@@ -621,6 +653,25 @@ pub async fn occupants(
     read_part(node, room, RoomPart::Occupants, after, limit, OccupantDetails::decode).await
 }
 
+/// Up to `limit` mutes of a room, sorted by domain and name.
+///
+/// # Errors
+/// The store does not answer.
+pub async fn mutes(
+    node: &NodeContext,
+    room: &BareJid,
+    after: Option<Bytes>,
+    limit: usize,
+) -> Result<Listed<Mute>, RoomError> {
+    if !stored::supports_mutes(node) {
+        return Ok(Listed { entries: Vec::new(), next: None });
+    }
+    let mut listed = read_part(node, room, RoomPart::Mutes, after, limit, Mute::from_row).await?;
+    // Only a running room deletes its expired mutes.
+    listed.entries.retain(|mute| mute.is_in_effect(node.now()));
+    Ok(listed)
+}
+
 async fn read_part<T>(
     node: &NodeContext,
     room: &BareJid,
@@ -691,6 +742,10 @@ pub async fn change(
 ) -> Result<(), RoomError> {
     check_address(node, room)?;
     change.check()?;
+    if change.needs_lasting_voice() && !stored::supports_mutes(node) {
+        let text = "mutes and read-only rooms are available once all nodes run this release".to_owned();
+        return Err(RoomError::Refused { condition: StanzaCondition::NotAllowed, text });
+    }
     check_isolation(node, room, &change.new_members())?;
     try_join_all(change.needed_accounts(node).into_iter().map(|user| check_account(node, user))).await?;
     check_bots(node, room, &change.new_members()).await?;
@@ -702,6 +757,7 @@ pub async fn change(
     let (user, affiliation) = match change {
         Change::Create { owner: user, .. } | Change::SetHats { user, .. } => (Some(user.as_str()), None),
         Change::Affiliate { user, affiliation, .. } => (Some(user.as_str()), Some(affiliation.name())),
+        Change::Mute { mute: Mute { user, .. }, .. } | Change::Unmute(user) => (Some(user.as_str()), None),
         Change::Kick { nick, .. } => (Some(nick.as_str()), None),
         Change::Configure(_)
         | Change::Destroy { .. }

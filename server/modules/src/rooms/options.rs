@@ -36,6 +36,8 @@ const LOGGING: &str = "muc#roomconfig_enablelogging";
 
 /// The field that permits subscriptions, without the prefix. Apps know it by this very name, as on ejabberd.
 pub(super) const SUBSCRIPTIONS_OPTION: &str = "allow_subscription";
+/// The field that makes a room read-only, without the prefix.
+pub(super) const READ_ONLY_OPTION: &str = "readonly";
 /// The field with the maximum number of occupants, without the prefix.
 pub(super) const MAX_OCCUPANTS_OPTION: &str = "maxusers";
 /// Its value if only the limit of the server applies (§10.1.3).
@@ -63,6 +65,9 @@ pub struct Options {
     pub is_members_only: bool,
     /// Whether guests need permission to speak.
     pub is_moderated: bool,
+    /// Whether only moderators can post.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_read_only: bool,
     /// Whether all occupants see real addresses.
     pub is_non_anonymous: bool,
     /// Whether its messages are archived.
@@ -102,6 +107,7 @@ impl Default for Options {
             is_public: true,
             is_members_only: false,
             is_moderated: false,
+            is_read_only: false,
             is_non_anonymous: false,
             is_archived: true,
             password: None,
@@ -190,6 +196,7 @@ impl Options {
             is_public: self.is_public && other.is_public,
             is_members_only: self.is_members_only || other.is_members_only,
             is_moderated: self.is_moderated || other.is_moderated,
+            is_read_only: self.is_read_only || other.is_read_only,
             is_non_anonymous: self.is_non_anonymous && other.is_non_anonymous,
             is_archived: self.is_archived && other.is_archived,
             is_archive_private: self.is_archive_private || other.is_archive_private,
@@ -228,6 +235,7 @@ impl Options {
             .with(flag("membersonly", "Only members can enter", self.is_members_only))
             .with(flag("allowinvites", "Members can invite others to become members", self.members_invite))
             .with(flag("moderatedroom", "Guests need permission to speak", self.is_moderated))
+            .with(flag(READ_ONLY_OPTION, "Only moderators can post", self.is_read_only))
             .with(flag(
                 "changesubject",
                 "Participants can change the subject",
@@ -326,6 +334,7 @@ impl Options {
                 "membersonly" => new.is_members_only = flag,
                 "allowinvites" => new.members_invite = flag,
                 "moderatedroom" => new.is_moderated = flag,
+                READ_ONLY_OPTION => new.is_read_only = flag,
                 "changesubject" => new.participants_change_subject = flag,
                 "enablearchiving" => new.is_archived = flag,
                 "passwordprotectedroom" => wants_password = Some(flag),

@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 
 use althing_base::rules::own_xml;
 use althing_base::rules::room_events::{Event, Notice};
+use althing_cluster::feature::Feature as ProtocolFeature;
 use althing_cluster::wire::{self, WireError};
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
@@ -20,7 +21,7 @@ use althing_storage::{
     ReadRoomArchive, ReadRoomRows, RoomChange, RoomMessage, RoomPart, RoomTombstone, StorageError,
 };
 
-use super::room::{MAX_HISTORY_BYTES, Membership, Read, Rows, Settings, Wanted, fits_history};
+use super::room::{MAX_HISTORY_BYTES, Membership, Mute, Read, Rows, Settings, Wanted, fits_history};
 use crate::archive::search::ArchiveOf;
 use crate::archive::{described, results, scheduler};
 
@@ -166,6 +167,19 @@ pub(super) async fn members(node: &NodeContext, room: &BareJid) -> Result<Vec<Me
 /// The members who do not have the room among their conversations.
 pub(super) async fn unlisted(node: &NodeContext, room: &BareJid) -> Result<Vec<BareJid>, Interruption> {
     decoded(node, room, RoomPart::Unlisted).await
+}
+
+/// The mutes of a room, including expired ones that it has not deleted yet.
+pub(super) async fn mutes(node: &NodeContext, room: &BareJid) -> Result<Vec<Mute>, Interruption> {
+    if !supports_mutes(node) {
+        return Ok(Vec::new());
+    }
+    decoded(node, room, RoomPart::Mutes).await
+}
+
+/// Whether all nodes know mutes and read-only rooms.
+pub(super) fn supports_mutes(node: &NodeContext) -> bool {
+    node.storage.engine.supports(ProtocolFeature::LastingVoice)
 }
 
 async fn decoded<T: DeserializeOwned>(

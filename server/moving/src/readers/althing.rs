@@ -161,6 +161,10 @@ pub(super) fn subject(subject: &Element) -> Outcome<Record> {
     Ok(Record::Subject { text: subject.text(), nick: text(subject, "nick"), stamp: time(subject, "stamp")? })
 }
 
+pub(super) fn room_mute(mute: &Element) -> Outcome<Record> {
+    Ok(Record::RoomMute { jid: attribute(mute, "jid")?, until: time(mute, "until")? })
+}
+
 pub(super) fn read_member(item: &Element, out: &mut Output<'_>) -> Outcome {
     let jid = attribute(item, "jid")?;
     let affiliation = attribute(item, "affiliation")?;

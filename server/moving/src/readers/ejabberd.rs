@@ -496,18 +496,18 @@ fn affiliation_in(pair: &Term) -> Outcome<&str> {
     pair.at(1).atom().map_or_else(|| atom(pair.at(1).at(0)), Ok)
 }
 
-/// In a moderated room, ejabberd gives a returning occupant their last role. Here, only a subscription keeps a role.
+/// In a moderated room, ejabberd gives a returning occupant their last role.
 fn read_mutes(options: &Term, subscribers: &mut Subscribers, out: &mut Output<'_>) -> Outcome {
     if !["moderated", "members_by_default"].iter().all(|option| is_true(options.get(option))) {
         return Ok(());
     }
     let is_muted = |role: &&Term| role.at(1).atom().or(role.at(1).at(0).atom()) == Some("visitor");
     out.each(options.get("roles").parts().iter().filter(is_muted), |out, role| {
-        let Some(subscription) = subscribers.get_mut(&normal_address(&address(role.at(0))?)) else {
-            return out.skip("muted occupants can speak again, because roles in rooms are not imported");
-        };
-        subscription.is_muted = true;
-        Ok(())
+        let jid = address(role.at(0))?;
+        if let Some(subscription) = subscribers.get_mut(&normal_address(&jid)) {
+            subscription.is_muted = true;
+        }
+        out.put(Record::RoomMute { jid, until: None })
     })
 }
 

@@ -461,6 +461,7 @@ impl Walk {
             }
             (Level::Room { .. }, "subject", FORMAT) => althing::subject(&document.complete()?)?,
             (Level::Room { .. }, "state", ALTHING) => althing::room_state(&document.complete()?)?,
+            (Level::Room { .. }, "mute", ALTHING) => althing::room_mute(&document.complete()?)?,
             (Level::Affiliations, "item", ns::MUC_ADMIN) => {
                 return althing::read_member(&document.complete()?, out);
             }

@@ -47,6 +47,7 @@ static FORMER_DEFAULTS: LazyLock<Vec<FormerDefault>> = LazyLock::new(|| {
         ("limits.account_stanzas_per_second", json!(0)),
         ("offline.expiry_days", json!(30)),
         ("rooms.default_persistent", json!(false)),
+        ("rooms.signal_members", json!(200_000)),
         ("sources.revocation_codes", json!([])),
         ("upload.expiry_days", json!(30)),
     ];

@@ -242,6 +242,7 @@ fn label(kind: RefusalKind) -> &'static str {
         RefusalKind::Invitations => "revoked or used invitations",
         RefusalKind::RoomRemovals => "removed or demoted room members",
         RefusalKind::RoomBans => "bans in rooms",
+        RefusalKind::RoomMutes => "mutes in rooms",
         RefusalKind::RoomOptions => "rooms with a new password or stricter options",
         RefusalKind::GroupRemovals => "removed group members",
         RefusalKind::Nodes => "pubsub nodes that admit fewer users",

@@ -55,6 +55,8 @@ pub enum RefusalKind {
     RoomRemovals,
     /// A room has banned a user or a domain.
     RoomBans,
+    /// A room has muted a user.
+    RoomMutes,
     /// A room has a new password, or has become private.
     RoomOptions,
     /// A shared group has lost a member.
@@ -188,7 +190,8 @@ const COMPARED: &[&[Keyspace]] = &[
     super::server_blocks::ROWS,
     sign_on::ROWS,
     super::subscriptions::ROWS,
-    &[super::directories::LINKS, super::pubsub::NODES, super::rooms::AFFILIATIONS, super::rooms::SETTINGS],
+    &[super::directories::LINKS, super::pubsub::NODES],
+    &[super::rooms::AFFILIATIONS, super::rooms::MUTES, super::rooms::SETTINGS],
 ];
 
 /// The additional rows that are read when a refusal is repeated. A row that is not kept would read as absent.

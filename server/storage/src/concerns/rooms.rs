@@ -73,6 +73,8 @@ const TOMBSTONE_ORDER: Keyspace = Keyspace::of_nobody(b'9', RowContent::Data);
 const OVERFLOWS: Keyspace = Keyspace::of_addresses(b'6', RowContent::Data).left_out().with_sessions();
 /// 0xa1 room user: a member who does not have the room among their conversations.
 const UNLISTED: Keyspace = Keyspace::of_addresses(0xa1, RowContent::Data);
+/// 0xa7 room user: a mute. Like a ban, it names an address and outlasts its account.
+pub(super) const MUTES: Keyspace = Keyspace::of_addresses(0xa7, RowContent::Data);
 pub(crate) const ROWS: &[Keyspace] = &[
     HEADS,
     SETTINGS,
@@ -90,6 +92,7 @@ pub(crate) const ROWS: &[Keyspace] = &[
     OVERFLOWS,
     FOLLOWERS,
     UNLISTED,
+    MUTES,
     member_summary::SUMMARIES,
     push_index::INDEX,
     push_index::LINKS,
@@ -214,6 +217,8 @@ pub enum RoomChange {
     Cause(Option<String>),
     /// Whether the room is hidden from this member's conversations. The row ends with the membership. Since version 6.
     Unlisted(BareJid, bool),
+    /// The mute of this user. Since version 11.
+    Mute(BareJid, Option<Bytes>),
 }
 
 /// Changes a room. Returns `false` and changes nothing if the room has another revision, also if the commit is repeated.
@@ -321,6 +326,7 @@ impl RoomChange {
             RoomChange::Follower(user, None) => return Ok(push_index::remove_follower(rows, room, &user)?),
             RoomChange::Unlisted(user, true) => return Ok(rows.put(unlisted_key(room, &user), &user)?),
             RoomChange::Unlisted(user, false) => (unlisted_key(room, &user), None),
+            RoomChange::Mute(user, value) => (pair_key(&MUTES, room, &user), value),
             RoomChange::Unnotified(number) => return Ok(followers::add_unnotified(rows, room, number)?),
             RoomChange::Send(record) => return Ok(record.put(rows, Vec::new())?),
             RoomChange::DeleteMessages(numbers) => {
@@ -392,6 +398,8 @@ pub enum RoomPart {
     EventsAfter(u64),
     /// The address of each [unlisted](RoomChange::Unlisted) member. Since version 6.
     Unlisted,
+    /// One row for each muted user. Since version 11.
+    Mutes,
 }
 
 /// A row of a room.
@@ -440,6 +448,7 @@ impl Lookup for ReadRoomRows {
             RoomPart::Settings => (SETTINGS, None),
             RoomPart::Vcard => (VCARDS, None),
             RoomPart::Unlisted => (UNLISTED, None),
+            RoomPart::Mutes => (MUTES, None),
             RoomPart::Affiliations => (AFFILIATIONS, None),
             RoomPart::Occupants => (OCCUPANTS, None),
             RoomPart::EventsAfter(number) => (EVENTS, Some(Bytes::copy_from_slice(&number.to_be_bytes()))),

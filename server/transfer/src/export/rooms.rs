@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use althing_modules::archived_id;
 use althing_modules::rooms::export::ExportedSettings;
-use althing_modules::rooms::operator::Membership;
+use althing_modules::rooms::operator::{Membership, Mute};
 use althing_modules::rooms::subscriptions::Subscription;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
@@ -115,6 +115,13 @@ impl Export<'_, '_> {
             self.out.child_of("query", ns::MUC_ADMIN, &item.build())?;
         }
         self.out.end_if_open("query")?;
+
+        for Mute { user, until } in self.store.room_mutes(room)? {
+            let mute = Element::builder("mute", EXTENSION)
+                .set(name!("jid"), user.as_str())
+                .attr(name!("until").to_owned(), until.map(|until| until.to_xep0082()));
+            self.out.element(&mute.build())?;
+        }
 
         let mut after = None;
         while let Some(last) = self.room_archive(room, None, after)? {

@@ -23,6 +23,8 @@ const STRICTER_ROOM: &str = "the room keeps restrictions or a password that it d
                              `althing room show` lists its options, and `althing room set` changes them";
 const WITHHELD_AFFILIATIONS: &str = "nobody is added to the room or promoted, because its affiliations have also changed here: \
                                      use `althing room affiliate` for those who belong in it";
+const NEEDS_UPGRADE: &str =
+    "a room that is read-only or has mutes can be imported once all nodes run this release";
 
 impl Loader<'_> {
     /// Adds a subscription to the current room.
@@ -87,6 +89,11 @@ impl Loader<'_> {
                 return Ok(false);
             }
         };
+        if room.rows.restricts_voice() && !self.store.server.has_lasting_voice()? {
+            self.report_unusable(&owner.origin, Unusable::Skipped(NEEDS_UPGRADE.to_owned()));
+            return Ok(false);
+        }
+
         let settings = room.rows.settings_digest()?;
         let members = room.rows.members_digest();
         let earlier = |place| owner.earlier.own(&place).map(|mark| mark.digest);
@@ -107,6 +114,9 @@ impl Loader<'_> {
             }
 
             let mut changes = if has_new_settings { room.rows.settings_changes()? } else { Vec::new() };
+            if earlier.0 != settings {
+                changes.extend(room.rows.mute_changes(&self.store.room_mutes(&owner.jid)?)?);
+            }
             changes.extend(member_changes);
             if has_new_settings && room.rows.is_stricter_than_source() {
                 self.report.warn(STRICTER_ROOM);

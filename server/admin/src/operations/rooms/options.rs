@@ -34,6 +34,9 @@ pub struct RoomOptions {
     pub members_only: bool,
     /// Whether non-members need permission to post.
     pub moderated: bool,
+    /// Whether only moderators can post.
+    #[serde(default)]
+    pub read_only: bool,
     /// Whether the room archives its messages.
     pub archived: bool,
     /// Whether members can invite others to become members.
@@ -62,6 +65,7 @@ impl From<Options> for RoomOptions {
             public: options.is_public,
             members_only: options.is_members_only,
             moderated: options.is_moderated,
+            read_only: options.is_read_only,
             archived: options.is_archived,
             members_can_invite: options.members_invite,
             participants_can_change_subject: options.participants_change_subject,
@@ -97,6 +101,8 @@ pub struct RoomOptionChanges {
     pub members_only: Option<bool>,
     /// Whether non-members need permission to post. For a new room, the default is `rooms.default_moderated`.
     pub moderated: Option<bool>,
+    /// Whether only moderators, such as owners and admins, can post.
+    pub read_only: Option<bool>,
     /// Whether the room archives its messages. For a new room, the default is `rooms.default_archived`.
     pub archived: Option<bool>,
     /// Whether members can invite others to become members. For a new room, the default is `rooms.default_members_invite`.
@@ -138,6 +144,7 @@ impl RoomOptionChanges {
             ("publicroom", flag(self.public)),
             ("membersonly", flag(self.members_only)),
             ("moderatedroom", flag(self.moderated)),
+            ("readonly", flag(self.read_only)),
             ("enablearchiving", flag(self.archived)),
             ("allowinvites", flag(self.members_can_invite)),
             ("changesubject", flag(self.participants_can_change_subject)),

@@ -87,6 +87,19 @@ impl Cost {
     }
 }
 
+/// Whether a message has a chat marker, a receipt or a chat state, and no content.
+pub fn is_signal(message: &Element) -> bool {
+    let namespaces = [ns::CHAT_MARKERS, ns::RECEIPTS, ns::CHAT_STATES];
+    message.name() == "message"
+        && message.children().all(is_part_of_signal)
+        && message.children().any(|child| namespaces.iter().any(|namespace| child.has_ns(*namespace)))
+}
+
+/// How many of a room's occupants get a stanza to it, at most. A large room returns a signal only to its sender.
+pub fn count_receivers(stanza: &Stanza, occupants: usize, limits: &Rooms) -> usize {
+    if occupants > limits.signal_members && is_signal(stanza.element()) { 1 } else { occupants }
+}
+
 fn is_part_of_signal(child: &Element) -> bool {
     let namespaces = [ns::CHAT_MARKERS, ns::RECEIPTS, ns::CHAT_STATES, ns::HINTS, ns::STANZA_ID];
     namespaces.iter().any(|namespace| child.has_ns(*namespace))

@@ -71,8 +71,9 @@ impl Room {
     fn request_voice(&mut self, incoming: &Incoming<'_>) -> Handled {
         let visitor = self.sending_occupant(&incoming.sender)?;
         require(visitor.role == Role::Visitor, StanzaCondition::NotAllowed, "you already have voice")?;
+        let options = &self.settings.options;
         require(
-            !self.settings.options.occupant_rules.forbids_voice_requests,
+            !options.occupant_rules.forbids_voice_requests && !options.is_read_only,
             StanzaCondition::Forbidden,
             "this room does not accept requests for voice",
         )?;
@@ -99,6 +100,7 @@ impl Room {
             None => self.occupant_named(form.value("muc#roomnick").unwrap_or_default())?,
         };
         if visitor.role == Role::Visitor {
+            self.check_voice_change(&visitor.user, Role::Visitor, Role::Participant)?;
             let nick = visitor.nick().to_owned();
             let actor = self.nicks.get(&sender.jid).cloned();
             self.impose_role(
@@ -151,8 +153,8 @@ impl Room {
         let options = &self.settings.options;
         let is_open = !options.is_members_only && !options.is_moderated && options.password.is_none();
         // Membership brings voice, so it must not be a way around a moderator's decision.
-        let is_muted =
-            || self.occupants.values().any(|it| it.user == sender.user && it.role == Role::Visitor);
+        let is_visitor = |occupant: &Occupant| occupant.user == sender.user && occupant.role == Role::Visitor;
+        let is_muted = || !options.is_read_only && self.occupants.values().any(is_visitor);
         // Strangers must not fill the list, because the admins need it for bans.
         let has_capacity = self.members.len() < self.facts.config.rooms.affiliations / 2;
         if self.affiliation(&sender.user) >= Affiliation::Member || is_open && has_capacity && !is_muted() {

@@ -68,7 +68,7 @@ impl Room {
             return Ok(false);
         };
 
-        self.check_speaker(incoming.stanza.element(), role)?;
+        self.check_speaker(incoming, role)?;
         // It would otherwise either run again, or be published.
         if incoming.stanza.element().has_child("replace", CORRECTION) {
             return Err(bad_request("an edit cannot run a command: send it as a new message"));

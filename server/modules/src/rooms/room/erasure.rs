@@ -21,7 +21,7 @@ pub enum Erasure {
         /// The replacements.
         tombstones: Vec<RoomMessage>,
     },
-    /// Removes the occupants of this user, and the subject if this user has set it.
+    /// Removes the occupants and the mute of this user, and the subject if this user has set it.
     Presence(BareJid),
     /// Deletes the stored events up to this number.
     Events(u64),
@@ -56,6 +56,7 @@ impl Room {
                 for nick in own.map(|(nick, _)| nick.clone()).collect::<Vec<_>>() {
                     self.set_role(&nick, Role::None, &Cause::default().with(Status::Kicked));
                 }
+                self.delete_mute(&user);
                 if self.settings.has_subject_of(&user) {
                     self.settings.subject = None;
                     self.draft.has_new_settings = true;

@@ -18,7 +18,7 @@ use althing_storage::{AccountId, MAX_DOCUMENT_BYTES, RoomChange, RoomData, impor
 use super::lifecycle::{Phase, Settings};
 use super::messages::{MAX_SUBJECT_BYTES, Subject};
 use super::rights::UNAPPROVED;
-use super::{Hat, Membership, filtered};
+use super::{Hat, Membership, Mute, filtered};
 use crate::pubsub::import::UnusedOption;
 use crate::rooms::options::{Options, PREFIX, submitted_logging};
 use crate::rooms::subscriptions::Subscription;
@@ -59,6 +59,7 @@ pub struct ImportedRoom {
     jid: BareJid,
     settings: Settings,
     members: BTreeMap<BareJid, Membership>,
+    mutes: Vec<Mute>,
     /// The members whose accounts were deleted here. Their names may belong to others by now.
     deleted: BTreeSet<BareJid>,
     vcard: Option<Vec<u8>>,
@@ -131,6 +132,7 @@ impl ImportedRoom {
                             .any(|name| var.ends_with(name));
                     settings.options.is_public &= !var.ends_with("publicroom");
                     settings.options.is_moderated |= var.ends_with("moderatedroom");
+                    settings.options.is_read_only |= var.ends_with("readonly");
                     unused.push(UnusedOption::Invalid(var));
                 }
             }
@@ -145,6 +147,7 @@ impl ImportedRoom {
                 jid,
                 settings,
                 members: BTreeMap::new(),
+                mutes: Vec::new(),
                 deleted: BTreeSet::new(),
                 vcard: None,
                 current_options: None,
@@ -245,6 +248,27 @@ impl ImportedRoom {
         Ok(self.members.len())
     }
 
+    /// Adds a mute.
+    pub fn mute(&mut self, mute: Mute) {
+        self.mutes.push(mute);
+    }
+
+    /// The number of mutes.
+    pub fn mute_count(&self) -> usize {
+        self.mutes.len()
+    }
+
+    /// Whether the room has mutes or is read-only, which older nodes would ignore.
+    pub fn restricts_voice(&self) -> bool {
+        self.settings.options.is_read_only || !self.mutes.is_empty()
+    }
+
+    /// The changes that add the mutes to the `stored` ones, but lift or shorten none.
+    pub fn mute_changes(&self, stored: &[Mute]) -> anyhow::Result<Vec<RoomChange>> {
+        let missing = Mute::missing_from(stored, &self.mutes);
+        Ok(missing.into_iter().map(Mute::to_change).collect::<Result<_, _>>()?)
+    }
+
     /// Leaves out the affiliation of a user whose account was deleted here, unless it is a ban. The digest still has it.
     pub fn leave_out(&mut self, user: BareJid) {
         self.deleted.insert(user);
@@ -338,15 +362,17 @@ impl ImportedRoom {
         options.is_public.then(|| if options.name.is_empty() { local } else { &options.name }.to_owned())
     }
 
-    /// The digest of the options, the subject and the vCard.
+    /// The digest of the options, the subject, the vCard and the mutes.
     pub fn settings_digest(&self) -> anyhow::Result<u64> {
         let subject = self.settings.subject.as_ref().map_or("", |subject| &subject.text);
         let options = serde_json::to_vec(&self.settings.options)?;
-        Ok(import_digest(&[
-            &options,
-            subject.as_bytes(),
-            &hashed_form(self.vcard.as_deref().unwrap_or_default()),
-        ]))
+        let vcard = hashed_form(self.vcard.as_deref().unwrap_or_default());
+        // A room without mutes keeps the digest that an earlier release has stored.
+        let mutes = self.mutes.iter().map(serde_json::to_vec).collect::<Result<Vec<_>, _>>()?;
+
+        let mut parts: Vec<&[u8]> = vec![&options, subject.as_bytes(), &vcard];
+        parts.extend(mutes.iter().map(Vec::as_slice));
+        Ok(import_digest(&parts))
     }
 
     /// The changes that replace them in a room of an earlier import.
@@ -411,12 +437,16 @@ impl ImportedRoom {
 
     /// All data but the messages.
     pub fn rows(&self, now: Timestamp, recreates: bool) -> anyhow::Result<Vec<RoomData>> {
-        // Bans come first, and one owner with the settings: the room can be entered from then on.
+        // Mutes and bans come first, and one owner with the settings: the room can be entered from then on.
         let mut members: Vec<&Membership> = self.stored_members().collect();
         members.sort_by_key(|member| member.affiliation);
         let first = usize::from(!members.is_empty());
         members.rotate_right(first);
-        let mut members = members.into_iter().map(row).collect::<anyhow::Result<Vec<_>>>()?.into_iter();
+        let mut members = members.into_iter().map(row).collect::<anyhow::Result<Vec<_>>>()?;
+        let others = members.split_off(first);
+        members.extend(self.mute_changes(&[])?.into_iter().chain(others));
+
+        let mut members = members.into_iter();
         let mut changes = vec![self.settings_row()?];
         changes.extend(self.listing().map(|name| RoomChange::Listing(Some(name))));
         changes.extend(members.by_ref().take(MEMBERS_PER_ENTRY));

@@ -57,6 +57,9 @@ pub(crate) struct Settings {
     /// Whether the room is persistent only by the built-in default, and so ends once it has nothing to lose.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) ends_when_unused: bool,
+    /// Whether the room is no longer read-only, but not all occupants have their voice back yet. A takeover continues with that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) restores_voice: bool,
     #[serde(skip_serializing_if = "NonPosts::is_empty")]
     pub(super) non_posts: NonPosts,
 }
@@ -264,6 +267,7 @@ impl Room {
             (FormKind::Cancel, _) => {}
             _ => {
                 let options = self.settings.options.changed_by(&form)?;
+                self.check_read_only(&options)?;
                 let changes = self.staff_changes(&form)?;
                 // Before the options, so that new admins stay in a room that becomes members-only.
                 let actor = self.nicks.get(&sender.jid).cloned();
@@ -281,6 +285,9 @@ impl Room {
     /// it takes a new private group for a public channel, and does not encrypt.
     pub(super) fn configure(&mut self, options: Options) {
         let was_logged = self.is_logged();
+        if self.settings.phase == Phase::Open && self.settings.options.name != options.name {
+            self.activity.record_renaming();
+        }
         self.settings.phase = Phase::Open;
         let old = std::mem::replace(&mut self.settings.options, options);
         self.draft.has_new_settings = true;
@@ -294,6 +301,7 @@ impl Room {
         if old.is_non_anonymous != self.settings.options.is_non_anonymous {
             codes.push(if old.is_non_anonymous { Status::NowSemiAnonymous } else { Status::NowNonAnonymous });
         }
+        self.settings.restores_voice |= old.is_read_only && !self.settings.options.is_read_only;
         self.announce_change(&codes);
         self.limit_archive();
         self.review_all();
@@ -347,14 +355,15 @@ impl Room {
             }
     }
 
-    /// Whether the room has no history, no subscribers, and no affiliation but its creator's.
+    /// Whether the room has no history, no subscribers, no mutes, and no affiliation but its creator's.
     fn is_unused(&self) -> bool {
         self.head.messages.is_empty()
             && self.subscribers.is_empty()
+            && self.mutes.is_empty()
             && self.members.keys().all(|user| Some(user) == self.settings.creator.as_ref())
     }
 
-    /// Deletes an affiliation of an abandoned room, or else the rest.
+    /// Deletes an affiliation or a mute of an abandoned room, or else the rest.
     pub(super) fn delete_next_row(&mut self) {
         // Subscribers still need the reason and the alternative.
         self.destroy(match &self.settings.phase {
@@ -365,6 +374,10 @@ impl Room {
             self.send_destruction_notice(&user);
             self.take_member(&user);
             self.list_for(&user);
+            return;
+        }
+        if let Some(user) = self.mutes.keys().next().cloned() {
+            self.delete_mute(&user);
             return;
         }
         let creator = std::mem::take(&mut self.settings).creator;
@@ -409,6 +422,7 @@ impl Room {
                 require(!exists, StanzaCondition::Conflict, "the room already exists")?;
                 let initial = Options { is_persistent: true, ..Options::initial(&self.facts.config) };
                 let options = with_options(&initial, options)?;
+                self.check_read_only(&options)?;
                 self.check_persistence(&options)?;
                 self.create(&owner, false)?;
                 self.configure(options);
@@ -430,7 +444,11 @@ impl Room {
                 }
                 self.update(update, Some(nick))?;
             }
-            Change::Configure(options) => self.configure(with_options(&self.settings.options, options)?),
+            Change::Configure(options) => {
+                let options = with_options(&self.settings.options, options)?;
+                self.check_read_only(&options)?;
+                self.configure(options);
+            }
             Change::Affiliate { user, affiliation, reason } => {
                 let change = AffiliationChange {
                     reason: check_reason(reason)?,
@@ -453,6 +471,8 @@ impl Room {
                     &Cause { reason: reason.as_deref(), ..Cause::default().with(Status::Kicked) },
                 );
             }
+            Change::Mute { mute, reason } => self.mute(mute, check_reason(reason)?.as_deref())?,
+            Change::Unmute(user) => self.unmute(&user)?,
             Change::Moderate { .. } => return Err(bad_request("the messages have to be read first")),
             Change::Destroy { alternative, reason } => {
                 let reason = check_reason(reason)?;
@@ -482,6 +502,7 @@ impl Room {
         };
         let is_configured = creates || !options.is_empty();
         let options = with_options(&current, options)?;
+        self.check_read_only(&options)?;
         let reason = check_reason(reason)?;
         if is_configured {
             self.check_persistence(&options)?;

@@ -137,8 +137,11 @@ impl Room {
     }
 
     /// Whether a sender with this role may send the message to all occupants.
-    pub(super) fn check_speaker(&self, message: &Element, role: Role) -> Handled {
-        require(role >= Role::Participant, StanzaCondition::Forbidden, "you have no voice in this room")?;
+    pub(super) fn check_speaker(&self, incoming: &Incoming<'_>, role: Role) -> Handled {
+        let message = incoming.stanza.element();
+        if role < Role::Participant && !self.is_private_signal(message, role) {
+            return Err(self.lack_of_voice(&incoming.sender.user));
+        }
         let is_allowed = role == Role::Moderator
             || self.settings.options.participants_change_subject
             || new_subject(message).is_none();
@@ -153,8 +156,12 @@ impl Room {
         role: Role,
     ) -> Handled<StanzaId> {
         let sender = &incoming.sender;
-        self.check_speaker(incoming.stanza.element(), role)?;
+        self.check_speaker(incoming, role)?;
         let element = self.reflected_message(incoming)?;
+        if self.is_private_signal(incoming.stanza.element(), role) {
+            self.return_signal(sender, address, element);
+            return Ok(self.unique_id());
+        }
         self.limit_copies(incoming)?;
         self.limit_fan_out(incoming)?;
         self.check_disk()?;

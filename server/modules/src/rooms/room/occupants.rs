@@ -21,6 +21,7 @@ use althing_proto::xml::{Element, name};
 
 use super::lifecycle::Phase;
 use super::rights::Membership;
+use super::voice::Mute;
 use super::{MAX_ANSWER_BYTES, Room, STEP_STORED_BYTES, text_element};
 
 /// An occupant. The store has it in this form, so the fields never change.
@@ -136,6 +137,8 @@ pub(super) enum Review {
     Registration(BareJid),
     /// The account of this member was deleted.
     Deleted(BareJid),
+    /// This mute has expired, unless another one has replaced it.
+    Expired(Mute),
     /// All users of this other server have to leave.
     Domain(String),
     /// The announcement of this affiliation did not fit into the step of its request.
@@ -232,6 +235,11 @@ impl Room {
         element.append_child(self.occupant_id(&occupant.user));
         if let Some(hats) = self.members.get(&occupant.user).and_then(|member| member.hats_element()) {
             element.append_child(hats);
+        }
+        if cause.codes.contains(&Status::OwnPresence)
+            && let Some(mute) = self.mute_element(occupant)
+        {
+            element.append_child(mute);
         }
         Stanza::from_parts(Kind::Presence(kind), Some(occupant.address.clone().into()), None, element)
     }
@@ -396,6 +404,11 @@ impl Room {
             Review::Replaced(client) => self.notify(&client, Notice::Check),
             Review::Registration(user) => self.end_unapproved_registration(user),
             Review::Deleted(user) => self.announce_affiliation(&Membership::new(user, Affiliation::None)),
+            Review::Expired(mute) => {
+                if self.mutes.get(&mute.user) == Some(&mute) {
+                    self.end_mute(&mute.user);
+                }
+            }
             Review::Domain(domain) => self.review_domain(domain),
             Review::Affiliation(user) => {
                 let member = self.members.get(&user).cloned();
@@ -431,6 +444,8 @@ impl Room {
             self.set_role(nick, Role::None, &cause.with(Status::Banned));
         } else if affiliation == Affiliation::None && self.settings.options.is_members_only {
             self.set_role(nick, Role::None, &cause.with(Status::NowMembersOnly));
+        } else if let Some(role) = self.corrected_role(occupant) {
+            self.set_role(nick, role, &cause);
         } else if occupant.is_shown != self.is_to_be_shown(occupant) {
             self.set_role(nick, occupant.role, &cause);
         }

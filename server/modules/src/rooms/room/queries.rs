@@ -15,6 +15,7 @@ use super::bots::refuse_excluded_bots;
 use super::commands::is_list_request;
 use super::messages::{with_author, without_author};
 use super::retraction::FASTENING;
+use super::voice::{READ_ONLY, VOICE};
 use super::{Handled, Incoming, Room, Sender, bad_request, limit_size, require};
 use crate::archive::query;
 use crate::archive::query::Query;
@@ -58,7 +59,7 @@ pub(crate) struct Read {
 
 impl Read {
     pub(crate) fn is_search(&self) -> bool {
-        matches!(&self.wanted, Wanted::ArchivePage(query, _) if !query.words.is_empty())
+        matches!(&self.wanted, Wanted::ArchivePage(query, _) if !query.search.is_empty())
     }
 }
 
@@ -125,6 +126,7 @@ impl Room {
                 return Err(StanzaCondition::ItemNotFound.into());
             }
             (ns::MUC_ADMIN, _) => self.list_rights(sender, query)?,
+            (VOICE, _) => self.list_mutes(sender)?,
             (ns::MUC_OWNER, _) => {
                 self.check_owner(sender)?;
                 Element::builder("query", ns::MUC_OWNER)
@@ -153,6 +155,7 @@ impl Room {
                 self.check_owner(&incoming.sender)?;
                 self.receive_owner_request(&incoming.sender, payload)
             }
+            VOICE => self.change_mute(&incoming.sender, payload),
             ns::REGISTER => self.register(incoming, payload),
             ns::MODERATION | FASTENING => self.moderate(incoming, payload).map(drop),
             ns::VCARD => self.set_vcard(incoming, payload),
@@ -245,7 +248,8 @@ impl Room {
             either(options.is_public, "muc_public", "muc_hidden"),
             either(options.is_persistent, "muc_persistent", "muc_temporary"),
             either(options.is_members_only, "muc_membersonly", "muc_open"),
-            either(options.is_moderated, "muc_moderated", "muc_unmoderated"),
+            // Clients hide their input field from a visitor only in a moderated room.
+            either(options.is_moderated || options.is_read_only, "muc_moderated", "muc_unmoderated"),
             either(options.is_non_anonymous, "muc_nonanonymous", "muc_semianonymous"),
             either(options.password.is_some(), "muc_passwordprotected", "muc_unsecured"),
         ];
@@ -285,6 +289,7 @@ impl Room {
                 .chain(kind)
                 .chain(archive.iter().copied())
                 .chain(self.offers_subscriptions().then_some(MUCSUB))
+                .chain(options.is_read_only.then_some(READ_ONLY))
                 .map(str::to_owned)
                 .collect(),
             forms: vec![form],

@@ -7,7 +7,7 @@ use althing_proto::muc::Affiliation;
 use althing_storage::RoomChange;
 use althing_storage::refusals::{RoomRefusals, RoomState};
 
-use super::{Membership, Settings};
+use super::{Membership, Mute, Settings};
 use crate::rooms::options::Options;
 use crate::rooms::stored::Interruption;
 
@@ -68,6 +68,7 @@ fn compare(
         refusals.changes.push(RoomChange::Listing(None));
     }
     refusals.changes.extend(changed_rows(&old_members, &members)?);
+    repeat_mutes(earlier, later, &mut refusals)?;
     Ok(refusals)
 }
 
@@ -78,6 +79,20 @@ fn read_members(state: &RoomState) -> Result<Members, Interruption> {
         members.insert(member.user.clone(), member);
     }
     Ok(members)
+}
+
+fn repeat_mutes(
+    earlier: &RoomState,
+    later: &RoomState,
+    refusals: &mut RoomRefusals,
+) -> Result<(), Interruption> {
+    let read =
+        |state: &RoomState| state.mutes.iter().map(|row| Mute::from_row(row)).collect::<Result<Vec<_>, _>>();
+    for mute in Mute::missing_from(&read(earlier)?, &read(later)?) {
+        refusals.changes.push(mute.to_change()?);
+        refusals.muted.push(mute.user.clone());
+    }
+    Ok(())
 }
 
 fn has_owner(members: &Members) -> bool {

@@ -437,7 +437,7 @@ async fn all_fields_of_all_forms_have_their_registered_types() {
         ("hidden", "FORM_TYPE"),
         (
             "boolean",
-            "allowinvites changesubject membersonly moderatedroom passwordprotectedroom persistentroom publicroom \
+            "allowinvites changesubject membersonly moderatedroom passwordprotectedroom persistentroom publicroom readonly \
                      muc#register_allow muc#request_allow enablearchiving include-groupchat allow_subscription enablelogging \
                      x-muc#roomconfig_reservednick x-muc#roomconfig_canchangenick x-muc#roomconfig_registration",
         ),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{ComparisonError, Points, RefusalKind, Refusals};
 use crate::concern::prelude::*;
-use crate::concerns::rooms::{AFFILIATIONS, CommitRoom, GetRoomHead, RoomChange, SETTINGS};
+use crate::concerns::rooms::{AFFILIATIONS, CommitRoom, GetRoomHead, MUTES, RoomChange, SETTINGS};
 
 /// The rows of a room at one point.
 pub struct RoomState {
@@ -12,6 +12,8 @@ pub struct RoomState {
     pub settings: Bytes,
     /// One row for each affiliation.
     pub affiliations: Vec<Bytes>,
+    /// One row for each mute.
+    pub mutes: Vec<Bytes>,
 }
 
 /// What a room has refused since the restored point.
@@ -23,6 +25,8 @@ pub struct RoomRefusals {
     pub removed: Vec<BareJid>,
     /// The users and domains that were banned.
     pub banned: Vec<BareJid>,
+    /// The users who were muted, or muted for longer.
+    pub muted: Vec<BareJid>,
     /// Whether its options have become stricter.
     pub is_closed: bool,
 }
@@ -34,7 +38,8 @@ pub type CompareRoom = fn(&RoomState, &RoomState, &dyn Fn(&BareJid) -> bool) -> 
 fn read_state(rows: &Rows, room: &BareJid) -> Result<Option<RoomState>, Fault> {
     let Some(settings) = rows.tree().get(SETTINGS.of(room))? else { return Ok(None) };
     let affiliations = rows.scan(&AFFILIATIONS.of(room), None, usize::MAX, |_, value| Ok(value))?;
-    Ok(Some(RoomState { settings, affiliations }))
+    let mutes = rows.scan(&MUTES.of(room), None, usize::MAX, |_, value| Ok(value))?;
+    Ok(Some(RoomState { settings, affiliations, mutes }))
 }
 
 pub(super) fn carry_forward(
@@ -58,6 +63,9 @@ pub(super) fn carry_forward(
         }
         for user in &refusals.banned {
             found.add(RefusalKind::RoomBans, format_args!("{user} in {room}"));
+        }
+        for user in &refusals.muted {
+            found.add(RefusalKind::RoomMutes, format_args!("{user} in {room}"));
         }
         if refusals.is_closed {
             found.add(RefusalKind::RoomOptions, &room);

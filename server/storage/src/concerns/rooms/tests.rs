@@ -428,7 +428,11 @@ fn golden_bytes() {
     assert_golden!(Command, [("00ce0372406300000001010b01037540640000010172", Command::from(end))]);
     let golden = "010e037240630001010000020a000000000000000301610162016301016301640103754064010001000100000101fc0000100001";
     assert_golden!(Command, [(golden, Command::from(sending(None, &[("d", 1)])))]);
-    let queries: [(_, Query); 8] = [
+    let changes = vec![RoomChange::Mute(room(), value())];
+    let mute = CommitRoom { room: room(), based_on: None, head: None, changes };
+    assert_golden!(Command, [("00c8037240630000011003724063010176", Command::from(mute))]);
+    let queries: [(_, Query); 9] = [
+        ("00c9037240630600", ReadRoomRows::new(&room(), RoomPart::Mutes).into()),
         ("010e03724063", GetRoomOverflows { room: room() }.into()),
         ("00ce03724063", GetRoomTombstone { room: room() }.into()),
         ("00c803724063", GetRoomHead { room: room() }.into()),

@@ -8,6 +8,7 @@
 //! |-------------|---------------------------------------------------------------|
 //! | `provider`  | the cryptography of the server's TLS connections              |
 //! | `hybrid`    | their post-quantum key exchange                               |
+//! | `key`       | the node's own private keys                                   |
 //! | `signature` | the proof that a peer has the key of its certificate          |
 //! | `verifier`  | whether a certificate is from a trusted authority, for a host |
 //! | `private`   | the same for the certificates that rustls refuses by form     |
@@ -17,6 +18,7 @@
 mod chain;
 mod explain;
 mod hybrid;
+mod key;
 mod private;
 mod provider;
 mod signature;
@@ -24,6 +26,7 @@ mod verifier;
 
 pub use chain::Purpose;
 pub use explain::{NO_ALTERNATIVE_NAME, SUPPORTED_KEYS, explain, explain_refusal, is_untrusted};
+pub use key::{PrivateKey, UnusableKey};
 pub use private::verify_private_host;
 pub use provider::{Groups, crypto_provider};
 pub use signature::{algorithms, public_key, verify_tls12_signature, verify_tls13_signature};

@@ -4,19 +4,25 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use pem::{EncodeConfig, LineEnding, Pem};
 use ring::digest;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::asn1_rs::Any;
-use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate, X509Error, X509Version};
+use x509_parser::prelude::{
+    ASN1Time, FromDer, GeneralName, ParsedExtension, X509Certificate, X509Error, X509Version,
+};
 
 use althing_proto::time::Timestamp;
-use althing_storage::x509::SUPPORTED_KEYS;
+use althing_storage::x509::{PrivateKey, public_key};
 
-use super::a_label;
+use super::chain::{Issuers, ordered};
+use super::{a_label, formats};
 use crate::config::read_pem;
 
+/// RFC 5280 §4.2.2.1: `id-ad-caIssuers`.
+const CA_ISSUERS: &str = "1.3.6.1.5.5.7.48.2";
 /// RFC 4985 §2: `id-on-dnsSRV`.
 const SRV_NAME: &str = "1.3.6.1.5.5.7.8.7";
 /// RFC 6120 §13.7.1.4: `id-on-xmppAddr`.
@@ -38,27 +44,39 @@ pub enum TlsError {
         /// What the system said.
         error: std::io::Error,
     },
-    /// The file is not PEM, or has no content of the expected kind.
+    /// The file has no certificate, or no key.
+    #[error("{}: holds no {what}", .path.display())]
+    Absent {
+        /// The file.
+        path: PathBuf,
+        /// What was expected.
+        what: &'static str,
+    },
+    /// The file is not PEM, or its content cannot be used.
     #[error("{}: {what}", .path.display())]
     Content {
         /// The file.
         path: PathBuf,
-        /// What is missing or broken.
+        /// What is wrong, and how to repair it.
         what: String,
     },
     /// The key does not belong to the certificate.
-    #[error("{} does not match {}: {reason}", .key.display(), .certificate.display())]
+    #[error("{} does not match {}: the key belongs to a different certificate", .key.display(), .certificate.display())]
     Mismatch {
         /// The certificate's file.
         certificate: PathBuf,
         /// The key's file.
         key: PathBuf,
-        /// What is wrong.
-        reason: String,
     },
     /// The TLS library refuses the settings.
     #[error("TLS cannot be set up: {0}")]
     Setup(#[from] rustls::Error),
+}
+
+impl TlsError {
+    fn content(path: &Path, what: impl ToString) -> Self {
+        TlsError::Content { path: path.to_owned(), what: what.to_string() }
+    }
 }
 
 /// A hash of the contents of some files. Times and inodes do not show each change: Kubernetes replaces a link to a
@@ -83,121 +101,172 @@ impl FilesHash {
     }
 }
 
-/// Reads a certificate with its chain and its key from two PEM files.
+/// Reads a certificate with its chain and its key from two PEM files. The certificates may be in any order.
 ///
 /// # Errors
 /// A file cannot be read or has the wrong content, or the key belongs to another certificate.
 pub fn read_pair(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey>, TlsError> {
-    certified(read_chain(certificate)?, &read_key(key)?, certificate, key)
+    Ok(OwnCertificate::read(certificate, key)?.into_certified())
 }
 
 /// As [`read_pair`], for a text that has the key and the chain. `origin` stands for it in errors.
 pub(crate) fn parse_pair(pem: &[u8], origin: &Path) -> Result<Arc<CertifiedKey>, TlsError> {
-    certified(parse_chain(pem, origin)?, &parse_key(pem, origin)?, origin, origin)
+    let own = OwnCertificate::select(&parse_chain(pem, origin)?, parse_keys(pem, origin)?, origin, origin)?;
+    Ok(own.into_certified())
 }
 
-fn certified(
-    chain: Vec<CertificateDer<'static>>,
-    private: &PrivateKeyDer<'_>,
-    certificate: &Path,
-    key: &Path,
-) -> Result<Arc<CertifiedKey>, TlsError> {
-    let mismatch = |reason: String| TlsError::Mismatch {
-        certificate: certificate.to_owned(),
-        key: key.to_owned(),
-        reason,
-    };
-    let signing = rustls::crypto::ring::sign::any_supported_type(private)
-        .map_err(|_| TlsError::Content { path: key.to_owned(), what: SUPPORTED_KEYS.to_owned() })?;
-    let certified = CertifiedKey::new(chain, signing);
+/// A certificate that the server can present.
+pub struct OwnCertificate {
+    /// The certificate, and then its issuers.
+    pub chain: Vec<CertificateDer<'static>>,
+    /// Its key.
+    pub key: PrivateKey,
+}
 
-    match certified.keys_match() {
-        Ok(()) => Ok(Arc::new(certified)),
-        Err(rustls::Error::InconsistentKeys(_)) => {
-            let is_later_in_chain = certified.cert.iter().skip(1).any(|other| {
-                CertifiedKey::new(vec![other.clone()], certified.key.clone()).keys_match().is_ok()
-            });
-            Err(mismatch(
-                match is_later_in_chain {
-                    true => "its certificate is not the first in the file: put it before the CA certificates",
-                    false => "the key belongs to a different certificate",
-                }
-                .to_owned(),
-            ))
+impl OwnCertificate {
+    /// As [`read_pair`].
+    pub fn read(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
+        OwnCertificate::select(&read_chain(certificate)?, read_keys(key)?, certificate, key)
+    }
+
+    /// Takes the first certificate that one of `keys` belongs to.
+    fn select(
+        certificates: &[CertificateDer<'static>],
+        mut keys: Vec<PrivateKey>,
+        certificate_file: &Path,
+        key_file: &Path,
+    ) -> Result<Self, TlsError> {
+        for leaf in certificates {
+            if let Some(index) = keys.iter().position(|key| has_key(leaf, key)) {
+                let own = OwnCertificate { chain: ordered(leaf, certificates), key: keys.swap_remove(index) };
+                check_leaf(leaf, certificate_file)?;
+                return Ok(own);
+            }
         }
-        Err(error) => Err(mismatch(error.to_string())),
+        Err(TlsError::Mismatch { certificate: certificate_file.to_owned(), key: key_file.to_owned() })
+    }
+
+    fn into_certified(self) -> Arc<CertifiedKey> {
+        Arc::new(CertifiedKey::new(self.chain, self.key.signing))
+    }
+
+    /// The chain as PEM.
+    pub fn chain_pem(&self) -> String {
+        self.chain.iter().map(|certificate| to_pem("CERTIFICATE", certificate)).collect()
+    }
+
+    /// The key as PEM.
+    pub fn key_pem(&self) -> String {
+        let label = match self.key.der {
+            PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+            PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+            _ => "PRIVATE KEY",
+        };
+        to_pem(label, self.key.der.secret_der())
     }
 }
 
-/// Reads all certificates of a PEM file, in their order. There is at least one.
+fn to_pem(label: &str, der: &[u8]) -> String {
+    pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
+}
+
+/// Whether `key` is the private key of `certificate`.
+pub fn has_key(certificate: &CertificateDer<'_>, key: &PrivateKey) -> bool {
+    public_key(certificate).is_ok_and(|public| Some(public) == key.signing.public_key())
+}
+
+/// Reads all certificates of a PEM file. There is at least one, and the first has issued none of the others.
 pub fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     parse_chain(&read(path)?, path)
 }
 
-/// As [`read_chain`], for certificates that are trusted. These may be of version 1.
+/// Reads certificates that are trusted, in their order. These may be of version 1.
 pub fn read_trusted(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     parse_certificates(&read(path)?, path)
 }
 
 fn parse_certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let what = match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
-        Ok(found) if !found.is_empty() => return Ok(found),
-        Ok(_) => "holds no certificate",
-        // The text of the error would quote a line, and the file may have the key too.
-        Err(_) => DAMAGED_PEM,
-    };
-    Err(TlsError::Content { path: path.to_owned(), what: what.to_owned() })
+    // The text of the error would quote a line, and the file may have the key too.
+    let found: Vec<_> = CertificateDer::pem_slice_iter(pem)
+        .collect::<Result<_, _>>()
+        .map_err(|_| TlsError::content(path, formats::explain_key(pem).unwrap_or(DAMAGED_PEM)))?;
+    if !found.is_empty() {
+        return Ok(found);
+    }
+
+    Err(match formats::explain_certificate(pem) {
+        Some(advice) => TlsError::content(path, advice),
+        None => TlsError::Absent { path: path.to_owned(), what: "certificate" },
+    })
 }
 
 fn parse_chain(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let content = |what: String| TlsError::Content { path: path.to_owned(), what };
-    let chain = parse_certificates(pem, path)?;
-    let leaf = chain.first().map(AsRef::as_ref).unwrap_or_default();
-    let parsed = parse(leaf).map_err(|error| content(error.to_string()))?;
-    if parsed.version() != X509Version::V3 {
-        return Err(content(format!(
-            "is an X.509 v{} certificate, which has no domain names: create a version 3 certificate with \
-             subjectAltName",
-            parsed.version().0 + 1
-        )));
+    // OpenSSL has two more labels. A "trusted" certificate is followed by settings that only concern a verifier.
+    let pem = String::from_utf8_lossy(pem)
+        .replace(" X509 CERTIFICATE-----", " CERTIFICATE-----")
+        .replace(" TRUSTED CERTIFICATE-----", " CERTIFICATE-----");
+    let mut chain = Vec::new();
+    for block in parse_certificates(pem.as_bytes(), path)? {
+        let settings = Any::from_der(&block).map_or(0, |(rest, _)| rest.len());
+        chain.push(CertificateDer::from(block[..block.len() - settings].to_vec()));
+    }
+
+    // A damaged certificate has no place in the order, and is reported if it comes first.
+    let first = chain.first().map(AsRef::as_ref).unwrap_or_default();
+    parse(first).map_err(|error| TlsError::content(path, error))?;
+    if let Some(leaf) = Issuers::new(&chain).leaf() {
+        check_leaf(leaf, path)?;
+        return Ok(ordered(leaf, &chain));
     }
     Ok(chain)
 }
 
-/// Reads the private key of a PEM file. No error contains a part of the file.
-pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    parse_key(&read(path)?, path)
+fn check_leaf(leaf: &CertificateDer<'_>, path: &Path) -> Result<(), TlsError> {
+    let version = parse(leaf).map_err(|error| TlsError::content(path, error))?.version();
+    if version == X509Version::V3 {
+        return Ok(());
+    }
+    let what = format!(
+        "is an X.509 v{} certificate, which has no domain names: create a version 3 certificate with subjectAltName",
+        version.0 + 1
+    );
+    Err(TlsError::content(path, what))
 }
 
-fn parse_key(pem: &[u8], path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let has = |text: &[u8]| pem.windows(text.len()).any(|window| window == text);
-    PrivateKeyDer::from_pem_slice(pem).map_err(|error| {
-        let what = match error {
-            // PKCS #8 (RFC 7468 §11), and the older form of OpenSSL.
-            _ if has(b"BEGIN ENCRYPTED PRIVATE KEY") || has(b"Proc-Type: 4,ENCRYPTED") => {
-                "the key has a passphrase, which the server cannot ask for: remove it with `openssl pkey -in \
-                 OLD -out NEW`"
-                    .to_owned()
-            }
-            rustls_pki_types::pem::Error::NoItemsFound => "holds no private key".to_owned(),
-            // The text of the error would quote a line, which may contain the key.
-            _ => DAMAGED_PEM.to_owned(),
+/// Reads the usable private keys of a PEM file. There is at least one. No error contains a part of the file.
+pub fn read_keys(path: &Path) -> Result<Vec<PrivateKey>, TlsError> {
+    parse_keys(&read(path)?, path)
+}
+
+fn parse_keys(pem: &[u8], path: &Path) -> Result<Vec<PrivateKey>, TlsError> {
+    let mut keys = Vec::new();
+    let mut problem = formats::explain_key(pem).map(str::to_owned);
+    for block in PrivateKeyDer::pem_slice_iter(pem) {
+        // The text of the error would quote a line, which may contain the key.
+        let Ok(der) = block else {
+            problem = problem.or(Some(DAMAGED_PEM.to_owned()));
+            break;
         };
-        TlsError::Content { path: path.to_owned(), what }
-    })
+        match PrivateKey::new(der) {
+            Ok(key) => keys.push(key),
+            Err(error) => problem = problem.or(Some(error.to_string())),
+        }
+    }
+
+    match problem {
+        _ if !keys.is_empty() => Ok(keys),
+        Some(problem) => Err(TlsError::content(path, problem)),
+        None => Err(TlsError::Absent { path: path.to_owned(), what: "private key" }),
+    }
 }
 
 /// Reads a PEM file, which can also contain comments.
 pub fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let unreadable = |error| TlsError::Unreadable { path: path.to_owned(), error };
-    let pem = read_pem(path).map_err(unreadable)?;
-    // This byte begins an ASN.1 sequence, and so every file in DER or PKCS #12.
-    if pem.first() == Some(&0x30) && !pem.is_ascii() {
-        let what =
-            "is a binary file (DER or PKCS #12), not PEM: convert it with `openssl x509`, `pkey` or `pkcs12`";
-        return Err(TlsError::Content { path: path.to_owned(), what: what.to_owned() });
+    let pem = read_pem(path).map_err(|error| TlsError::Unreadable { path: path.to_owned(), error })?;
+    match formats::explain_binary(&pem) {
+        Some(advice) => Err(TlsError::content(path, advice)),
+        None => Ok(pem),
     }
-    Ok(pem)
 }
 
 /// The bytes are not an X.509 certificate.
@@ -219,6 +288,17 @@ pub fn validity(certificate: &X509Certificate<'_>) -> (Timestamp, Timestamp) {
         Timestamp::from_millis(u64::try_from(time.timestamp()).unwrap_or(0).saturating_mul(1000))
     };
     (at(certificate.validity().not_before), at(certificate.validity().not_after))
+}
+
+/// RFC 5280 §4.2.2.1: where the certificate of the issuer can be downloaded.
+pub fn issuer_url(certificate: &X509Certificate<'_>) -> Option<String> {
+    certificate.extensions().iter().find_map(|extension| {
+        let ParsedExtension::AuthorityInfoAccess(access) = extension.parsed_extension() else { return None };
+        access.accessdescs.iter().find_map(|entry| match entry.access_location {
+            GeneralName::URI(url) if entry.access_method.to_id_string() == CA_ISSUERS => Some(url.to_owned()),
+            _ => None,
+        })
+    })
 }
 
 /// The domains that `certificate` does not cover according to the rules for clients (RFC 6120 §13.7.2, RFC 9525 §6).
@@ -380,10 +460,10 @@ zRJGoaJ1RME=
         assert_eq!(error(chain.as_bytes(), &wide), "");
 
         let turned = signed(&other) + &chain;
+        assert_eq!(error(turned.as_bytes(), private.as_bytes()), "");
         for (chain, private, words) in [
             (VERSION_1, private.as_bytes(), "c.pem: is an X.509 v1 certificate"),
             (&chain, other.serialize_pem().as_bytes(), "the key belongs to a different certificate"),
-            (&turned, private.as_bytes(), "is not the first in the file"),
             (&chain, &own.serialize_der(), "k.pem: is a binary file"),
             (&turned[..turned.len() - 40], private.as_bytes(), DAMAGED_PEM),
             (&chain, b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nMA==\n", "k.pem: the key has a passphrase"),

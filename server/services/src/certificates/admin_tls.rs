@@ -11,7 +11,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use althing_base::config::Cluster;
-use althing_base::tls::certificate::{read, read_pair};
+use althing_base::tls::certificate::read;
 use althing_base::tls::trust::Trust;
 use althing_proto::time::Timestamp;
 
@@ -62,11 +62,7 @@ pub fn admin_connector(cluster: &Cluster, now: Timestamp) -> anyhow::Result<TlsC
     let ca = read(ca).context("cluster.ca")?;
     let pair = match (&cluster.ca_key, &cluster.certificate, &cluster.key) {
         (Some(ca_key), _, _) => issuer::issue_for_command(&ca, ca_key, now)?,
-        (None, Some(certificate), Some(key)) => {
-            // For its errors, which name the file.
-            read_pair(certificate, key).context("[cluster]")?;
-            PemPair { certificate: read(certificate)?, key: read(key)? }
-        }
+        (None, Some(certificate), Some(key)) => PemPair::read(certificate, key).context("[cluster]")?,
         _ => bail!("--server needs cluster.ca_key, or cluster.certificate and cluster.key"),
     };
     let builder = Trust::Authorities(roots(&ca)?).into_client()?;

@@ -15,7 +15,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use time::OffsetDateTime;
 
-use althing_base::tls::certificate::{parse, read_key};
+use althing_base::tls::certificate::{OwnCertificate, TlsError, parse, read_keys};
 use althing_proto::time::Timestamp;
 
 const DAY: Duration = Duration::from_hours(24);
@@ -31,6 +31,14 @@ const COMMAND_VALIDITY: Duration = Duration::from_hours(1);
 pub(super) struct PemPair {
     pub(super) certificate: Vec<u8>,
     pub(super) key: Vec<u8>,
+}
+
+impl PemPair {
+    /// Reads `cluster.certificate` and `cluster.key`.
+    pub(super) fn read(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
+        let own = OwnCertificate::read(certificate, key)?;
+        Ok(PemPair { certificate: own.chain_pem().into_bytes(), key: own.key_pem().into_bytes() })
+    }
 }
 
 /// Issues a certificate for the node `name`. `bundle` is the content of `cluster.ca`: it may have several CAs, and the
@@ -81,8 +89,7 @@ fn load(bundle: &[u8], key_file: &Path) -> anyhow::Result<Issuer<'static, CaKey>
     let file = key_file.display();
     let unsupported =
         || format!("{file}: the key must be ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits");
-    let key =
-        rustls::crypto::ring::sign::any_supported_type(&read_key(key_file)?).with_context(unsupported)?;
+    let key = read_keys(key_file)?.into_iter().next().with_context(unsupported)?.signing;
 
     let has_key = |ca: &CertificateDer<'static>| {
         CertifiedKey::new(vec![ca.clone()], Arc::clone(&key)).keys_match().is_ok()

@@ -12,7 +12,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use althing_base::config::Config;
-use althing_base::tls::certificate::{FilesHash, parse, read, read_pair, validity};
+use althing_base::tls::certificate::{FilesHash, parse, read, validity};
 use althing_cluster::link::LinkTls;
 use althing_proto::time::Timestamp;
 
@@ -53,9 +53,7 @@ impl NodeCertificate {
             None => {
                 let certificate = cluster.certificate.as_ref().context("cluster.certificate is not set")?;
                 let key = cluster.key.as_ref().context("cluster.key is not set")?;
-                // For its errors, which name the file.
-                read_pair(certificate, key).context("[cluster]")?;
-                PemPair { certificate: read(certificate)?, key: read(key)? }
+                PemPair::read(certificate, key).context("[cluster]")?
             }
         };
 

@@ -12,7 +12,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use althing_proto::text::decode_pem;
 
 use super::error::DatabaseError;
-use crate::x509::{self, Authorities, SUPPORTED_KEYS, Verifier};
+use crate::x509::{self, Authorities, PrivateKey, UnusableKey, Verifier};
 
 /// Why TLS cannot be set up with the files that the options name.
 #[derive(Debug, thiserror::Error)]
@@ -40,8 +40,8 @@ enum FileError {
     NotPemOrDer,
     #[error("it has a passphrase; remove it with `openssl pkey -in OLD -out NEW`")]
     Encrypted,
-    #[error("{SUPPORTED_KEYS}")]
-    UnsupportedKey,
+    #[error(transparent)]
+    UnusableKey(UnusableKey),
     #[error("it does not match the first certificate in {}", .0.display())]
     Mismatch(PathBuf),
 }
@@ -127,8 +127,7 @@ fn own_pair(certificate: &Path, key: &Path) -> Result<CertifiedKey, SetupError> 
     // As libpq. The texts of these errors could quote the key.
     let private = PrivateKeyDer::from_pem_slice(&content).or_else(|_| PrivateKeyDer::try_from(content));
     let private = private.map_err(|_| unusable(FileError::NotPemOrDer))?;
-    let signing = rustls::crypto::ring::sign::any_supported_type(&private)
-        .map_err(|_| unusable(FileError::UnsupportedKey))?;
+    let signing = PrivateKey::new(private).map_err(|error| unusable(FileError::UnusableKey(error)))?.signing;
     let chain = certificates(certificate)?;
     if chain.first().and_then(|leaf| x509::public_key(leaf).ok()) != signing.public_key() {
         return Err(unusable(FileError::Mismatch(certificate.to_owned())));

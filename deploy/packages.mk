@@ -22,9 +22,10 @@ release-fixtures: $(VENV)/.installed ## write the missing data of the releases i
 	$(WITH_HARNESS) tests/releases/make_fixtures.py
 
 # What is linked into the binary on Linux. The text above the table is written by hand.
+# libyaml-safer has its license in a file, and not in its manifest.
 third-party: ## regenerate the list of libraries in deploy/THIRD-PARTY.md
 	@sed '/^|---/q' deploy/THIRD-PARTY.md > deploy/THIRD-PARTY.md.new
-	@$(CARGO) tree --locked -p althing-server -e normal --target x86_64-unknown-linux-gnu --no-dedupe \
-		--prefix none --format '| {p} | {l} | {r} |' | sed 's/ (proc-macro)//' | grep -v '^| althing-' | LC_ALL=C sort -u \
+	@$(CARGO) tree --locked -p althing-server -e normal --target x86_64-unknown-linux-gnu \
+		--prefix none --format '| {p} | {l} | {r} |' | sed 's/ (proc-macro)//; s/ (\*)//; /^| libyaml-safer /s/|  |/| MIT |/' | grep -v '^| althing-' | LC_ALL=C sort -u \
 		>> deploy/THIRD-PARTY.md.new
 	@mv deploy/THIRD-PARTY.md.new deploy/THIRD-PARTY.md

@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 use rustls_pki_types::{CertificateDer, UnixTime};
+use tokio_rustls::rustls::RootCertStore;
 
 use althing_base::runtime::clock;
 use althing_base::tls::a_label;
@@ -65,75 +66,91 @@ async fn served(
         }
     }
 
+    let judge = Judge {
+        authorities: checklist.http.authorities(),
+        is_ordered: checklist.certificates.as_ref().is_some_and(|report| report.directory.is_some()),
+    };
     for (chain, numbers) in chains {
-        let mut finding = judge(checklist, step, name, &chain, protocols == [Protocol::Server]);
+        let mut finding = judge.judge(step, name, &chain, protocols == [Protocol::Server]);
         finding.text = format!("{name} on port {}: {}", numbers.join(", "), finding.text);
         findings.push(finding);
     }
     findings
 }
 
-/// Tests the name, the dates and the chain, in this order.
-fn judge(
-    checklist: &Checklist,
-    step: &'static str,
-    name: &str,
-    chain: &[CertificateDer<'_>],
-    is_for_servers: bool,
-) -> Finding {
-    let Some((leaf, intermediates)) = chain.split_first() else {
-        return Verdict::Failed.of(step, "no certificate");
-    };
-    let parsed = match parse(leaf) {
-        Ok(parsed) => parsed,
-        Err(error) => return Verdict::Failed.of(step, error.to_string()),
-    };
+/// Judges certificates as a client on this machine would.
+pub(super) struct Judge<'a> {
+    pub(super) authorities: &'a RootCertStore,
+    /// Whether the node orders its certificates by ACME.
+    pub(super) is_ordered: bool,
+}
 
-    let is_ordered = checklist.certificates.as_ref().is_some_and(|report| report.directory.is_some());
-    let renewal = match is_ordered {
-        true => "`althing cert status` shows the order, and `althing cert renew` retries it.",
-        false => "Put a new certificate into the files named in [tls], or set acme.enabled = true.",
-    };
+impl Judge<'_> {
+    /// Tests the name, the dates and the chain, in this order.
+    pub(super) fn judge(
+        &self,
+        step: &'static str,
+        name: &str,
+        chain: &[CertificateDer<'_>],
+        is_for_servers: bool,
+    ) -> Finding {
+        let Some((leaf, intermediates)) = chain.split_first() else {
+            return Verdict::Failed.of(step, "no certificate");
+        };
+        let parsed = match parse(leaf) {
+            Ok(parsed) => parsed,
+            Err(error) => return Verdict::Failed.of(step, error.to_string()),
+        };
 
-    let is_named = uncovered(&parsed, &[name.to_owned()]).is_empty()
-        || is_for_servers && has_xmpp_server_name(&parsed, name);
-    if !is_named {
-        return Verdict::Failed.of(step, "the certificate does not cover this name").with_cure(renewal);
-    }
-    let (from, until) = validity(&parsed);
-    let now = clock::now();
-    if now > until {
-        return Verdict::Failed.of(step, format!("expired on {}", until.to_date())).with_cure(renewal);
-    }
-    if now < from {
-        let finding = Verdict::Failed.of(step, format!("not valid before {}", from.to_xep0082()));
-        return finding.with_cure("Check this machine's clock.");
-    }
+        let renewal = match self.is_ordered {
+            true => "`althing cert status` shows the order, and `althing cert renew` retries it.",
+            false => "Put a new certificate into the files named in [tls], or set acme.enabled = true.",
+        };
 
-    let issuer = parsed.issuer().iter_common_name().find_map(|name| name.as_str().ok());
-    let issuer = issuer.map_or_else(|| parsed.issuer().to_string(), str::to_owned);
-    let expiry = format!("valid until {}, issued by {issuer}", until.to_date());
-    if expires_soon(from, until, now) {
-        return Verdict::Warning.of(step, format!("expires soon: {expiry}")).with_cure(renewal);
-    }
-
-    // Only a warning: the clients may trust an authority that this machine does not know.
-    let Err(error) = verify_chain(checklist.http.authorities(), leaf, intermediates, UnixTime::now()) else {
-        return Verdict::Ok.of(step, expiry);
-    };
-    if parsed.issuer().as_raw() == parsed.subject().as_raw() {
-        return Verdict::Warning.of(step, "self-signed, so clients warn or refuse").with_cure(renewal);
-    }
-
-    let cure = match (checklist.http.has_authorities(), intermediates.is_empty()) {
-        (false, _) => "This machine trusts no CA: install the package ca-certificates, or use --ca FILE.",
-        (true, true) => {
-            "If the CA is public, tls.certificate lacks the chain: use fullchain.pem, not cert.pem.\nIf it \
-             is your own, use --ca FILE."
+        let is_named = uncovered(&parsed, &[name.to_owned()]).is_empty()
+            || is_for_servers && has_xmpp_server_name(&parsed, name);
+        if !is_named {
+            return Verdict::Failed.of(step, "the certificate does not cover this name").with_cure(renewal);
         }
-        (true, false) => "Get a certificate from a public CA. For your own CA, use --ca FILE.",
-    };
-    Verdict::Warning.of(step, format!("{expiry}, but not trusted ({error})")).with_cure(cure)
+        let (from, until) = validity(&parsed);
+        let now = clock::now();
+        if now > until {
+            return Verdict::Failed.of(step, format!("expired on {}", until.to_date())).with_cure(renewal);
+        }
+        if now < from {
+            let finding = Verdict::Failed.of(step, format!("not valid before {}", from.to_xep0082()));
+            return finding.with_cure("Check this machine's clock.");
+        }
+
+        let issuer = parsed.issuer().iter_common_name().find_map(|name| name.as_str().ok());
+        let issuer = issuer.map_or_else(|| parsed.issuer().to_string(), str::to_owned);
+        let expiry = format!("valid until {}, issued by {issuer}", until.to_date());
+        if expires_soon(from, until, now) {
+            return Verdict::Warning.of(step, format!("expires soon: {expiry}")).with_cure(renewal);
+        }
+
+        // Only a warning: the clients may trust an authority that this machine does not know.
+        let Err(error) = verify_chain(self.authorities, leaf, intermediates, UnixTime::now()) else {
+            return Verdict::Ok.of(step, expiry);
+        };
+        if parsed.issuer().as_raw() == parsed.subject().as_raw() {
+            return Verdict::Warning.of(step, "self-signed, so clients warn or refuse").with_cure(renewal);
+        }
+
+        let cure = match (!self.authorities.is_empty(), intermediates.is_empty()) {
+            (false, _) => {
+                "This machine trusts no CA: install the package ca-certificates, or use `althing check --ca FILE`."
+            }
+            (true, true) => {
+                "If the CA is public, tls.certificate lacks the chain: use fullchain.pem, or append the CA's \
+             intermediate certificate.\nIf it is your own, use `althing check --ca FILE`."
+            }
+            (true, false) => {
+                "Get a certificate from a public CA. For your own CA, use `althing check --ca FILE`."
+            }
+        };
+        Verdict::Warning.of(step, format!("{expiry}, but not trusted ({error})")).with_cure(cure)
+    }
 }
 
 /// The state of ACME for the names of `domain`. The first domain also has the names that belong to none.

@@ -13,6 +13,7 @@ mod database;
 mod finding;
 mod login;
 mod port;
+mod prediction;
 mod records;
 pub mod setup;
 mod upload;
@@ -25,5 +26,6 @@ pub use self::{
     database::database_findings,
     finding::{Finding, Verdict, has_failure, summarize},
     login::Account,
+    prediction::{chain_warnings, predict},
     upload::UploadReport,
 };

@@ -10,7 +10,7 @@ use serde::Serialize;
 use althing_admin::telemetry::show_warnings;
 use althing_base::config::{Config, ConfigError, Problem};
 use althing_base::tls::TlsContext;
-use althing_check::uncovered_text;
+use althing_check::{chain_warnings, uncovered_text};
 use althing_engine::assembly::component_config;
 use althing_engine::auth::sources::AccountSources;
 use althing_engine::routing::filters::Rules;
@@ -106,6 +106,7 @@ pub(super) fn check(file: &Path) -> anyhow::Result<Vec<String>> {
             warnings.push(uncovered_text(&uncovered));
         }
         warnings.extend(context.warnings(&config, althing_base::runtime::clock::now()));
+        warnings.extend(chain_warnings(&context));
     }
 
     Authorities::load(&config.federation)?;

@@ -127,6 +127,29 @@ def test_json_lists_what_was_not_carried_over(tmp_path):
     assert "sql_password (ejabberd.yml:5)" in [note["option"] for note in result["untranslated"]]
 
 
+def test_yaml_is_read_as_ejabberd_reads_it(tmp_path):
+    text = """hosts: [
+  "a.test"
+]
+listen:
+  - port:\t5347
+    module: ejabberd_service
+    hosts: {irc.a.test: {password: "one!two,three
+      four five"}}
+other: [!tag, b]
+modules:
+  mod_last: {
+    # cache_size: 1000
+  }
+  mod_muc: {host: rooms.a.test}# for all
+motd: |
+  no final line break"""
+    config, _ = translated(tmp_path, "a.yml", text)
+    assert config["xmpp.hosts"] == [{"domain": "a.test", "rooms": "rooms.a.test"}]
+    assert config["components.listen"] == ["0.0.0.0:5347"]
+    assert (tmp_path / "irc.a.test.secret").read_text() == "one!two,three four five\n"
+
+
 def test_an_included_file_of_erlang_terms_is_named(tmp_path):
     (tmp_path / "old.cfg").write_text("{modules, []}.")
     refusal = init(Node(tmp_path), "a.yml", SMALL + "include_config_file: old.cfg", fails=True)
@@ -366,6 +389,11 @@ def test_nothing_opens_expires_or_is_dropped_without_a_note(tmp_path, text, expe
     [
         ("a.yml", SMALL[:-5], "a.yml:2: the file is truncated"),
         ("a.yml", SMALL, "`modules` is missing: the file is truncated"),
+        ("a.yml", SMALL, "If it is complete, add the line `modules: {}`"),
+        ("a.yml", 'a: "b\n' + SMALL, "quoted scalar that begins in line 1"),
+        ("a.yml", SMALL + "modules:\n\tmod_ping: {}\n" + PING, "spaces instead of tabs"),
+        ("a.yml", SMALL + "a: \x1b\n" + PING, "a.yml:3: invalid YAML: control characters"),
+        ("a.yml", SMALL + 'a: "\\', "a.yml:3: the file is truncated"),
         ("a.yml", SMALL.encode("utf-16-le"), "UTF-16"),
         ("a.lua", OPEN[:30], "a.lua:1: the file is truncated"),
         ("a.lua", "\n-- Köln".encode("latin-1"), "line 2 is not UTF-8"),

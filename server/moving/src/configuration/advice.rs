@@ -19,6 +19,8 @@ pub(super) const CLOSED_REGISTRATION: &str = "Althing cannot apply this restrict
 pub(super) const CLOSED_FEDERATION: &str = "Althing cannot apply this restriction, so federation is off. Set federation.allow or federation.block, and federation.enabled.";
 pub(super) const EXTERNAL_ACCOUNTS: &str = "Configure this account source in [sources]: see docs/operators/directories.md. Until then, only imported passwords work, even those that the old server ignored.";
 pub(super) const WEB_PATH: &str = "Have a reverse proxy forward this path to /http-bind (BOSH) or /xmpp-websocket, or change it in the clients.";
+pub(super) const DOWNLOAD_URL: &str = "New files are uploaded and downloaded at upload.url, which comes from put_url. For old links, keep serving this address.";
+pub(super) const EXTERNAL_UPLOADS: &str = "Althing stores new files itself, and does not use the external upload server. For old links, keep that server running.";
 pub(super) const CALLS: &str =
     "Run `althing calls setup`, which configures coturn, or list your TURN server in services.external.";
 pub(super) const SHARED_INBOXES: &str = "Both are 100, so that one sender can fill a user's whole offline quota, as on ejabberd. If your users have rosters, remove both keys to keep room for their contacts.";

@@ -36,6 +36,10 @@ const HANDLERS: [(&str, &[&str]); 5] = [
     ("mod_http_upload", &[]),
 ];
 
+/// The value of `@HOME@` in the packages of most distributions.
+const HOME: &str = "/var/lib/ejabberd";
+/// The port in the default of `mod_http_upload`'s `put_url`.
+const UPLOAD_PORT: u16 = 5443;
 /// The default of `mod_http_upload`'s `max_size`.
 const DEFAULT_FILE_BYTES: u64 = 100 << 20;
 /// The default of `offline.messages`.
@@ -68,8 +72,9 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
         let option =
             root.get(name).filter(|option| option.as_text() != Some("") && !option.items().is_empty());
         option.ok_or_else(|| {
+            let otherwise = if name == "modules" { ". If it is complete, add the line `modules: {}`" } else { "" };
             file.error(format!(
-                "`{name}` is missing: the file is truncated, or not ejabberd's main configuration{unread}"
+                "`{name}` is missing: the file is truncated, or not ejabberd's main configuration{unread}{otherwise}"
             ))
         })
     };
@@ -116,7 +121,13 @@ pub(super) fn translate(text: &str, path: &Path, loader: &mut Loader<'_>) -> Res
     for name in ["certfiles", "c2s_certfile", "s2s_certfile", "domain_certfile"] {
         out.certificates.extend(scopes.iter().flat_map(|host| host.scope.texts(name)).map(Into::into));
     }
-    out.certificates = out.certificates.iter().map(|file| loader.directory.join(file)).collect();
+    // OpenSSL completes a chain from these. They also name the CAs of remote servers, so they are still reported.
+    for name in ["ca_file", "c2s_cafile", "s2s_cafile"] {
+        out.issuers.extend(scopes.iter().filter_map(|host| host.scope.peek(name)?.as_text()).map(Into::into));
+    }
+    for file in out.certificates.iter_mut().chain(&mut out.issuers) {
+        *file = loader.directory.join(&*file);
+    }
     if let Some(proxies) = root.get("trusted_proxies") {
         match proxies.as_text() {
             Some("all") => {
@@ -248,6 +259,7 @@ fn add_listener(listener: &Node, out: &mut Translation) {
 
     let has_tls = options.flag("tls", false);
     out.certificates.extend(options.text("certfile").map(Into::into));
+    out.issuers.extend(options.peek("cafile").and_then(Node::as_text).map(Into::into));
     match module {
         "ejabberd_c2s" => {
             if !(has_tls | options.flag("starttls_required", false) | options.flag("starttls", false)) {
@@ -289,7 +301,11 @@ fn add_listener(listener: &Node, out: &mut Translation) {
 fn serves_clients(options: &Scope<'_>, address: SocketAddr, out: &mut Translation) -> bool {
     let mut is_needed = false;
     let mut has_logins = options.flag("http_bind", false);
-    for handler in options.get("request_handlers").into_iter().flat_map(Node::entries) {
+    // A handler for all paths has an empty name, so it is not among the entries.
+    let items = options.get("request_handlers").into_iter().flat_map(Node::children);
+    let handlers = items
+        .flat_map(|item| if item.as_text().is_some() { std::slice::from_ref(item) } else { item.children() });
+    for handler in handlers {
         let module = handler.read().text().unwrap_or_default();
         let Some((_, paths)) = HANDLERS.iter().find(|(known, _)| *known == module) else {
             out.note(handler, advice::about(module));
@@ -303,6 +319,24 @@ fn serves_clients(options: &Scope<'_>, address: SocketAddr, out: &mut Translatio
     }
     out.web_logins.extend(has_logins.then_some(address));
     is_needed || has_logins
+}
+
+/// With `external_secret` or `service_url`, the URLs lead to another program, which does not accept Althing's uploads.
+fn replace_external_uploads(module: &Scope<'_>, option: &Node, out: &mut Translation) {
+    for name in ["put_url", "get_url"] {
+        module.get(name);
+    }
+    out.note(option, advice::EXTERNAL_UPLOADS);
+
+    let is_port_free = out.listeners("listen.web").iter().all(|address| address.port() != UPLOAD_PORT);
+    if out.listeners("listen.web_tls").is_empty() && is_port_free {
+        let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, UPLOAD_PORT));
+        out.listen("listen.web_tls", address);
+        out.note_on(
+            &format!("port {UPLOAD_PORT}"),
+            "This is a new listener for uploads. Open it in the firewall.",
+        );
+    }
 }
 
 /// Administrators are the users that the rule `configure` allows or, if it is undefined, those in the ACL `admin`.
@@ -781,10 +815,11 @@ impl<'a> Host<'a> {
             out.record_lost(&self.name, Topic::UploadAccess, rule);
         }
 
-        let put = module.get("put_url");
-        let option = module.get("get_url").or(put);
-        let url = option.and_then(Node::text).unwrap_or("https://@HOST@:5443/upload");
-        out.set_upload_url(&self.with_host(url), option.unwrap_or(module.0[0]));
+        let mut external = ["external_secret", "service_url"].into_iter().filter_map(|name| module.get(name));
+        match external.find(|option| !matches!(option.as_text(), Some("" | "undefined"))) {
+            Some(option) => replace_external_uploads(&module, option, out),
+            None => self.upload_addresses(&module, out),
+        }
 
         let size = module.get("max_size").map_or(Some(DEFAULT_FILE_BYTES), limit);
         out.record(&self.name, Topic::FileSize, size.map_or(Rule::Unknown, Rule::limit));
@@ -792,6 +827,21 @@ impl<'a> Host<'a> {
             out.set("upload.max_file_bytes", if bytes == 0 { 1_000_000_000_000 } else { integer(bytes) });
         }
         self.upload_quota(out);
+    }
+
+    /// Althing has one address for uploads and downloads. It keeps `put_url`, because only that is known to lead to the XMPP server.
+    fn upload_addresses(&self, module: &Scope<'a>, out: &mut Translation) {
+        let put = module.get("put_url");
+        let url = self.with_host(put.and_then(Node::text).unwrap_or("https://@HOST@:5443/upload"));
+        out.set_upload_url(&url, put.unwrap_or(module.0[0]));
+        if let Some(get) = module.get("get_url")
+            && get.text().is_some_and(|text| self.with_host(text) != url)
+        {
+            out.note(get, advice::DOWNLOAD_URL);
+        }
+
+        let folder = self.with_host(module.text("docroot").unwrap_or("@HOME@/upload"));
+        out.upload_folders.insert(folder.replace("@HOME@", HOME));
     }
 
     fn upload_quota(&self, out: &mut Translation) {

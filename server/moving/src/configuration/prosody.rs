@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use althing_proto::room_options;
 
@@ -22,6 +22,9 @@ const KNOWN: &str = "admin_adhoc admin_shell admin_telnet announce auth_internal
 
 /// If the name of an option contains one of these, an unknown value could hide a restriction.
 const RESTRICTING: [&str; 6] = ["modules_", "regist", "s2s_", "authentication", "interfaces", "enabled"];
+
+/// The files that Prosody finds in its directory of certificates.
+const CERTIFICATE_FILES: &str = "*.crt *.key *.pem */*.crt */*.key */*.pem */*/fullchain.pem */*/privkey.pem";
 
 /// The default of each retention, in seconds.
 const WEEK_S: u64 = 7 * DAY_S;
@@ -235,20 +238,38 @@ fn add_admins(section: &Node, host: Option<&str>, out: &mut Translation) {
 fn add_certificates(section: &Node, directory: &Path, default: Option<&str>, out: &mut Translation) {
     for option in section.entries() {
         if option.name == "ssl" || option.name.ends_with("_ssl") {
-            let files = Scope(vec![option.read()]);
-            let files = ["certificate", "key"].into_iter().filter_map(|name| files.text(name));
+            let options = Scope(vec![option.read()]);
+            let files = ["certificate", "key"].into_iter().filter_map(|name| options.text(name));
             out.certificates.extend(files.map(|file| directory.join(file)));
+
+            // OpenSSL completes a chain from these. They also name the CAs of remote servers, so they are still reported.
+            let path = |name| Some(directory.join(options.peek(name)?.as_text()?));
+            out.issuers.extend(path("cafile"));
+            out.issuers.extend(path("capath").map(|folder| folder.join("*.0")));
         } else if option.name.ends_with("certificate") || option.name == "https_key" {
-            let files = option.read().text().into_iter();
-            let files = files.flat_map(|file| {
-                [file.to_owned(), file.replace(".crt", ".key").replace("fullchain", "privkey")]
-            });
-            out.certificates.extend(files.map(|file| directory.join(file)));
+            // Modules have flags with such names, as in `auth_imap_verify_certificate`.
+            if matches!(option.as_text(), Some("true" | "false")) {
+                continue;
+            }
+
+            // A service can have a certificate for each port, and each value can be a directory.
+            let values =
+                if option.children().is_empty() { std::slice::from_ref(option) } else { option.children() };
+            option.read();
+            for file in values.iter().filter_map(|value| value.read().text()) {
+                let key = file.replace(".crt", ".key").replace("fullchain", "privkey");
+                out.certificates.extend([directory.join(file), directory.join(key)]);
+                out.certificates.extend(certificate_files(&directory.join(file)));
+            }
         }
     }
+
     let Some(folder) = section.get("certificates").and_then(Node::text).or(default) else { return };
-    let folder = directory.join(folder);
-    out.certificates.extend(["*.crt", "*.key", "*.pem", "*/*.pem"].map(|pattern| folder.join(pattern)));
+    out.certificates.extend(certificate_files(&directory.join(folder)));
+}
+
+fn certificate_files(folder: &Path) -> impl Iterator<Item = PathBuf> {
+    CERTIFICATE_FILES.split(' ').map(|pattern| folder.join(pattern))
 }
 
 /// Adds the listeners of a network service to `key`. A private service listens on loopback by default.

@@ -90,6 +90,10 @@ pub struct Translation {
     pub settings: BTreeMap<String, Value>,
     /// Patterns for files that may contain certificates or keys.
     pub certificates: Vec<PathBuf>,
+    /// Patterns for files of CA certificates, from which the old server completed its chains.
+    pub issuers: Vec<PathBuf>,
+    /// The folders with uploaded files that the import does not find by itself.
+    pub upload_folders: BTreeSet<String>,
     /// The content of the secret files that the settings name. `None` stands for a new random secret.
     pub secrets: BTreeMap<String, Option<String>>,
     /// The options that were not carried over.

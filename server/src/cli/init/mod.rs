@@ -1,6 +1,8 @@
 //! `althing init`: sets up a new server: its configuration, its data directory and its administrator.
 
+mod certificates;
 mod comparison;
+mod disk;
 mod next_steps;
 mod plan;
 mod previous;
@@ -198,6 +200,7 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
     })?;
     let warnings = check_config::check(usable)?;
     check_config::check_as_node_user(usable)?;
+    let findings = if previous.is_some() { althing_check::predict(&config)? } else { Vec::new() };
     let comparison = previous.as_ref().map(|previous| Comparison::new(previous.translation(), &config));
     if let Some((previous, comparison)) = previous.as_ref().zip(comparison.as_ref()) {
         format.comment(format_args!("{}\n", (comparison.text() + &previous.obstacles()).trim_end()))?;
@@ -281,13 +284,14 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
         "untranslated": previous.as_ref().map(|previous| previous::to_json(&previous.translation().notes)),
         "comparison": comparison.as_ref().map(Comparison::to_json),
         "obstacles": previous.as_ref().map(|previous| previous::to_json(&previous.translation().obstacles)),
+        "findings": previous.is_some().then_some(&findings),
         "blocked": previous.as_ref().map(|previous| &previous.translation().blocked),
         "settings": recovery,
         "calls": calls.map(|calls| calls.to_json(matches!(restarted, Ok(true)))),
         "warnings": warnings,
     });
     let steps = match &previous {
-        Some(previous) => next_steps::after_translation(previous, &config, file, exists),
+        Some(previous) => next_steps::after_translation(previous, &findings, &config, file, exists),
         None => next_steps::text(&plan, &config, file, exists, args.calls),
     };
     format.confirm(&result, steps)?;

@@ -7,6 +7,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use althing_base::config::Config;
+use althing_check::Finding;
 use althing_moving::configuration::Translation;
 use althing_net::servers::targets::is_public;
 
@@ -17,6 +18,8 @@ use crate::cli::{DEFAULT_CONFIG, calls};
 
 /// Stands in for an address that this machine does not know.
 const UNKNOWN_ADDRESS: &str = "(the public IPv4 address of this machine)";
+/// The folder into which the uploads of ejabberd's domains are copied if each has its own.
+const MERGED_UPLOADS: &str = "/var/tmp/ejabberd-uploads";
 /// `compose.yaml` sets this variable to the name of the server's service.
 const COMPOSE_SERVICE: &str = "ALTHING_COMPOSE_SERVICE";
 
@@ -43,17 +46,31 @@ pub(super) fn text(plan: &Plan, config: &Config, file: &Path, is_replaced: bool,
     let retention = describe_retention(config);
 
     format!(
-        "\n1. Add these DNS records:\n\n{}\n   These are optional. With them, clients and servers connect faster:\n\n{}\n\
+        "\n1. {}\n\
          2. Open these TCP ports in the firewall:\n\n{}{call_ports}\n\
          3. {start}:\n\n     {}\n\n   \
          Users can then chat {web_chat}with any XMPP app.{retention}\n\n\
          4. `althing console` prints a web console login link. To open it on another computer, first run this there:\n\n     \
          ssh -L 5285:127.0.0.1:5285 {name}{call_setup}",
-        columns(&address_records(name, &public_addresses())),
-        columns(&service_records(name, config)),
+        dns_step(name, config),
         columns(&ports(config)),
         commands(config, file, is_replaced).join("\n     "),
     )
+}
+
+fn dns_step(name: &str, config: &Config) -> String {
+    if is_address(name) {
+        return "The domain is an IP address, so it needs no DNS records.\n".to_owned();
+    }
+    format!(
+        "Add these DNS records:\n\n{}\n   These are optional. With them, clients and servers connect faster:\n\n{}",
+        columns(&address_records(name, &public_addresses())),
+        columns(&service_records(name, config)),
+    )
+}
+
+fn is_address(domain: &str) -> bool {
+    domain.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
 }
 
 /// A line that says how long files and messages last.
@@ -78,11 +95,12 @@ fn describe_retention(config: &Config) -> String {
 /// The instructions for replacing the previous server, whose DNS records and firewall rules stay.
 pub(super) fn after_translation(
     previous: &Previous,
+    findings: &[Finding],
     config: &Config,
     file: &Path,
     is_replaced: bool,
 ) -> String {
-    let Translation { server: unit, has_database, .. } = previous.translation();
+    let Translation { server: unit, has_database, upload_folders, .. } = previous.translation();
     let option = config_option(file);
     let (export, source) = match *unit {
         "ejabberd" => {
@@ -90,9 +108,21 @@ pub(super) fn after_translation(
         }
         _ => ("", "/var/lib/prosody"),
     };
-    let mut imports = vec![format!("althing import {source}{option}")];
+    let folders: Vec<String> = upload_folders.iter().map(|folder| shell_word(Path::new(folder))).collect();
+    let (uploads, merge) = match folders.as_slice() {
+        [] => (String::new(), String::new()),
+        [folder] => (format!(" --uploads {folder}"), String::new()),
+        // The import reads one folder, and finds the owners of the files by the names in it.
+        _ => {
+            let contents: Vec<String> = folders.iter().map(|folder| format!("{folder}/.")).collect();
+            let merge =
+                format!("mkdir {MERGED_UPLOADS} && cp -a {} {MERGED_UPLOADS}\n     ", contents.join(" "));
+            (format!(" --uploads {MERGED_UPLOADS}"), merge)
+        }
+    };
+    let mut imports = vec![format!("{merge}althing import {source}{uploads}{option}")];
     if *has_database {
-        imports.push(format!("althing import SQL-DUMP{option}    # {unit} also uses SQL; run this first if that has the passwords"));
+        imports.push(format!("althing import SQL-DUMP{uploads}{option}    # {unit} also uses SQL; run this first if that has the passwords"));
     }
 
     let mut commands = commands(config, file, is_replaced);
@@ -100,10 +130,12 @@ pub(super) fn after_translation(
     commands.retain(|command| !command.contains("althing invite"));
 
     format!(
-        "\n{}\n1. Stop {unit}, and import its data. For SQL databases and uploaded files, see docs/operators/moving.md.\n\n     \
+        "\n{}\nWhat `althing check` will find, as far as the files show:\n\n{}\n\n\
+         1. Stop {unit}, and import its data. For SQL databases and uploaded files, see docs/operators/moving.md.\n\n     \
          {export}systemctl disable --now {unit}\n     {}\n\n\
          2. Start the server, and check it:\n\n     {}\n\n   It uses these TCP ports:\n\n{}",
         previous.notes(),
+        findings.iter().map(Finding::lines).collect::<Vec<_>>().join("\n"),
         imports.join("\n     "),
         commands.join("\n     "),
         columns(&ports(config)).trim_end(),
@@ -112,6 +144,10 @@ pub(super) fn after_translation(
 
 /// The DNS records to add, for `--json`.
 pub(super) fn records_as_json(plan: &Plan, config: &Config) -> Value {
+    if is_address(&plan.dns_name) {
+        return json!([]);
+    }
+
     let records =
         [address_records(&plan.dns_name, &public_addresses()), service_records(&plan.dns_name, config)];
     let to_json = |[name, record]: &[String; 2]| {
@@ -226,7 +262,7 @@ fn config_option(file: &Path) -> String {
     if file == Path::new(DEFAULT_CONFIG) { String::new() } else { format!(" --config {}", shell_word(file)) }
 }
 
-fn shell_word(path: &Path) -> String {
+pub(super) fn shell_word(path: &Path) -> String {
     let text = path.to_string_lossy();
     match text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c)) {
         true => text.into_owned(),

@@ -1,29 +1,26 @@
 //! `althing init --from`: applies the translated configuration of the previous server, and supplies the files that it names.
 
 use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use serde_json::json;
 use toml::{Table, Value};
 
-use althing_base::config::{Config, SECTIONS, read_text};
-use althing_base::rules::wildcard;
-use althing_base::runtime::clock;
+use althing_base::config::{Config, SECTIONS};
 use althing_base::runtime::random::random_text;
-use althing_base::tls::certificate::{self, TlsError, read_chain, read_key, read_pair};
+use althing_base::tls::certificate::read_pair;
 use althing_base::tls::trust::fingerprint;
 use althing_engine::auth::sources::AccountSources;
-use althing_moving::configuration::{self, Files, MAX_FILE_BYTES, Note, Translation};
-use althing_proto::time::Timestamp;
+use althing_moving::configuration::{self, Files, Note, Translation};
 
+use super::certificates::{self, Choice, Pair};
+use super::disk::Disk;
+use super::next_steps::shell_word;
 use super::{Draft, InitArgs};
 use crate::cli::node_user::{NodeUser, directory_of, share};
-
-/// Maximum number of paths that a pattern matches, and of files that are searched for certificates.
-const MAX_PATHS: usize = 1_000;
 
 /// Settings that restrict a feature, and the flag that turns the feature off if they cannot be used.
 const RESTRICTIONS: [(&str, &str); 4] = [
@@ -32,70 +29,6 @@ const RESTRICTIONS: [(&str, &str); 4] = [
     ("proxy65.listen", "proxy65.enabled"),
     ("registration.reserved_names", "registration.enabled"),
 ];
-
-struct Disk;
-
-impl Files for Disk {
-    fn read(&self, path: &Path) -> io::Result<String> {
-        check_size(path)?;
-        read_text(path)
-    }
-
-    fn find(&self, pattern: &Path) -> io::Result<Vec<PathBuf>> {
-        let mut paths = vec![PathBuf::new()];
-        let mut is_matched = false;
-        for part in pattern.components() {
-            let wanted = part.as_os_str().to_string_lossy();
-            if !matches!(part, Component::Normal(_)) || !wanted.contains(['*', '?']) {
-                paths.iter_mut().for_each(|path| path.push(part));
-                continue;
-            }
-
-            for directory in
-                std::mem::take(&mut paths).into_iter().filter(|path| !is_matched || path.is_dir())
-            {
-                for entry in fs::read_dir(&directory)? {
-                    let name = entry?.file_name();
-                    if name
-                        .to_str()
-                        .is_some_and(|name| !name.starts_with('.') && wildcard::matches(&wanted, name))
-                    {
-                        paths.push(directory.join(name));
-                    }
-                    if paths.len() > MAX_PATHS {
-                        return Err(io::Error::other(format!("more than {MAX_PATHS} files match")));
-                    }
-                }
-            }
-            is_matched = true;
-        }
-
-        paths.sort();
-        Ok(paths)
-    }
-}
-
-/// A pipe or a device could block, or never end.
-fn check_size(path: &Path) -> io::Result<()> {
-    match fs::metadata(path)? {
-        found if !found.is_file() => Err(io::Error::other("not a regular file")),
-        found if found.len() > MAX_FILE_BYTES => {
-            Err(io::Error::other(format!("larger than {} MiB", MAX_FILE_BYTES >> 20)))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// A valid certificate of the previous server, with its key.
-struct Pair {
-    certificate: PathBuf,
-    key: PathBuf,
-    fingerprint: String,
-    /// The served names that it covers.
-    names: Vec<String>,
-    chain_length: usize,
-    expires: Timestamp,
-}
 
 /// The previous server. Unless it is [kept](Self::keep_files), dropping it removes the files that it has created.
 pub(super) struct Previous {
@@ -141,64 +74,9 @@ impl Previous {
         }
     }
 
-    /// Both servers match certificates with keys and names by their content, so this does too.
     fn choose_certificates(&mut self) {
-        let Translation { domains, settings, certificates, .. } = &self.translation;
-        let mut names = domains.clone();
-        for prefix in ["conference", "pubsub", "upload"] {
-            names.extend(domains.iter().map(|domain| format!("{prefix}.{domain}")));
-        }
-        let tables =
-            ["xmpp.hosts", "components.external"].into_iter().filter_map(|key| settings.get(key)?.as_array());
-        let values = tables.flatten().filter_map(Value::as_table).flat_map(Table::values);
-        names.extend(values.filter_map(Value::as_str).map(str::to_owned));
-        let upload_host = settings.get("upload.url").and_then(|url| url.as_str()?.split(['/', ':']).nth(3));
-        names.extend(upload_host.map(str::to_owned));
-
-        let mut files = Vec::new();
-        let mut problems = Vec::new();
-        for pattern in certificates {
-            match Disk.find(pattern) {
-                Ok(found) => files.extend(found),
-                // Prosody's directory is optional.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => problems.push((pattern.clone(), error.to_string())),
-            }
-        }
-        files.sort();
-        files.dedup();
-        problems.extend(
-            files
-                .drain(MAX_PATHS.min(files.len())..)
-                .map(|file| (file, "there are too many files".to_owned())),
-        );
-        files.retain(|file| {
-            check_size(file).map_err(|error| problems.push((file.clone(), error.to_string()))).is_ok()
-        });
-        let keys: Vec<&PathBuf> = files.iter().filter(|file| read_key(file).is_ok()).collect();
-        let mut found = Vec::new();
-        for file in &files {
-            match Pair::read(file, &keys, &names) {
-                Ok(pair) => found.extend(pair),
-                Err(problem) => problems.push((file.clone(), problem)),
-            }
-        }
-        // Of `cert.pem` and `fullchain.pem`, clients need the second.
-        found.sort_by_key(|pair| {
-            std::cmp::Reverse((
-                pair.names.contains(&names[0]),
-                pair.names.len(),
-                pair.expires,
-                pair.chain_length,
-            ))
-        });
-        for pair in found {
-            let is_new = |name| self.pairs.iter().all(|known| !known.names.contains(name));
-            if self.pairs.is_empty() || pair.names.iter().any(is_new) {
-                self.pairs.push(pair);
-            }
-        }
-        if self.pairs.is_empty() {
+        let Choice { pairs, problems } = certificates::choose(&self.translation);
+        if pairs.is_empty() {
             let lines: String =
                 problems.iter().map(|(file, problem)| format!("  {}: {problem}\n", file.display())).collect();
             self.certificate_problems =
@@ -208,6 +86,7 @@ impl Previous {
             self.translation
                 .note_on(&format!("certificate {}", file.display()), &format!("It is not used: {problem}."));
         }
+        self.pairs = pairs;
     }
 
     /// Writes the draft of `file`: `template` with the translated settings.
@@ -287,27 +166,27 @@ impl Previous {
         true
     }
 
-    /// Names the certificates where they are, so that renewals apply. Copies those that the node's user cannot read.
+    /// Names the certificates where they are, so that renewals apply. Copies those whose chain is spread over several files, and
+    /// those that the node's user cannot read.
     fn supply_certificates(&mut self, directory: &Path, user: Option<&NodeUser>) -> anyhow::Result<()> {
         let mut others = Vec::new();
-        for (index, Pair { certificate, key, fingerprint, .. }) in
-            std::mem::take(&mut self.pairs).into_iter().enumerate()
-        {
-            let mut paths = [certificate, key];
-            if user.is_some_and(|user| user.run(|| Ok(read_pair(&paths[0], &paths[1])?)).is_err()) {
-                let digits: String = fingerprint.chars().filter(char::is_ascii_hexdigit).take(8).collect();
-                let copy = std::path::absolute(directory.join(format!("certificate-{digits}.pem")))?;
-                let mut parts = paths.to_vec();
-                parts.dedup();
-                let parts: Result<Vec<_>, _> = parts.iter().map(|path| certificate::read(path)).collect();
-                self.create(&copy, &String::from_utf8(parts?.concat())?, user)?;
-                let advice = format!(
-                    "The server's user cannot read it, so it was copied to {}. Have renewals update the copy, or see docs/operators/certificates.md.",
-                    copy.display()
-                );
-                self.translation.note_on(&format!("renewal of {}", paths[0].display()), &advice);
-                paths = [copy.clone(), copy];
-            }
+        for (index, pair) in std::mem::take(&mut self.pairs).into_iter().enumerate() {
+            let reason = if !pair.is_usable_in_place {
+                Some("Althing needs each certificate with its chain in one file")
+            } else if user
+                .is_some_and(|user| user.run(|| Ok(read_pair(&pair.certificate, &pair.key)?)).is_err())
+            {
+                Some("The server's user cannot read it")
+            } else {
+                None
+            };
+            let paths = match reason {
+                Some(reason) => {
+                    let copy = self.copy_certificate(&pair, reason, directory, user)?;
+                    [copy.clone(), copy]
+                }
+                None => [pair.certificate, pair.key],
+            };
 
             let mut table = Table::new();
             for (name, path) in ["certificate", "key"].into_iter().zip(paths) {
@@ -326,6 +205,32 @@ impl Previous {
             self.translation.settings.insert("tls.certificates".to_owned(), others.into());
         }
         Ok(())
+    }
+
+    /// Writes the chain and the key to one new file, so that a renewal of the originals cannot leave them mismatched.
+    fn copy_certificate(
+        &mut self,
+        pair: &Pair,
+        reason: &str,
+        directory: &Path,
+        user: Option<&NodeUser>,
+    ) -> anyhow::Result<PathBuf> {
+        // The name depends on the whole chain, so that the command can be repeated after a missing part was supplied.
+        let chain = pair.own.chain_pem();
+        let digits: String = fingerprint(chain.as_bytes()).chars().take(8).collect();
+        let copy = std::path::absolute(directory.join(format!("certificate-{digits}.pem")))?;
+        self.create(&copy, &(chain + &pair.own.key_pem()), user)?;
+
+        let parts: Vec<String> = pair.parts.iter().map(|part| shell_word(part)).collect();
+        let renewal = match parts.is_empty() {
+            true => format!("write the chain and the key to {}", copy.display()),
+            false => format!("run `cat {} > {}`", parts.join(" "), shell_word(&copy)),
+        };
+        let advice = format!(
+            "{reason}, so it was copied. Have each renewal {renewal}, or see docs/operators/certificates.md."
+        );
+        self.translation.note_on(&format!("renewal of {}", pair.certificate.display()), &advice);
+        Ok(copy)
     }
 
     /// Creates a file that only its owner and the node's user can read. Never replaces one.
@@ -433,40 +338,5 @@ impl Drop for Previous {
             // The command has failed, and reports that error.
             let _ = fs::remove_file(path);
         }
-    }
-}
-
-impl Pair {
-    /// `None` for a file that is not a certificate with one of these keys, such as a key or a CA's chain.
-    fn read(file: &Path, keys: &[&PathBuf], names: &[String]) -> Result<Option<Pair>, String> {
-        let chain = match read_chain(file) {
-            Err(TlsError::Unreadable { error, .. }) => return Err(error.to_string()),
-            Err(_) => return Ok(None),
-            Ok(chain) => chain,
-        };
-        let Some(first) = chain.first() else { return Ok(None) };
-        let leaf = certificate::parse(first).map_err(|error| error.to_string())?;
-
-        let uncovered = certificate::uncovered(&leaf, names);
-        let names: Vec<String> = names.iter().filter(|name| !uncovered.contains(name)).cloned().collect();
-        let Some(key) = keys.iter().find(|key| read_pair(file, key).is_ok()) else {
-            return if names.is_empty() { Ok(None) } else { Err("no readable key belongs to it".to_owned()) };
-        };
-
-        let (begins, expires) = certificate::validity(&leaf);
-        if !(begins..=expires).contains(&clock::now()) {
-            return Err(format!("it is only valid from {} to {}", begins.to_xep0082(), expires.to_xep0082()));
-        }
-
-        let certificate = file.to_owned();
-        let key = (*key).clone();
-        Ok(Some(Pair {
-            certificate,
-            key,
-            fingerprint: fingerprint(first),
-            names,
-            chain_length: chain.len(),
-            expires,
-        }))
     }
 }

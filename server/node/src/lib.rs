@@ -538,7 +538,7 @@ fn log_serving(context: &NodeContext) {
 
 fn operations_of(context: &Arc<NodeContext>, members: Members) -> Operations {
     let status = match &members.cluster {
-        Some(cluster) => cluster::source(cluster, &context.config().node.name),
+        Some(cluster) => cluster::source(cluster, context),
         None => status::single(context),
     };
     let status = match members.database.clone() {

@@ -130,9 +130,6 @@ pub(super) async fn answer(gate: &mut Gate<'_>, request: Request) -> anyhow::Res
         Request::BackupFinish => {
             last::record(&gate.audited("finish_backup", Done).context).await.map(done)?
         }
-        Request::AcceptedConnections => {
-            Answer::AcceptedConnections { count: gate.read_only().context.metrics.accepted_connections() }
-        }
         Request::BackupDisk => Answer::BackupDisk(DataDisk::for_command(&gate.read_only().context)),
         Request::BackupReport { mut run } => {
             let node = &gate.audited("finish_backup", Step).context;

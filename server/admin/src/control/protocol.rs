@@ -100,9 +100,6 @@ pub enum Request {
     /// Reports that a backup is written completely: [`Answer::Done`].
     #[serde(rename = "backup_finish.1")]
     BackupFinish,
-    /// Counts the connections that this node has accepted: [`Answer::AcceptedConnections`].
-    #[serde(rename = "accepted_connections.1")]
-    AcceptedConnections,
     /// Describes the disk that a backup must not fill: [`Answer::BackupDisk`].
     #[serde(rename = "backup_disk.1")]
     BackupDisk,
@@ -306,12 +303,6 @@ pub enum Answer {
     BackupBegun {
         /// The header of the backup.
         head: Head,
-    },
-    /// To [`Request::AcceptedConnections`].
-    #[serde(rename = "accepted_connections.1")]
-    AcceptedConnections {
-        /// Their number since the node started.
-        count: u64,
     },
     /// To [`Request::BackupDisk`].
     #[serde(rename = "backup_disk.1")]

@@ -74,6 +74,9 @@ pub struct NodeStatus {
     pub standing: Standing,
     /// Remaining lease time, in milliseconds. Null if the node needs no lease.
     pub lease_remaining_ms: Option<u64>,
+    /// Connections accepted since the node started.
+    #[serde(default)]
+    pub accepted_connections: Option<u64>,
 }
 
 /// Whether a node may serve clients.
@@ -192,6 +195,7 @@ pub fn single(context: &Arc<NodeContext>) -> StatusSource {
                 incarnation: 1,
                 standing: context.lease.state().into(),
                 lease_remaining_ms: None,
+                accepted_connections: Some(context.metrics.accepted_connections()),
             },
             groups: Vec::new(),
             members: vec![MemberStatus {

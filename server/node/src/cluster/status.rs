@@ -12,16 +12,18 @@ use althing_cluster::members::{name, seats};
 use althing_cluster::node_id::NodeId;
 use althing_cluster::raft::GroupNumbers;
 use althing_cluster::routes::NodeState;
+use althing_engine::core::context::NodeContext;
 
 /// Returns a function that reads the status at each call.
-pub(crate) fn source(cluster: &Arc<Cluster>, name: &str) -> StatusSource {
+pub(crate) fn source(cluster: &Arc<Cluster>, context: &Arc<NodeContext>) -> StatusSource {
     let cluster = Arc::clone(cluster);
-    let name = name.to_owned();
-    Arc::new(move || show(&cluster.view(), &name))
+    let context = Arc::clone(context);
+    let name = context.config().node.name.clone();
+    Arc::new(move || show(&cluster.view(), &name, context.metrics.accepted_connections()))
 }
 
 /// PURE: converts the status into the format of the admin socket.
-fn show(view: &ClusterView, own: &str) -> ClusterStatus {
+fn show(view: &ClusterView, own: &str, accepted_connections: u64) -> ClusterStatus {
     let metadata = &view.state.metadata;
     let mut seated = metadata.seats.clone();
     if seated.is_empty() {
@@ -36,6 +38,7 @@ fn show(view: &ClusterView, own: &str) -> ClusterStatus {
             incarnation: view.incarnation.0,
             standing: view.lease_state.into(),
             lease_remaining_ms: Some(remaining),
+            accepted_connections: Some(accepted_connections),
         },
         groups: view.groups.iter().map(|numbers| group(view, numbers, &wanted)).collect(),
         members: view.members.iter().map(|known| member(view, known, (&seated, &wanted))).collect(),

@@ -184,8 +184,8 @@ async fn wait_until_quiet(options: &NodeOptions, period: Duration) -> anyhow::Re
     let mut last_count = None;
     let mut changed_at = Instant::now();
     while changed_at.elapsed() < period {
-        let answer = node.ask(&Request::AcceptedConnections).await?;
-        expect_answer!(Answer::AcceptedConnections { count } = answer);
+        expect_answer!(Answer::ClusterStatus(status) = node.ask(&Request::ClusterStatus).await?);
+        let count = status.node.accepted_connections.context("the node runs an earlier release")?;
         if last_count.replace(count) != Some(count) {
             changed_at = Instant::now();
         }

@@ -227,6 +227,7 @@ mod tests {
                 incarnation: 3,
                 standing: Standing::Serving,
                 lease_remaining_ms: Some(2_310),
+                accepted_connections: Some(0),
             },
             groups: vec![GroupStatus {
                 name: "routes".into(),

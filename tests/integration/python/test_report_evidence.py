@@ -240,6 +240,7 @@ def test_only_a_key_for_the_rooms_domain_sees_who_is_behind_a_nickname(node: Nod
     assert "an insult" in shown and channel.eve.user not in shown
     assert key_for(OTHER, DOMAIN).get(path)["messages"][0]["author"] == channel.eve.jid
     assert key_for(DOMAIN).request("GET", path).error == "not-found"
+    assert reporters.request("GET", f"{path}?domain={DOMAIN}").error == "forbidden"
     for id in "0", "x", "18446744073709551615":
         assert channel.api.request("GET", f"/v1/reports/{id}").error == "not-found"
 

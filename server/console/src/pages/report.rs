@@ -16,7 +16,7 @@ const PATH: &str = "/console/report";
 
 pub(super) async fn show(visit: Visit) -> Answer {
     let visit = &visit;
-    let report = visit.read(GetReport { id: visit.field("id") }).await?;
+    let report = visit.read(GetReport { id: visit.field("id"), domain: None }).await?;
 
     let mut facts = vec![
         ("Time", time(Some(report.time))),
@@ -199,7 +199,7 @@ fn sanctions(visit: &Visit, report: &Report, author: &str, room: Option<&str>) -
 pub(super) async fn act(visit: Visit) -> Answer {
     let visit = &visit;
     // The report may have been closed since the page was loaded.
-    let report = visit.read(GetReport { id: visit.field("id") }).await?;
+    let report = visit.read(GetReport { id: visit.field("id"), domain: None }).await?;
     let is_private = match visit.field("task").as_str() {
         "remove-post" => false,
         "remove-private" => true,

@@ -20,16 +20,18 @@ use crate::operations::prelude::*;
 pub struct GetReport {
     /// The id of the report.
     pub id: String,
+    /// Only if it is a report of this domain.
+    pub domain: Option<String>,
 }
 
 impl Operation for GetReport {
     type Output = Report;
 
-    const SPEC: Spec =
-        Spec::get("get_report", "/v1/reports/{id}", Scope::ReportsRead).example(r#"{"id": "17"}"#);
+    const SPEC: Spec = Spec::get("get_report", "/v1/reports/{id}", Scope::ReportsRead)
+        .example(r#"{"id": "17", "domain": "example.org"}"#);
 
     async fn run(self, call: &Call<'_>) -> Result<Report, Error> {
-        let domains = covered_domains(call, None)?;
+        let domains = covered_domains(call, self.domain.as_deref())?;
         let number: u64 = self.id.parse().map_err(|_| no_report(&self.id))?;
         let page = read_open(call.node, number.saturating_sub(1), 1).await?;
         let open = page.rows.into_iter().find(|open| open.number == number);

@@ -18,7 +18,7 @@
 //! | `invitations.rs` | invitations and their refusals (§7.8.2) |
 //! | `forwarding.rs` | requests to occupants, their answers, and errors (§17.4) |
 //! | `rights.rs` | roles and affiliations (§8 to §10) |
-//! | `voice.rs` | mutes and read-only rooms |
+//! | `voice.rs`, `mute.rs` | mutes and read-only rooms |
 //! | `staff.rs` | the owners and admins in the configuration form (§10.2) |
 //! | `applications.rs` | requests for voice and registration (§7.10, §7.13) |
 //! | `lifecycle.rs` | creation, configuration and destruction (§10) |
@@ -52,6 +52,7 @@ mod journal;
 mod lifecycle;
 mod mentions;
 mod messages;
+mod mute;
 mod mute_requests;
 mod non_posts;
 mod notes;
@@ -111,6 +112,7 @@ use lifecycle::Phase;
 pub(super) use lifecycle::Settings;
 pub(super) use mentions::Mention;
 pub(super) use messages::{EXPIRY_SLACK, MAX_HISTORY_BYTES, fits_history};
+pub use mute::Mute;
 use notes::Note;
 pub(super) use notes::Requester;
 use occupants::{Occupant, Review};
@@ -126,7 +128,6 @@ pub use rights::{Hat, Membership};
 pub(super) use signals::ReadMark;
 pub(super) use subscribers::subscribed_user;
 use subscribers::subscription_request;
-pub use voice::Mute;
 
 /// A step takes no further request when it has this many bytes of stored events, bytes of all events, changed rows, reads or
 /// mentions.

@@ -10,7 +10,7 @@ use althing_proto::stanza::StanzaCondition;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 
-use super::voice::{Mute, VOICE};
+use super::mute::{Mute, VOICE};
 use super::{Handled, Room, Sender, bad_request, require};
 
 impl Room {

@@ -20,8 +20,8 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 
 use super::lifecycle::Phase;
+use super::mute::Mute;
 use super::rights::Membership;
-use super::voice::Mute;
 use super::{MAX_ANSWER_BYTES, Room, STEP_STORED_BYTES, text_element};
 
 /// An occupant. The store has it in this form, so the fields never change.

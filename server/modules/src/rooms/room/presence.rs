@@ -14,8 +14,8 @@ use althing_proto::xml::build::ElementExt;
 use althing_proto::xml::{Element, name};
 
 use super::lifecycle::Phase;
+use super::mute::VOICE;
 use super::occupants::{Cause, Device, Occupant};
-use super::voice::VOICE;
 use super::{Handled, Incoming, Room, Sender, filtered, limit_size, require};
 
 /// Maximum size of a presence in bytes. Each new occupant gets those of all others at once.

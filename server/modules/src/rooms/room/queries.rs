@@ -14,8 +14,8 @@ use althing_storage::{ConversationMessage, RoomChange};
 use super::bots::refuse_excluded_bots;
 use super::commands::is_list_request;
 use super::messages::{with_author, without_author};
+use super::mute::VOICE;
 use super::retraction::FASTENING;
-use super::voice::{READ_ONLY, VOICE};
 use super::{Handled, Incoming, Room, Sender, bad_request, limit_size, require};
 use crate::archive::query;
 use crate::archive::query::Query;
@@ -25,6 +25,8 @@ use crate::rooms::subscriptions::MUCSUB;
 
 /// The `FORM_TYPE` of the information about a room.
 const ROOM_INFO: &str = "http://jabber.org/protocol/muc#roominfo";
+/// The feature of a read-only room.
+const READ_ONLY: &str = "urn:althing:voice:0#read-only";
 /// The node with the reserved nickname of the user who asks (§7.12).
 const RESERVED_NICK: &str = "x-roomuser-item";
 /// The node with the permitted extensions (§18.1.1).

@@ -56,6 +56,15 @@ def test_an_entry_for_a_list_in_brackets_is_explained(tmp_path: pathlib.Path) ->
     assert "line 3: web.sites is already a list on line 2" in error
 
 
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [(f"name\u00a0= '{SECRET}'", "no-break space"), (f"name = \u201c{SECRET}\u201d", "typographic quotes")],
+)
+def test_a_character_from_a_word_processor_is_named(tmp_path: pathlib.Path, line: str, cause: str) -> None:
+    error = error_of(tmp_path, f"[node]\n{line}\n")
+    assert "line 2" in error and cause in error
+
+
 def test_a_full_key_below_another_header_is_explained(written: str, tmp_path: pathlib.Path) -> None:
     error = error_of(tmp_path, f"{written}upload.expiry_days = {SECRET}\n")
     assert "is below the header [invitations]" in error and "`expiry_days = ...` in the section [upload]" in error

@@ -21,9 +21,21 @@ pub(super) fn explain(text: &str, error: &Error) -> String {
     // The parser's errors have no kinds. This one is common, because operators paste examples to the end of their file.
     let advice = match error.message() {
         "duplicate key" => explain_duplicate(text, span),
-        _ => None,
+        _ => explain_lookalike(text, line),
     };
     format!("line {line}: {}", advice.as_deref().unwrap_or(error.message()))
+}
+
+/// Names a character that looks right, as web pages and word processors insert them.
+fn explain_lookalike(text: &str, line: usize) -> Option<String> {
+    let code = text.lines().nth(line - 1)?.split('#').next()?;
+    if code.contains('\u{a0}') {
+        Some("it has a no-break space (U+00A0): type the line's spaces again".to_owned())
+    } else if code.contains(['“', '”', '„', '‘', '’']) {
+        Some("it has typographic quotes: use straight ones (\")".to_owned())
+    } else {
+        None
+    }
 }
 
 /// Names what is defined twice, the line of its first definition, and the fix. `span` is the last part of the repeated name.

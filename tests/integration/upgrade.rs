@@ -304,7 +304,7 @@ fn has_older_protocol(released: &Path) -> Result<bool> {
 /// After the upgrade, a release with an older storage format refuses the data directory and does it no harm.
 async fn check_refusal(cluster: &mut TestCluster, released: &Path) -> Result<()> {
     let node = cluster.node_mut(0);
-    node.until_logged(&["the storage format is upgraded", "format="]).await?;
+    node.until_logged(&["earlier releases cannot open this store", "format="]).await?;
     node.terminate().await?;
     node.set_binary(Some(released.to_owned()));
     node.spawn()?;

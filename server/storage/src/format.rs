@@ -109,12 +109,10 @@ impl fmt::Display for Ladder {
     }
 }
 
-/// `format` is the new number of the embedded store or of the tables.
-pub(crate) fn log_switch(format: u32) {
-    tracing::info!(
-        format,
-        "the storage format is upgraded; earlier releases cannot open this store any more"
-    );
+/// `format` is the new number of the embedded store or of the tables. A store that leaves the first step is usually a new one.
+pub(crate) fn log_switch(format: u32, leaves_first_step: bool) {
+    let change = if leaves_first_step { "set" } else { "upgraded" };
+    tracing::info!(format, "the storage format is {change}; earlier releases cannot open this store");
 }
 
 #[cfg(test)]

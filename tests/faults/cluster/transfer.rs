@@ -76,7 +76,7 @@ impl Scene {
         }
         cluster.start_all().await?;
         for node in 0..3 {
-            cluster.node(node).until_logged(&["the storage format is upgraded"]).await?;
+            cluster.node(node).until_logged(&["earlier releases cannot open this store"]).await?;
         }
         Ok(Scene { cluster, recipients: Vec::new(), logged: [0; 3] })
     }

@@ -288,7 +288,7 @@ def test_a_lagging_webhook(tmp_path):
 def test_a_failing_job(tmp_path):
     with Node(tmp_path) as node:
         # The store creates files when its format is upgraded. After a restart, it only appends to its open journal.
-        node.until_logged("the storage format is upgraded")
+        node.until_logged("earlier releases cannot open this store")
         node.end()
         node.start()
         node.add_user()

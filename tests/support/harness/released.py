@@ -14,7 +14,7 @@ from .wait import until
 RELEASED = os.environ.get("ALTHING_RELEASED", "")
 # An earlier release than the last, with an older protocol version, if there is a binary of it.
 OLDER_RELEASE = os.environ.get("ALTHING_OLDER_RELEASE") or RELEASED
-SWITCHED = "the storage format is upgraded"
+SWITCHED = "earlier releases cannot open this store"
 
 needs_release = pytest.mark.skipif(not RELEASED, reason="needs ALTHING_RELEASED, the binary of an earlier release")
 

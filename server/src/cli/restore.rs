@@ -91,8 +91,8 @@ pub(super) struct RestoreArgs {
     pub(super) format: Format,
     /// A backup file; "-": standard input. The folder or s3://BUCKET/PREFIX of continuous backups, or one of their chains.
     /// s3://BUCKET/PREFIX/NAME: an object in a bucket; without NAME, the single-file backups there are listed.
-    /// With --check and --rollback, the default is backup.destination
-    #[arg(value_name = "LOCATION", required_unless_present_any = ["check", "rollback"])]
+    /// With --check, --rollback, --user and --room, the default is backup.destination
+    #[arg(value_name = "LOCATION", required_unless_present_any = ["check", "rollback", "user", "room"])]
     file: Option<PathBuf>,
 }
 

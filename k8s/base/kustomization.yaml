@@ -24,4 +24,4 @@ configMapGenerator:
         argocd.argoproj.io/compare-options: IgnoreExtraneous
 images:
   - name: althing
-    newTag: "0.9.0"
+    newTag: "0.10.0"

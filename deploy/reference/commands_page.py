@@ -88,6 +88,9 @@ def _escape(text: str) -> str:
 
 
 def _describe(argument: Argument) -> str:
+    if "--scope" in argument.flags:
+        introduction, _, _ = argument.description.partition(" `all`: ")
+        return f"`{argument.syntax}`: {_escape(introduction)} The API's reference lists the [scopes](api.md#scopes)."
     return f"`{argument.syntax}`" + (f": {_escape(argument.description)}" if argument.description else "")
 
 
@@ -126,7 +129,8 @@ def _room_options() -> Iterator[list[str]]:
             yield [code_list(constant(ROOM_OPTIONS, "MAX_OCCUPANTS_OPTION")), "number or empty", label]
             continue
 
-        name, label, *choices = strings(field)
+        named = re.match(r"\s*flag\(([A-Z_]+),", field)
+        name, label, *choices = [*(constant(ROOM_OPTIONS, named[1]) if named else []), *strings(field)]
         if kind == "flag":
             values = "`true`, `false`"
         elif kind == "text":

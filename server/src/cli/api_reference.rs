@@ -12,6 +12,7 @@ const FIELDS: &str = "\n| field | type | |\n|---|---|---|\n";
 /// The section that replaces the rows of [`OBVIOUS`] and [`PAGING`], and the objects that are pages.
 const COMMON_FIELDS: &str = "\n## Common fields\n\n\
     In a path, `{user}` is an address such as `ann@example.org`, and `{room}` is one such as `team@conference.example.org`.\n\n\
+    `GET` and `DELETE` take their other fields as query parameters, and `POST` and `PUT` as a JSON object.\n\n\
     A response that is a *page* has the list `items` and the cursor `next`, which is null on the last page. To get the next page, \
     pass that cursor as the query parameter `after`. The query parameter `limit` is the maximum number of items. \
     A page may be short or empty even if more follow.\n";
@@ -71,7 +72,10 @@ pub(super) fn markdown() -> String {
                 if is_obvious || is_paging {
                     continue;
                 }
-                let place = format!("{} in the {}", kind(&parameter["schema"]), text(&parameter["in"]));
+                let place = match text(&parameter["in"]) {
+                    "query" => kind(&parameter["schema"]),
+                    other => format!("{} in the {other}", kind(&parameter["schema"])),
+                };
                 rows += &row(text(&parameter["name"]), &place, parameter["required"] == true, parameter);
             }
             rows += &field_rows(&operation["requestBody"]["content"]["application/json"]["schema"]);

@@ -288,7 +288,7 @@ mod tests {
              group show, directory status, session list, room list, room show, file list, report list, spam sources, \
              spam blocked, ban list, filter test, health, why, stats, servers, route, backup list, cluster status, api-key list, \
              events, events list, events kinds, webhook list, plugin list, plugin source, plugin logs, reference, \
-             completion, watch",
+             completion, watch, room mutes",
         ),
         (
             "tests with its own temporary data",
@@ -302,7 +302,7 @@ mod tests {
              directory adopt, directory link, room create, room hats, announce, spam block, spam unblock, ban add, \
              ban remove, log-level, console, cluster init, api-key create, events enable, events disable, \
              webhook add, webhook replay, webhook remove, plugin add, plugin set, plugin disable, plugin enable, \
-             plugin rollback, plugin new, user notify, man",
+             plugin rollback, plugin new, user notify, room mute, room unmute, man",
         ),
         (
             "ends a session or a credential, which can be created again",

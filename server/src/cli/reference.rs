@@ -46,9 +46,7 @@ impl Reference {
             Reference::Config => reference::markdown(),
             Reference::Single => reference::example(),
             Reference::Cluster => reference::cluster_example(),
-            Reference::Metrics => {
-                metrics::markdown(REGISTRY.iter().map(|module| (module.spec().name, module.spec().title)))
-            }
+            Reference::Metrics => metrics::markdown(REGISTRY.iter().map(|module| module.spec().name)),
             Reference::LogFields => telemetry::markdown(),
             Reference::Xeps => specifications(),
             Reference::Queues => queues::markdown(),

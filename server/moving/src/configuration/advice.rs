@@ -92,7 +92,7 @@ const BY_WORD: &[(&str, &str)] = &[
     ),
     (
         "shaper limit max_ quota timeout interval backlog cache queue hibernat",
-        "Althing's own limits apply. Compare them with yours in docs/operators/limits.md.",
+        "Althing's own limits apply. Compare them with yours in docs/operators/accounts.md#rate-limit.",
     ),
     ("headers cors cross_domain consider_", "See web.allowed_origins and web.trusted_proxies."),
 ];

@@ -1,6 +1,6 @@
 //! Decides whether a host name or address means this machine.
 
-use std::net::IpAddr;
+use core::net::IpAddr;
 
 use url::Host;
 

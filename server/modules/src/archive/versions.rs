@@ -56,8 +56,23 @@ impl VersionFilter {
         let Ok(xml) = std::str::from_utf8(xml) else { return true };
         xml.match_indices(" id=").any(|(start, name)| {
             let mut rest = xml[start + name.len()..].chars();
-            let value = rest.next().and_then(|quote| rest.as_str().split(quote).next());
+            // Other characters need not recur, so a text could make each of its matches search to the end.
+            let quote = rest.next().filter(|quote| matches!(quote, '"' | '\''));
+            let value = quote.and_then(|quote| rest.as_str().split(quote).next());
             value.is_some_and(|value| value.contains('&') || self.0.contains(value))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_quote_begins_an_id() {
+        let filter = VersionFilter::new(&["a".to_owned()]).unwrap();
+        assert!(filter.may_be_named_in(b"<message id='a'/>"));
+        assert!(filter.may_be_named_in(br#"<message id="a"/>"#));
+        assert!(!filter.may_be_named_in(b"<body> id=xax</body>"));
     }
 }

@@ -2,7 +2,7 @@
 //
 // The results can include unrelated messages that reuse an id. Folding them into a timeline tells these apart.
 
-import { tolerate } from "./util.js";
+import { tolerate, utf8 } from "./util.js";
 import { xml } from "./xml.js";
 
 /** @import { Conversation } from "./conversation.js" */
@@ -12,13 +12,16 @@ const FIELD = "{urn:althing:versions:0}ids";
 /** The server's limit. */
 const MAX_IDS = 1_000;
 /** Senders choose the ids, and must not be able to make the query too large. */
-const MAX_ID_LENGTH = 128;
+const MAX_ID_BYTES = 128;
 const MAX_EARLIER_VERSIONS = 50;
+
+/** Escaping can make an id five times as long. @param {string} id */
+const fits = (id) => utf8(xml`${id}`.text).length <= MAX_ID_BYTES;
 
 /** Adds the ids by which an edit can name this entry's message. @param {Set<string>} ids @param {Entry} entry */
 function addIds(ids, { id, clientId, originId, replaces }) {
   for (const name of [id, clientId, originId, replaces]) {
-    if (name && name.length <= MAX_ID_LENGTH && ids.size < MAX_IDS) ids.add(name);
+    if (name && fits(name) && ids.size < MAX_IDS) ids.add(name);
   }
 }
 
@@ -65,7 +68,7 @@ export async function findEarlierVersions(conversation, edit) {
   const found = [];
   let wanted = edit.replaces;
   let before = edit.id;
-  while (wanted && wanted.length <= MAX_ID_LENGTH && found.length < MAX_EARLIER_VERSIONS) {
+  while (wanted && fits(wanted) && found.length < MAX_EARLIER_VERSIONS) {
     // With a larger page, the server would scan past the original.
     const page = await query(conversation, new Set([wanted]), xml`<before>${before}</before>`, 1);
     if (!page) break;

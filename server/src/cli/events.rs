@@ -3,11 +3,15 @@
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use althing_admin::operations::events::{EventKindState, ListEventKinds, ListEvents, SwitchEventKinds};
+use althing_admin::operations::events::{
+    EventKindState, ListEventKinds, ListEvents, SwitchEventKinds, parse_kinds,
+};
 use althing_admin::operations::values::Limit;
 use althing_services::events::Event;
 
 use super::CommonOptions;
+use super::backup::note;
+use super::connection::Connection;
 use super::console::{print_next, to_json};
 
 /// How long each request of `--follow` waits for an event, in seconds.
@@ -88,6 +92,8 @@ fn list_kinds(CommonOptions { node_options, format }: CommonOptions) -> anyhow::
 
 fn print_events(Selection { follow, after, kinds, domain, common }: Selection) -> anyhow::Result<()> {
     let mut node = common.open()?;
+    note_disabled(&mut node, &kinds);
+
     let after = after.or_else(|| follow.then(|| "now".to_owned()));
     let kinds = (!kinds.is_empty()).then(|| kinds.join(","));
     let wait = if follow { FOLLOW_WAIT_S } else { 0 };
@@ -102,6 +108,21 @@ fn print_events(Selection { follow, after, kinds, domain, common }: Selection) -
         }
         input.after = Some(batch.next);
     }
+}
+
+/// Gives a hint if none of `kinds` is enabled. Errors are left to the request for the events.
+fn note_disabled(node: &mut Connection, kinds: &[String]) {
+    let wanted = if kinds.is_empty() { parse_kinds(&["all"]) } else { parse_kinds(kinds) };
+    let (Ok(wanted), Ok(states)) = (wanted, node.run(&ListEventKinds {})) else { return };
+    let is_wanted = |state: &EventKindState| wanted.iter().any(|kind| kind.name() == state.name);
+    if states.items.iter().any(|state| state.enabled && is_wanted(state)) {
+        return;
+    }
+
+    let names = if kinds.is_empty() { "KIND".to_owned() } else { kinds.join(" ") };
+    note(format_args!(
+        "these events are not being recorded; turn them on with `althing events enable {names}`"
+    ));
 }
 
 /// An event in one line. The values are JSON, so a user's text cannot begin another line or control the terminal.

@@ -117,6 +117,14 @@ def test_each_changing_command_is_recorded_once(node):
     assert records(node, "reload") == [record for _, *written in COMMANDS for record in written]
 
 
+def test_the_command_says_when_nothing_is_being_recorded(node):
+    hint = "althing events enable audit"
+    assert hint not in node.execute("events", "--kind", "audit").stderr
+    node.run("events", "disable", "audit")
+    listed = node.execute("events", "--kind", "audit")
+    assert hint in listed.stderr and hint not in listed.stdout
+
+
 def test_a_record_says_what_changed_and_for_whom(node):
     expected = [
         (f"user add {ANN} --password-stdin", ["created"]),

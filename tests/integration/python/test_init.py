@@ -117,6 +117,8 @@ def test_every_domain_that_the_server_serves_is_accepted(tmp_path, domain):
     made = init(tmp_path, domain, "--certificate", tmp_path / "server.pem", "--key", tmp_path / "server.key")
     assert f"admin@{domain}: made" in made.stdout, made.stderr
     assert ("Add these DNS records" in made.stdout) == domain.endswith(".example")
+    checked = althing("check-config", "--config", tmp_path / "althing.toml")
+    assert ("gets no rooms" in checked.stdout) == domain.startswith("["), checked
 
 
 def test_a_mistake_leaves_no_configuration(tmp_path):

@@ -1,10 +1,10 @@
 //! Settings with which a node runs, but which do not have the effect that the operator expects.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use super::urls::is_exposed;
 use super::validate::{Finding, finding};
-use super::{Config, ExternalService, StorageEngine};
+use super::{Config, DomainService, ExternalService, StorageEngine};
 
 /// The types of services that clients use for calls: those that XEP-0215 registers, and their forms over TLS (RFC 7064, RFC 7065).
 const CALL_SERVICES: [&str; 4] = ["stun", "stuns", "turn", "turns"];
@@ -17,6 +17,7 @@ impl Config {
     /// than none, and in a cluster, another node may have the listener that this one lacks.
     pub fn warnings(&self) -> Vec<Finding> {
         let mut found = Vec::new();
+        self.warn_about_ip_domains(&mut found);
         self.warn_about_listeners(&mut found);
         self.warn_about_logins(&mut found);
         self.warn_about_upload(&mut found);
@@ -67,6 +68,25 @@ impl Config {
             }
         }
         found
+    }
+
+    /// Services are at subdomains. Those of an IPv6 address are not valid, and those of an IPv4 address are not in the DNS.
+    fn warn_about_ip_domains(&self, found: &mut Vec<Finding>) {
+        for domain in self.configured_domains() {
+            let effect = if domain.starts_with('[') {
+                "it gets no rooms, uploads or other services"
+            } else if self.federation.enabled && domain.parse::<Ipv4Addr>().is_ok() {
+                "remote users cannot reach its rooms or other services"
+            } else {
+                continue;
+            };
+
+            let rooms = DomainService::Rooms;
+            if self.service_address(rooms, domain) == rooms.default_address(domain) {
+                let what = format!("{domain} is an IP address, so {effect}");
+                found.push(finding("xmpp.domains", what, "a DNS name, or name its services in xmpp.hosts"));
+            }
+        }
     }
 
     fn warn_about_logins(&self, found: &mut Vec<Finding>) {

@@ -44,6 +44,8 @@ function previewOf(file) {
   if (known) return known;
   const preview = h("span", { class: "thumbnail", "aria-hidden": "true" }, icon("file"));
   if (file && isPicture(file) && file.size <= MAX_PREVIEW_BYTES) {
+    // It gets its size now, because a later change would move the button that the user is about to press.
+    preview.classList.add("of-picture");
     previews.set(file, preview);
     decodeInTurn(() => drawPreview(file)).then((canvas) => preview.replaceChildren(canvas), () => {});
   }

@@ -42,8 +42,12 @@ def store(database, name):
 @contextlib.contextmanager
 def outage(database, node):
     """The node holds messages during the block."""
+    # A query can notice the outage first, but only the writer begins the hold.
+    holding = "the database is unavailable: requests are waiting"
+    earlier = node.log.count(holding)
     database.stop("immediate")
     try:
+        node.until_logged(holding, times=earlier + 1)
         node.until_metric("althing_database_up", lambda is_up: not is_up)
         yield
     finally:

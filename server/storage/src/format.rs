@@ -109,10 +109,11 @@ impl fmt::Display for Ladder {
     }
 }
 
-/// `format` is the new number of the embedded store or of the tables. A store that leaves the first step is usually a new one.
-pub(crate) fn log_switch(format: u32, leaves_first_step: bool) {
-    let change = if leaves_first_step { "set" } else { "upgraded" };
-    tracing::info!(format, "the storage format is {change}; earlier releases cannot open this store");
+/// `format` is the new number of the embedded store or of the tables. New stores climb the whole ladder, so only its top is news.
+pub(crate) fn log_switch(format: u32, top: u32) {
+    if format == top {
+        tracing::info!(format, "the storage format is current; earlier releases cannot open this store");
+    }
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ def test_a_rollback_works_or_is_refused_and_the_store_stays_whole(tmp_path, kind
         accounts.append(node.add_user())
         node.change_release(is_upgraded=False)
         if kind.has_older_protocol():
-            *_, number = re.findall(r"any more format=(\d+)", node.log)
+            *_, number = re.findall(r"open this store format=(\d+)", node.log)
             refusal = f"{'has' if store == 'embedded' else 'have'} format {number}"
             until(lambda: refusal in node.log, "the earlier release refuses the store")
             assert not node.is_ready()

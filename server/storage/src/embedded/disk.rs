@@ -65,8 +65,8 @@ impl Disk {
     pub(crate) fn raise_format(&self, step: Step) -> Result<(), Fault> {
         if !self.has_reached(step) {
             write_format(&self.lsm, step.embedded)?;
-            let previous = self.format.swap(step.embedded, Ordering::Relaxed);
-            format::log_switch(step.embedded, previous == self.ladder.first().embedded);
+            self.format.store(step.embedded, Ordering::Relaxed);
+            format::log_switch(step.embedded, self.ladder.last().embedded);
         }
         Ok(())
     }

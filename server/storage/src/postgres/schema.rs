@@ -121,10 +121,9 @@ pub(super) fn upgrade(connection: &Connection, found: u32, slots: u32) -> Result
 
 /// Raises the format, so that earlier releases refuse the tables. It is never lowered.
 pub(super) fn raise_format(connection: &Connection, format: u32) -> Result<(), Failure> {
-    let previous = Meta::read(connection)?.format;
-    if previous < format {
+    if Meta::read(connection)?.format < format {
         transact(connection, |_| connection.query(Call::new(RAISE_FORMAT).with(i64::from(format))))?;
-        log_switch(format, previous == LADDER.first().postgres);
+        log_switch(format, LADDER.last().postgres);
     }
     Ok(())
 }

@@ -56,8 +56,13 @@ pub(super) async fn gap(
     delayed: BTreeSet<u64>,
 ) -> Result<ReadResult, StorageError> {
     let account = read.user.clone();
+    // A page omits these messages even if it has claimed them, so they would look like live ones for this session. They are listed
+    // first, so that the read includes any acknowledgement that the list lacks.
+    let acknowledged = node.routing().acks.arrived(&account, None);
     let NumberedPage { messages, through } = node.storage.ask(read).await?;
     let entry = |NumberedMessage { number, id, stamp, xml, sent, owed }| {
+        let owed = owed.filter(|_| !acknowledged.contains(&id));
+
         // The room itself sends a private message to each session of the occupant.
         let stanza =
             own_xml::read_stanza(&xml).filter(|it| owed.is_some() || !rooms::is_from_occupant(&node, it))?;

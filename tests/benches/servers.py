@@ -152,6 +152,7 @@ class BenchLab(Lab):
         while_starting: Callable[[BenchServer], None] = lambda server: None,
         reserve: int = 0,
         is_balanced: bool = False,
+        has_api: bool = False,
     ) -> BenchServer:
         """Althing with the embedded store, or with this database. The program can be that of an earlier release.
 
@@ -186,6 +187,7 @@ class BenchLab(Lab):
                 c2s_tls = ["{address}:5223"]
                 http = "{address}:5280"
                 web_tls = ["{address}:5281"]
+                {f'api = ["{address}:{API_PORT}"]' if has_api else ""}
                 """
             cluster = f"""
                 [cluster]

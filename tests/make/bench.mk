@@ -41,6 +41,9 @@ bench-conversations: bench-binary $(VENV)/.installed ## time the first page of 5
 bench-rooms: bench-binary $(VENV)/.installed ## time a message in rooms of 10 and of 100,000 members (MEMBERS=N)
 	$(BENCH_BIN) $(WITH_HARNESS) tests/benches/large_room.py $(MEMBERS)
 
+bench-channels: bench-binary $(VENV)/.installed ## measure a post that a fifth of 500 and 5,000 members read, beside ejabberd (root); MEMBERS
+	$(BENCH_BIN) $(WITH_HARNESS) tests/benches/channels.py $(call option,members,MEMBERS) $(OPTIONS)
+
 bench-subscribers: bench-binary $(VENV)/.installed ## compare the CPU time of a message to 10, 200 and 1,000 subscribers with ejabberd's, and of other rooms with BASELINE=FILE (root); SUBSCRIBERS, SECONDS
 	$(BENCH_BIN) $(WITH_HARNESS) tests/benches/subscribers.py \
 		$(call option,baseline,BASELINE) $(call option,subscribers,SUBSCRIBERS) $(call option,seconds,SECONDS) $(OPTIONS)

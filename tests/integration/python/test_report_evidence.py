@@ -2,6 +2,7 @@
 
 import html
 import json
+import pathlib
 import secrets
 import urllib.parse
 from collections.abc import Iterator
@@ -381,3 +382,16 @@ def test_a_form_that_changes_nothing_says_so(node: Node) -> None:
     ):
         response = console.post(f"/console/{path}", **fields)
         assert is_unchanged(follow(console, response)), urllib.parse.urlencode(fields)
+
+
+def test_evidence_survives_a_backup(node: Node, tmp_path: pathlib.Path) -> None:
+    eve, ben = node.add_user(), node.add_user()
+    eves, bens = online(node, eve), online(node, ben)
+    eves.chat(ben.jid, "an insult")
+    filed = report(Api(node), bens, eve.jid, received_id(bens, "an insult"))
+    node.run("backup", tmp_path / "backup")
+
+    with Node(tmp_path / "restored", CONFIG) as restored:
+        restored.run("restore", tmp_path / "backup")
+        [message] = Api(restored).get(f"/v1/reports/{filed['id']}")["messages"]
+    assert (message["author"], message["text"]) == (eve.jid, "an insult")

@@ -1,4 +1,4 @@
-//! What the checklist will find, as far as a configuration and its files show it. Nothing is contacted.
+//! Predicts the checklist's findings from a configuration and its files. Nothing is contacted.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

@@ -49,7 +49,7 @@ pub enum TlsError {
     Absent {
         /// The file.
         path: PathBuf,
-        /// What was expected.
+        /// The expected content.
         what: &'static str,
     },
     /// The file is not PEM, or its content cannot be used.
@@ -57,7 +57,7 @@ pub enum TlsError {
     Content {
         /// The file.
         path: PathBuf,
-        /// What is wrong, and how to repair it.
+        /// The problem and its fix.
         what: String,
     },
     /// The key does not belong to the certificate.

@@ -30,7 +30,7 @@ const NOT_KEYS: &[(&str, &str)] = &[
     ),
 ];
 
-/// What to do about a file in a binary format. `None` for any other file.
+/// The advice for a file in a binary format. `None` for any other file.
 pub(super) fn explain_binary(content: &[u8]) -> Option<&'static str> {
     match content {
         // JKS and JCEKS.
@@ -49,12 +49,12 @@ pub(super) fn explain_binary(content: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// What to do about PEM that has something else in place of a certificate.
+/// The advice for PEM that has something else in place of a certificate.
 pub(super) fn explain_certificate(pem: &[u8]) -> Option<&'static str> {
     explain(pem, NOT_CERTIFICATES)
 }
 
-/// What to do about PEM that has a key in a form that cannot be read.
+/// The advice for PEM that has a key in a form that cannot be read.
 pub(super) fn explain_key(pem: &[u8]) -> Option<&'static str> {
     explain(pem, NOT_KEYS)
 }

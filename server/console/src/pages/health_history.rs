@@ -10,7 +10,7 @@ use crate::prelude::*;
 pub(super) async fn show(visit: Visit) -> Answer {
     let history = visit.read(GetHealthHistory { since_s: Some(HealthHistory::RETENTION.as_secs()) }).await?;
 
-    // What still lasts comes first, and then the latest.
+    // Ongoing conditions come first, and then the latest ones.
     let mut episodes = Vec::from_iter(history.episodes.iter().rev());
     episodes.sort_by_key(|episode| episode.ended.is_some());
     let rows = episodes.into_iter().map(row);

@@ -100,7 +100,7 @@ fn occupant_row(visit: &Visit, room: &str, occupant: &Occupant) -> Html {
         .command("althing room kick {room} {nick}");
     let user = occupant.clients.first().and_then(|client| client.split('/').next());
     let may_be_muted = occupant.role != OccupantRole::Moderator;
-    let mute = user.filter(|_| may_be_muted).map(|user| room_mutes::mute_form(room, Some(user)));
+    let mute = if may_be_muted { user.map(|user| room_mutes::mute_form(room, Some(user))) } else { None };
     let ban = user.map(|user| ban_form(room, user, "Ban"));
     html! {
         td { (occupant.nick) }

@@ -61,7 +61,7 @@ pub(super) async fn gap(
     let acknowledged = node.routing().acks.arrived(&account, None);
     let NumberedPage { messages, through } = node.storage.ask(read).await?;
     let entry = |NumberedMessage { number, id, stamp, xml, sent, owed }| {
-        let owed = owed.filter(|_| !acknowledged.contains(&id));
+        let owed = if acknowledged.contains(&id) { None } else { owed };
 
         // The room itself sends a private message to each session of the occupant.
         let stanza =

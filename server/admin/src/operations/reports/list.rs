@@ -47,7 +47,7 @@ pub struct Report {
     pub text: String,
     /// The ids that the reporter has given.
     pub stanzas: Vec<ReportedStanza>,
-    /// Those of the messages that the archives had. Later retractions and corrections do not change them.
+    /// Copies of the reported messages that were archived. Later retractions and corrections do not change them.
     #[serde(default)]
     pub messages: Vec<ReportedMessage>,
 }

@@ -1,4 +1,4 @@
-//! What is true of an account now, and would explain why a message has not arrived. What is as it should be has no finding.
+//! The parts of an account's current state that would explain a missing message. A normal state has no finding.
 
 use althing_base::rules::delivery_rules::top_priority;
 use althing_cluster::routes::Route;

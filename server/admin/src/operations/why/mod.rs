@@ -73,7 +73,7 @@ pub struct Explanation {
     pub subject: Option<String>,
     /// What is true now.
     pub findings: Vec<WhyFinding>,
-    /// What has happened, oldest first. At most 500 records; old routine ones are left out first.
+    /// The events, oldest first. At most 500 records; old routine ones are left out first.
     pub records: Vec<WhyRecord>,
     /// Whether older records were left out. Narrow the request with `peer`.
     pub truncated: bool,
@@ -93,7 +93,7 @@ impl Explanation {
 pub struct WhyRecord {
     /// The name of the reason, such as `sender_blocked`. Later releases add names.
     pub reason: String,
-    /// What it is about: `stanza`, `delivery`, `call`, `stream`, `login`, `connection`, `push` or `room`.
+    /// Its topic: `stanza`, `delivery`, `call`, `stream`, `login`, `connection`, `push` or `room`.
     pub topic: String,
     /// The rule, plug-in, list, limit or error. Empty if there is none.
     pub detail: String,

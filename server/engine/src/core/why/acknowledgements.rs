@@ -33,7 +33,7 @@ impl Recipient {
     }
 }
 
-/// What is remembered of a message.
+/// A message's sender, as hashes, and its form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Origin {
     sender: u64,

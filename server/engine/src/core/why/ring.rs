@@ -71,7 +71,7 @@ const POOLS: [Pool; 4] = [
 pub struct Recalled {
     /// The selected records, ordered by their last occurrence.
     pub records: Vec<Record>,
-    /// What was discarded for lack of space. It need not have been selected.
+    /// The records that were discarded for lack of space, whether or not the query would select them.
     pub gaps: Vec<Gap>,
 }
 

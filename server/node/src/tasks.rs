@@ -246,9 +246,10 @@ impl NodeExecutor {
                 let task = DeliverStanza { to, owner, xml };
                 return deliver(node, task, share, Reply::DeliverCopy).await;
             }
-            ClusterTask::NotifyMessage(task) => {
-                Reply::NotifyMessage(notifications::notify_local_sessions(node, &Arc::new(entry(task)?)))
-            }
+            ClusterTask::NotifyMessage(task) => Reply::NotifyMessage(notifications::notify_local_sessions(
+                node,
+                &Arc::new(entry(node, task)?),
+            )),
             ClusterTask::AskRoom(task) => {
                 let malformed = |error| TaskRefusal::Malformed(format!("requests to a room: {error}"));
                 let handled = rooms::submit(node, wire::decode(&task.requests).map_err(malformed)?);
@@ -616,11 +617,13 @@ fn stanza(xml: &[u8]) -> Result<Stanza, TaskRefusal> {
 }
 
 /// The message of which another node notifies this one.
-fn entry(task: NotifyMessage) -> Result<Entry, TaskRefusal> {
+fn entry(node: &NodeContext, task: NotifyMessage) -> Result<Entry, TaskRefusal> {
     let NotifyMessage { account, number, id, sent, is_pending, owed, xml } = task;
     let message = if xml.is_empty() { None } else { Some(stanza(&xml)?) };
     let way = if sent { CopyDirection::Sent } else { CopyDirection::Received };
-    Ok(Entry { account, number: (number > 0).then_some(number), id, way, message, owed, is_pending })
+    // If the message was old, the other node has added a `<delay/>`.
+    let stamp = node.now();
+    Ok(Entry { account, number: (number > 0).then_some(number), id, stamp, way, message, owed, is_pending })
 }
 
 /// The session of this node with this address and this bind index.

@@ -9,6 +9,7 @@ use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
 use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
 use althing_proto::xml::build::ElementExt;
 use althing_proto::xml::namespaces::{bare_element, namespace_of};
 use althing_proto::xml::{Element, name};
@@ -24,6 +25,8 @@ pub struct Entry {
     pub number: Option<u64>,
     /// The id of the message in the store (XEP-0359).
     pub id: StanzaId,
+    /// When the server received the message. If only a room or another node knows that, the time of its notification.
+    pub stamp: Timestamp,
     /// Whether the account sent or received the message.
     pub way: CopyDirection,
     /// The message as it was sent. `None` if no session needs its text.

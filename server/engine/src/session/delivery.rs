@@ -40,9 +40,6 @@ const REORDER_TIME: Duration = Duration::from_millis(20);
 /// How long messages for a session without presence wait, if older messages of the account are pending.
 const EARLY_MESSAGE_DELAY: Duration = Duration::from_secs(5);
 
-/// A message older than this is sent with the time when it was stored (XEP-0203).
-pub(crate) const DELAY_AFTER: Duration = Duration::from_secs(2);
-
 /// Delay before a failed request to the store is retried.
 pub(crate) const STORE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -85,9 +82,9 @@ pub(crate) trait Surroundings {
 #[derive(Debug)]
 pub(crate) enum Action {
     /// Send the message itself.
-    Original(Queued),
+    Original(Arc<Entry>),
     /// Send its carbon copy, if XEP-0280 has one for it.
-    Copy(Queued),
+    Copy(Arc<Entry>),
     /// The client was sent the copy of this pending message. Its acknowledgement counts for the message.
     Substitute(StanzaId),
     /// Remove a retracted message from the inbox.
@@ -201,18 +198,11 @@ struct CatchUp {
     deadline: Option<Instant>,
 }
 
-/// A message that the session has queued.
-#[derive(Debug)]
-pub(crate) struct Queued {
-    pub(crate) entry: Arc<Entry>,
-    pub(crate) since: Instant,
-}
-
 /// An item without a number.
 #[derive(Debug)]
 enum Unnumbered {
     /// A message that is not stored in this account.
-    Entry(Queued),
+    Entry(Arc<Entry>),
     Stanza(IncomingStanza),
 }
 
@@ -220,8 +210,8 @@ enum Unnumbered {
 #[derive(Debug, Default)]
 pub(crate) struct Delivery {
     /// The cursor, and what is ahead of it.
-    buffer: ReorderBuffer<Queued, Unnumbered>,
-    late: BTreeMap<u64, Queued>,
+    buffer: ReorderBuffer<Arc<Entry>, Unnumbered>,
+    late: BTreeMap<u64, Arc<Entry>>,
     /// The numbers ahead of the cursor whose messages were claimed with a `<delay/>`. The buffer may have dropped them.
     delayed: BTreeSet<u64>,
     /// The highest number of a late message that came as a notification. Its sender may have sent more after it.
@@ -318,12 +308,12 @@ impl Delivery {
             if self.queued_stanzas() >= MAX_QUEUED_STANZAS {
                 return Err(entry);
             }
-            self.buffer.insert_unnumbered(Unnumbered::Entry(Queued { entry, since: now }));
+            self.buffer.insert_unnumbered(Unnumbered::Entry(entry));
             return Ok(());
         };
-        let late = self.buffer.insert(number, Queued { entry, since: now });
-        let Some(late) = late.filter(|late| is_assigned(&late.entry, around)) else { return Ok(()) };
-        if late.entry.is_pending && number <= self.swept_to && around.takes_pending() {
+        let late = self.buffer.insert(number, entry);
+        let Some(late) = late.filter(|late| is_assigned(late, around)) else { return Ok(()) };
+        if late.is_pending && number <= self.swept_to && around.takes_pending() {
             // A pass has looked for it. Either the client has it, or another device has claimed it and newer messages were sent.
             self.require_pass();
         } else {
@@ -357,7 +347,7 @@ impl Delivery {
     /// Their senders.
     pub(crate) fn queued_senders(&self) -> impl Iterator<Item = Option<&Jid>> {
         self.buffer.unnumbered().map(|item| match item {
-            Unnumbered::Entry(queued) => queued.entry.message.as_ref()?.from(),
+            Unnumbered::Entry(entry) => entry.message.as_ref()?.from(),
             Unnumbered::Stanza(incoming) => incoming.stanza.from(),
         })
     }
@@ -499,7 +489,7 @@ impl Delivery {
                     catch_up.target = catch_up.target.max(last.number.unwrap_or(0));
                 }
                 for entry in messages {
-                    self.add_claimed(Queued { entry: Arc::new(entry), since: now }, around);
+                    self.add_claimed(Arc::new(entry), around);
                 }
                 self.expect_up_to(next.unwrap_or(0));
                 self.swept_to = self.swept_to.max(next.unwrap_or(page.known_to));
@@ -512,7 +502,7 @@ impl Delivery {
                     if !entry.is_pending && is_chosen(&entry, around) {
                         entry.owed = vec![around.session().1];
                     }
-                    Some((entry.number?, Queued { entry: Arc::new(entry), since: now }))
+                    Some((entry.number?, Arc::new(entry)))
                 });
                 self.buffer.fill_gap(entries, through);
             }
@@ -527,8 +517,8 @@ impl Delivery {
         }
     }
 
-    fn add_claimed(&mut self, claimed: Queued, around: &impl Surroundings) {
-        let (Some(number), id) = (claimed.entry.number, claimed.entry.id) else { return };
+    fn add_claimed(&mut self, claimed: Arc<Entry>, around: &impl Surroundings) {
+        let (Some(number), id) = (claimed.number, claimed.id) else { return };
         let is_new = !around.is_unreceived(id) && !self.recent.contains(id);
         if let Some(late) = self.buffer.replace(number, claimed)
             && is_new
@@ -590,7 +580,7 @@ impl Delivery {
             let mut is_held = false;
             let item = match self.late.first_entry() {
                 Some(late) => (*late.key() <= limit).then(|| Item::Message(late.remove())),
-                None => self.buffer.pop(|Queued { entry, .. }| {
+                None => self.buffer.pop(|entry| {
                     // The message stays at the cursor until a pass has tried to claim it. If a recipient has acknowledged it before
                     // leaving, the pass does not find it, and the client still needs its copy.
                     is_held = entry.number > Some(swept_to) && is_orphan(entry, around);
@@ -610,25 +600,24 @@ impl Delivery {
 
             match item? {
                 Item::Unnumbered(Unnumbered::Stanza(incoming)) => return Some(Action::Stanza(incoming)),
-                Item::Message(queued) | Item::Unnumbered(Unnumbered::Entry(queued)) => {
-                    if gets_original(&queued.entry, around) {
-                        return Some(self.send_once(queued, around, now));
+                Item::Message(entry) | Item::Unnumbered(Unnumbered::Entry(entry)) => {
+                    if gets_original(&entry, around) {
+                        return Some(self.send_once(entry, around, now));
                     } else if around.wants_carbons() {
-                        return Some(Action::Copy(queued));
+                        return Some(Action::Copy(entry));
                     }
                 }
             }
         }
     }
 
-    fn send_once(&mut self, queued: Queued, around: &impl Surroundings, now: Instant) -> Action {
-        let entry = &queued.entry;
+    fn send_once(&mut self, entry: Arc<Entry>, around: &impl Surroundings, now: Instant) -> Action {
         if entry.message.is_none() {
             Action::Discard(entry.id)
         } else if around.has_copy(entry.id) && !faults::makes(Fault::OriginalFollowsCopy) {
             if entry.is_pending { Action::Substitute(entry.id) } else { Action::Duplicate }
         } else if self.remember_if_new(entry.id, around, now) {
-            Action::Original(queued)
+            Action::Original(entry)
         } else {
             Action::Duplicate
         }

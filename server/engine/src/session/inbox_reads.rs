@@ -16,14 +16,13 @@ use althing_cluster::delays;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stanza::Stanza;
-use althing_proto::time::Timestamp;
 use althing_storage::{
     AcknowledgeMessages, DeliverySession, Drained, EndedSessions, GetInboxSummary, InboxAck, InboxEntry,
     InboxMessage, InboxRead, ListInbox, MAX_PAGE, MAX_PAGE_BYTES, NumberedMessage, NumberedPage, ReadInbox,
     ReadNumbers, RecordDevice, StorageError,
 };
 
-use super::delivery::{DELAY_AFTER, Page, ReadResult};
+use super::delivery::{Page, ReadResult};
 use super::overview;
 use crate::core::context::NodeContext;
 use crate::core::faults::{self, Fault};
@@ -33,21 +32,6 @@ use crate::routing::rooms;
 
 /// Maximum number of messages of one page.
 const PAGE_MESSAGES: u32 = 50;
-
-/// Adds the time of arrival to a message that is old, or `is_late` for another reason.
-fn with_delay(
-    node: &NodeContext,
-    account: &BareJid,
-    stanza: Stanza,
-    stamp: Timestamp,
-    is_late: bool,
-) -> Stanza {
-    if is_late || node.now() >= stamp.after(DELAY_AFTER) {
-        inbox::delayed(&stanza, account, stamp)
-    } else {
-        stanza
-    }
-}
 
 /// Reads the messages of a gap. Those with the `delayed` numbers get a `<delay/>`, however recent they are.
 pub(super) async fn gap(
@@ -66,14 +50,16 @@ pub(super) async fn gap(
         // The room itself sends a private message to each session of the occupant.
         let stanza =
             own_xml::read_stanza(&xml).filter(|it| owed.is_some() || !rooms::is_from_occupant(&node, it))?;
+        let is_late = delayed.contains(&number);
         Some(Entry {
             account: account.clone(),
             number: Some(number),
             id,
+            stamp,
             way: if sent { CopyDirection::Sent } else { CopyDirection::Received },
             is_pending: owed.is_some(),
             owed: owed.unwrap_or_default(),
-            message: Some(with_delay(&node, &account, stanza, stamp, delayed.contains(&number))),
+            message: Some(if is_late { inbox::delayed(&stanza, &account, stamp) } else { stanza }),
         })
     };
     Ok(ReadResult::Gap { messages: messages.into_iter().filter_map(entry).collect(), through })
@@ -106,6 +92,7 @@ pub(super) async fn page(
         account: account.clone(),
         number: Some(seq),
         id,
+        stamp,
         way: CopyDirection::Received,
         is_pending: true,
         owed: vec![recipient.bind],
@@ -115,7 +102,7 @@ pub(super) async fn page(
             let is_own = stanza.to().is_some_and(|to| to.as_str() == jid.as_str());
             let is_redirected = redirected.contains(&seq) && !is_own && !faults::makes(Fault::DelayOmitted);
             let is_late = Some(seq) <= position || is_redirected || delayed.contains(&seq);
-            with_delay(&node, &account, stanza, stamp, is_late)
+            if is_late { inbox::delayed(&stanza, &account, stamp) } else { stanza }
         }),
     };
     Ok(ReadResult::Page { messages: messages.into_iter().map(entry).collect(), next })

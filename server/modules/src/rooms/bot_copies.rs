@@ -57,8 +57,16 @@ pub(super) async fn store(node: &NodeContext, copies: Vec<BotCopy>) -> Result<Ve
             .inc();
 
         let way = CopyDirection::Received;
-        let entry =
-            Entry { account: bot, number, id, way, message: None, owed: Vec::new(), is_pending: true };
+        let entry = Entry {
+            account: bot,
+            number,
+            id,
+            stamp: node.now(),
+            way,
+            message: None,
+            owed: Vec::new(),
+            is_pending: true,
+        };
         entries.extend(number.map(|_| Arc::new(entry)));
     }
     Ok(entries)

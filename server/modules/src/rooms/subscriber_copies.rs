@@ -184,6 +184,7 @@ fn deliver(
     let mut stored = stored.iter().copied();
     let mut deliveries = Deliveries::default();
     let has_inboxes = node.config().offline.enabled;
+    let stamp = node.now();
 
     for event in events.iter().filter(|event| matches!(event.purpose, Purpose::Message(_))) {
         let policy = storage_of(event);
@@ -203,8 +204,9 @@ fn deliver(
                 has_inboxes && number.is_some() && !is_inbox_full && policy.is_some_and(|it| it.is_pending);
             let message = (!owed.is_empty()).then(|| stanza_for(event, user));
             let way = CopyDirection::Received;
-            deliveries
-                .add(node, Entry { account: user.clone(), number, id: *id, way, message, owed, is_pending });
+            let entry =
+                Entry { account: user.clone(), number, id: *id, stamp, way, message, owed, is_pending };
+            deliveries.add(node, entry);
             if number.is_some()
                 && let Some(alert) = &alert
             {

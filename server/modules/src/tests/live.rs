@@ -226,6 +226,7 @@ async fn notifications_for_the_previous_session_do_not_change_the_order() {
             account: user("b"),
             number: Some(number),
             id,
+            stamp,
             way: CopyDirection::Received,
             message: Some(Stanza::from_own(&xml).unwrap()),
             owed: vec![ended],

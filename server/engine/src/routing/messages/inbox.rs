@@ -31,9 +31,12 @@ use althing_storage::{
 use super::stored_messages;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
-use crate::core::message_entry;
+use crate::core::message_entry::{self, Entry};
 use crate::routing::receivers::SessionsByNode;
 use crate::session::state::{SenderFilter, SessionState};
+
+/// A message of this age is sent with the time of its arrival (XEP-0203).
+const DELAY_AFTER: Duration = Duration::from_secs(2);
 
 /// The maximum number of messages that are examined to find out whether one is pending.
 const MAX_EXAMINED: usize = 10 * MAX_PAGE;
@@ -392,6 +395,16 @@ pub fn count_fetching(node: &NodeContext, sessions: &[BindIndex]) -> u64 {
 pub fn with_id_and_delay(message: &InboxMessage, account: &BareJid) -> Option<Stanza> {
     let stanza = delayed(&own_xml::read_stanza(&message.xml)?, account, message.stamp);
     Some(message_entry::with_id(&stanza, account, message.id))
+}
+
+/// Adds the time of arrival to a message that is old, wherever it has waited. Otherwise its client would show a wrong time, and a
+/// phone would ring for an old call.
+pub(crate) fn with_delay_if_old(entry: Arc<Entry>, now: Timestamp) -> Arc<Entry> {
+    if now.since(entry.stamp) < DELAY_AFTER {
+        return entry;
+    }
+    let message = entry.message.as_ref().map(|message| delayed(message, &entry.account, entry.stamp));
+    Arc::new(Entry { message, ..Arc::unwrap_or_clone(entry) })
 }
 
 /// Adds the time of arrival to a message for this account (XEP-0203 §2), unless this server has already added one.

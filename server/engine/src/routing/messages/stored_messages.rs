@@ -751,7 +751,7 @@ impl PreparedMessage {
                 Some(OwnerOutcome::Refused) => StanzaId::derived(b"refused", &[&self.id.as_bytes()[..]]),
                 _ => self.id,
             };
-            Arc::new(Entry { account, number, id, way, message, owed, is_pending })
+            Arc::new(Entry { account, number, id, stamp: self.stamp, way, message, owed, is_pending })
         };
 
         if let Some(sender) = self.sender(node) {

@@ -18,7 +18,6 @@ use althing_proto::privacy::Kinds;
 use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::error::StreamCondition;
-use althing_proto::time::Timestamp;
 use althing_storage::{DeliverySession, DeviceId, GetInboxUsage, InboxQuota, ReadNumbers};
 
 use super::Session;
@@ -30,9 +29,7 @@ use crate::core::screening::Screening;
 use crate::core::why::{self, Reason};
 use crate::routing::messages::{inbox, notifications, stored_messages};
 use crate::routing::{bots, failover, slow};
-use crate::session::delivery::{
-    Action, DELAY_AFTER, Delivery, IncomingStanza, Queued, Read, ReadResult, Response, Surroundings,
-};
+use crate::session::delivery::{Action, Delivery, IncomingStanza, Read, ReadResult, Response, Surroundings};
 use crate::session::handle::EndReason;
 use crate::session::lifecycle::{Event, Phase};
 use crate::session::outbox::{Acknowledger, Outbox};
@@ -115,15 +112,15 @@ impl Session {
         while self.tasks.waits == 0 && !self.lifecycle.is_over() {
             let (delivery, around) = self.delivery_mut();
             let Some(action) = delivery.poll(&around, now) else { return };
-            let effects = self.perform_delivery(action, now);
+            let effects = self.perform_delivery(action);
             self.perform_in_order(effects);
         }
     }
 
-    fn perform_delivery(&mut self, action: Action, now: Instant) -> Effects {
+    fn perform_delivery(&mut self, action: Action) -> Effects {
         match action {
-            Action::Original(queued) => {
-                let entry = self.with_waiting_time(queued, now);
+            Action::Original(entry) => {
+                let entry = inbox::with_delay_if_old(entry, self.node.now());
                 self.is_sole_recipient = false;
                 let pending_id = entry.is_pending.then_some(entry.id);
                 let effects = entry.into_stanza_with_id().map(|stanza| self.pass(stanza)).unwrap_or_default();
@@ -132,8 +129,8 @@ impl Session {
                 }
                 return effects;
             }
-            Action::Copy(queued) => {
-                let entry = self.with_waiting_time(queued, now);
+            Action::Copy(entry) => {
+                let entry = inbox::with_delay_if_old(entry, self.node.now());
                 return entry.carbon_for(self.state.jid()).map(|copy| self.pass(copy)).unwrap_or_default();
             }
             Action::Stanza(incoming) => {
@@ -150,20 +147,6 @@ impl Session {
             Action::Read(read) => self.start_read(read),
         }
         Effects::new()
-    }
-
-    /// Adds the time of arrival to a message that has waited long, or a phone would ring for an old call.
-    fn with_waiting_time(&self, Queued { entry, since }: Queued, now: Instant) -> Arc<Entry> {
-        let waited = now.saturating_duration_since(since);
-        if waited < DELAY_AFTER {
-            return entry;
-        }
-        let Some(message) = entry.message.as_ref() else { return entry };
-
-        let millis = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
-        let arrival = Timestamp::from_millis(self.node.now().as_millis().saturating_sub(millis));
-        let message = inbox::delayed(message, &entry.account, arrival);
-        Arc::new(Entry { message: Some(message), ..Entry::clone(&entry) })
     }
 
     /// The mailbox is processed meanwhile, so that another node can take the session even if the store does not respond.

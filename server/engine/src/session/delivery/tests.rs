@@ -1,5 +1,7 @@
 //! Single orders of events. The model in `session/tests` tries random ones.
 
+use althing_proto::time::Timestamp;
+
 use super::*;
 
 const SESSION: BindIndex = BindIndex(7);
@@ -45,6 +47,7 @@ fn pending(around: &Alone, number: u64) -> Entry {
         account: around.0.to_bare(),
         number: Some(number),
         id: StanzaId::named(&number.to_string()),
+        stamp: Timestamp::from_millis(0),
         way: CopyDirection::Received,
         message: None,
         owed: vec![SESSION],

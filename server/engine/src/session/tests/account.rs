@@ -4,6 +4,7 @@ use althing_cluster::routes::BindIndex;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
 use althing_storage::Mailbox;
 
 use crate::core::message_entry::{CopyDirection, Entry};
@@ -121,6 +122,7 @@ impl Account {
             account: self.jid.clone(),
             number: Some(number),
             id: id_of(number),
+            stamp: Timestamp::from_millis(0),
             way: if is_sent { CopyDirection::Sent } else { CopyDirection::Received },
             message: Some(message.stanza.clone()),
             owed: message.sessions.iter().flatten().map(|(index, _)| *index).collect(),

@@ -15,7 +15,7 @@ use super::account::{Account, Address, number_of};
 use super::ledger::{Checked, Ledger, Numbers};
 use crate::core::message_entry::Entry;
 use crate::session::delivery::{
-    Action, CATCH_UP_TIMEOUT, Delivery, Queued, Read, ReadResult, Response, Surroundings,
+    Action, CATCH_UP_TIMEOUT, Delivery, Read, ReadResult, Response, Surroundings,
 };
 use crate::session::lifecycle::{self, Event, Lifecycle, Phase};
 
@@ -217,11 +217,11 @@ impl Session {
         loop {
             let (delivery, around) = self.split(profile, account);
             match delivery.poll(&around, now) {
-                Some(Action::Original(Queued { entry, .. })) => {
+                Some(Action::Original(entry)) => {
                     self.stream.unreceived.set(number_of(entry.id), true);
                     self.stream.queue(number_of(entry.id))?;
                 }
-                Some(Action::Copy(Queued { entry, .. })) => {
+                Some(Action::Copy(entry)) => {
                     let number = number_of(entry.id);
                     if account.message(number).address != Address::SentBy(profile.device) {
                         self.stream.copies.set(number, true);

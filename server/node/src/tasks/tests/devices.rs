@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use althing_engine::core::message_entry::{CopyDirection, Entry};
-use althing_engine::routing::messages::stored_messages;
+use althing_engine::routing::messages::{stored_messages, waiting_messages};
 use althing_engine::session::handle::EndReason;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
 use althing_storage::{DeleteAccount, GetLastNumber};
 
 use super::LONG;
@@ -116,6 +117,7 @@ async fn copies_of_unstored_messages_wait_for_a_device_up_to_a_limit() {
         account,
         number: None,
         id: StanzaId::from_bytes([1; 16]),
+        stamp: nodes[0].context.now(),
         way: CopyDirection::Received,
         message: Stanza::parse(copied.parse().unwrap()).ok(),
         owed: Vec::new(),
@@ -224,5 +226,34 @@ async fn a_phone_whose_session_is_ending_is_alerted_of_a_chat_that_another_devic
         sender.send(&message("a@localhost", "chat", 1)).await;
         desktop.until("id='n1'", 1).await;
         service.until("<publish ", 1).await;
+    }
+}
+
+/// XEP-0203. After a node failure, it takes seconds to learn that the chosen session is gone.
+#[actix_rt::test]
+async fn an_old_chat_reaches_the_next_session_with_a_timestamp_on_any_node() {
+    let (_log, nodes) = cluster(2).await;
+    let context = &nodes[0].context;
+    let stamp = Timestamp::from_millis(context.now().as_millis() - 10_000);
+
+    for (node, resource) in nodes.iter().zip(["desk", "phone"]) {
+        let mut device = node.bind("a", resource).await;
+        let chat = message(device.session.jid.as_str(), "chat", 1);
+        let chat = chat.replacen(' ', " xmlns='jabber:client' from='b@localhost/r' ", 1);
+        let entry = Entry {
+            account: device.session.jid.to_bare(),
+            number: None,
+            id: StanzaId::named(resource),
+            stamp,
+            way: CopyDirection::Received,
+            message: Stanza::parse(chat.parse().unwrap()).ok(),
+            owed: Vec::new(),
+            is_pending: false,
+        };
+        waiting_messages::spawn_find_next_recipient(context, Arc::new(entry));
+
+        device.until("</message>", 1).await;
+        assert_eq!(device.read.matches("<delay ").count(), 1, "{}", device.read);
+        assert!(device.read.contains(&stamp.to_xep0082()), "{}", device.read);
     }
 }

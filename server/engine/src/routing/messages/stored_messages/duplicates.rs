@@ -135,6 +135,7 @@ impl PreparedMessage {
             return None;
         };
         self.stanza = own_xml::read_stanza(&stored.xml)?;
+        self.stamp = stored.stamp;
         Some(stored.owed.unwrap_or(chosen))
     }
 }

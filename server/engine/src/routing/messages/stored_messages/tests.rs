@@ -1,5 +1,6 @@
 //! Tests with a store that is unavailable for some time.
 
+use std::rc::Rc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use async_trait::async_trait;
@@ -7,11 +8,13 @@ use futures_util::future::join;
 use tokio::time::timeout;
 
 use althing_base::config::HostMessages;
+use althing_base::metrics::Waiting;
 use althing_base::rules::own_xml::read_stanza;
 use althing_cluster::lease::{Lease, LeaseTimes, boot_time};
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
 use althing_proto::stream::management::Count;
+use althing_proto::stream::{Framing, SessionFeatures};
 use althing_storage as storage;
 use althing_storage::{
     Answer, ArchiveQuery, Command, GetInboxSummary, GetStream, ReadArchive, Reply, StorageBackend, StreamKey,
@@ -21,6 +24,9 @@ use super::*;
 use crate::core::effect::Effect;
 use crate::routing::messages::turns::Sender;
 use crate::routing::{Next, rooms, route};
+use crate::session::bind::bind;
+use crate::session::outbox::Outbox;
+use crate::session::pressure::Pressure;
 use crate::session::state::SessionState;
 use crate::session::stream::acknowledgements::ReceivedStanzas;
 
@@ -359,4 +365,73 @@ async fn a_private_message_in_a_room_does_not_wait_for_other_sessions_of_its_acc
     let next = route(&node, Stanza::parse(xml.parse().unwrap()).unwrap(), Origin::Client(&phone));
     assert!(matches!(next, Next::Effects(effects) if effects.is_empty()));
     assert!(node.routing().in_flight.contains(Some(&phone.jid().clone().into()), None));
+}
+
+/// A chat from a@localhost/x to a connected session of b@localhost.
+struct LiveChat {
+    node: Arc<NodeContext>,
+    outbox: Rc<Outbox>,
+    receivers: Vec<Receiver>,
+}
+
+impl LiveChat {
+    async fn new() -> Self {
+        let node = Arc::new(crate::testing::context());
+        node.stream_secret.get_or_init(|| [7; 32]);
+        let jid = FullJid::new("b@localhost/r").unwrap();
+        let account = jid.to_bare();
+        node.has_account(&account).await;
+        node.has_account(&BareJid::new("a@localhost").unwrap()).await;
+
+        let pressure = Arc::new(Pressure::new(1_000_000));
+        let outbox = Rc::new(Outbox::new(1_000_000, pressure, Framing::Tcp, Waiting::for_tests()));
+        let resource = jid.resource().to_owned();
+        bind(&node, &account, &resource, &outbox, None, SessionFeatures::default()).await.unwrap();
+        let receivers = Receiver::each_of_account(&node, &account).collect();
+        LiveChat { node, outbox, receivers }
+    }
+
+    /// The chat, as if the server had received it `age` ago.
+    async fn prepare(&self, age: Duration) -> PreparedMessage {
+        let xml = "<message xmlns='jabber:client' from='a@localhost/x' to='b@localhost/r' type='chat'>\
+                   <body>x</body><origin-id xmlns='urn:xmpp:sid:0' id='o'/></message>";
+        let stanza = Stanza::parse(xml.parse().unwrap()).unwrap();
+        let account = BareJid::new("b@localhost").ok();
+        let permit = self.node.routing().permits.next(None).await.unwrap();
+        let mut chat = PreparedMessage::new(&self.node, &stanza, policy_of(&stanza), account, (None, permit));
+        chat.stamp = Timestamp::from_millis(chat.stamp.as_millis() - u64::try_from(age.as_millis()).unwrap());
+        chat
+    }
+
+    async fn assert_arrives_with(&self, stamp: Timestamp) {
+        let mut text = String::new();
+        while !text.contains("</message>") {
+            let mut bytes = Vec::new();
+            assert!(timeout(Duration::from_secs(120), self.outbox.take(&mut bytes)).await.unwrap(), "{text}");
+            text.push_str(str::from_utf8(&bytes).unwrap());
+        }
+        assert!(text.contains("<delay ") && text.contains(&stamp.to_xep0082()), "{text}");
+    }
+}
+
+/// XEP-0203. A commit takes seconds while the store elects a leader.
+#[actix_rt::test]
+async fn a_chat_arrives_with_a_timestamp_after_a_slow_commit() {
+    let live = LiveChat::new().await;
+    let chat = live.prepare(Duration::from_secs(10)).await;
+    let stamp = chat.stamp;
+    chat.store(&live.node, &live.receivers, None, Origin::Elsewhere);
+    live.assert_arrives_with(stamp).await;
+}
+
+/// XEP-0203. The sender's node has failed between the commit and the notification.
+#[actix_rt::test]
+async fn a_resent_chat_arrives_with_the_timestamp_of_its_first_attempt() {
+    let live = LiveChat::new().await;
+    let first = live.prepare(Duration::from_secs(10)).await;
+    let command = first.message(&live.node, &recipients(&live.node, &live.receivers));
+    live.node.storage.store_message(command).await.unwrap();
+
+    live.prepare(Duration::ZERO).await.store(&live.node, &live.receivers, None, Origin::Elsewhere);
+    live.assert_arrives_with(first.stamp).await;
 }

@@ -30,6 +30,7 @@ use super::{Uploads, deletion, legacy, quota};
 const MAX_PARALLEL: usize = 32;
 
 /// The component of one domain.
+#[derive(PartialEq)]
 pub(super) struct Service {
     /// The domain whose users it serves.
     host: String,
@@ -217,7 +218,8 @@ impl Component for Service {
         let has_address = config.upload_host(&self.address) == Some(self.host.as_str());
         *self = Service::new(config, &self.host)
             .filter(|next| has_address && next.address == self.address)
-            .filter(|next| next.description() == self.description())
+            // Each added domain reconfigures the services of all others, and descriptions are expensive to build.
+            .filter(|next| *next == *self || next.description() == self.description())
             .ok_or(Ending::Gone(Bytes::new()))?;
         Ok(())
     }

@@ -27,7 +27,7 @@ use crate::core::faults::{self, Fault};
 use crate::core::message_entry::{self, CopyDirection, Entry};
 use crate::core::pipeline::Effects;
 use crate::core::timers::scaled;
-use crate::routing::messages::inbox::is_delayed;
+use crate::routing::messages::timestamps::is_delayed;
 use recent_ids::RecentIds;
 
 /// Maximum number of stanzas that queue behind stored messages. Their bytes count against the mailbox.

@@ -27,7 +27,7 @@ use super::overview;
 use crate::core::context::NodeContext;
 use crate::core::faults::{self, Fault};
 use crate::core::message_entry::{self, CopyDirection, Entry};
-use crate::routing::messages::inbox;
+use crate::routing::messages::{inbox, timestamps};
 use crate::routing::rooms;
 
 /// Maximum number of messages of one page.
@@ -59,7 +59,7 @@ pub(super) async fn gap(
             way: if sent { CopyDirection::Sent } else { CopyDirection::Received },
             is_pending: owed.is_some(),
             owed: owed.unwrap_or_default(),
-            message: Some(if is_late { inbox::delayed(&stanza, &account, stamp) } else { stanza }),
+            message: Some(if is_late { timestamps::delayed(&stanza, &account, stamp) } else { stanza }),
         })
     };
     Ok(ReadResult::Gap { messages: messages.into_iter().filter_map(entry).collect(), through })
@@ -102,7 +102,7 @@ pub(super) async fn page(
             let is_own = stanza.to().is_some_and(|to| to.as_str() == jid.as_str());
             let is_redirected = redirected.contains(&seq) && !is_own && !faults::makes(Fault::DelayOmitted);
             let is_late = Some(seq) <= position || is_redirected || delayed.contains(&seq);
-            if is_late { inbox::delayed(&stanza, &account, stamp) } else { stanza }
+            if is_late { timestamps::delayed(&stanza, &account, stamp) } else { stanza }
         }),
     };
     Ok(ReadResult::Page { messages: messages.into_iter().map(entry).collect(), next })

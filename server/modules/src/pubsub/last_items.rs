@@ -17,7 +17,7 @@ use althing_cluster::routes::BindIndex;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, Later};
 use althing_engine::core::pipeline::Effects;
-use althing_engine::routing::messages::inbox;
+use althing_engine::routing::messages::timestamps;
 use althing_engine::session::handle::SessionHandle;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::pubsub::{Event, NodeConfig, SendLast, notified_node};
@@ -70,7 +70,7 @@ pub(super) async fn notification(
     }
 
     let message = event.message(stored.owner, stored.name);
-    let message = inbox::delayed(&message, stored.owner, item.stamp);
+    let message = timestamps::delayed(&message, stored.owner, item.stamp);
     let is_settled = now.since(item.stamp) > SETTLED_AFTER;
     let order = Order::of(position, config).map(|order| if is_settled { order.settled() } else { order });
     Ok(Some(order::addressed(stored.context, &message, order, to.clone())))

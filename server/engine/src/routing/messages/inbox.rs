@@ -10,33 +10,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use minidom::Element;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use althing_base::rules::own_xml;
 use althing_cluster::routes::{BindIndex, RouteError};
 use althing_cluster::task::CountFetching;
 use althing_proto::jid::BareJid;
-use althing_proto::ns;
 use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
-use althing_proto::time::Timestamp;
-use althing_proto::xml::build::BuilderExt;
-use althing_proto::xml::name;
 use althing_storage::{
     AcknowledgeMessages, DeviceId, GetInboxMessage, GetInboxSummary, InboxAck, InboxEntry, InboxMessage,
     ListInbox, ListPastRestores, MAX_PAGE, StorageError,
 };
 
-use super::stored_messages;
+use super::{stored_messages, timestamps};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
-use crate::core::message_entry::{self, Entry};
+use crate::core::message_entry;
 use crate::routing::receivers::SessionsByNode;
 use crate::session::state::{SenderFilter, SessionState};
-
-/// A message of this age is sent with the time of its arrival (XEP-0203).
-const DELAY_AFTER: Duration = Duration::from_secs(2);
 
 /// The maximum number of messages that are examined to find out whether one is pending.
 const MAX_EXAMINED: usize = 10 * MAX_PAGE;
@@ -393,43 +385,8 @@ pub fn count_fetching(node: &NodeContext, sessions: &[BindIndex]) -> u64 {
 
 /// The message as its receiver gets it: with its stanza-id (XEP-0359) and the time of its arrival.
 pub fn with_id_and_delay(message: &InboxMessage, account: &BareJid) -> Option<Stanza> {
-    let stanza = delayed(&own_xml::read_stanza(&message.xml)?, account, message.stamp);
+    let stanza = timestamps::delayed(&own_xml::read_stanza(&message.xml)?, account, message.stamp);
     Some(message_entry::with_id(&stanza, account, message.id))
-}
-
-/// Adds the time of arrival to a message that is old, wherever it has waited. Otherwise its client would show a wrong time, and a
-/// phone would ring for an old call.
-pub(crate) fn with_delay_if_old(entry: Arc<Entry>, now: Timestamp) -> Arc<Entry> {
-    if now.since(entry.stamp) < DELAY_AFTER {
-        return entry;
-    }
-    let message = entry.message.as_ref().map(|message| delayed(message, &entry.account, entry.stamp));
-    Arc::new(Entry { message, ..Arc::unwrap_or_clone(entry) })
-}
-
-/// Adds the time of arrival to a message for this account (XEP-0203 §2), unless this server has already added one.
-pub fn delayed(stanza: &Stanza, account: &BareJid, stamp: Timestamp) -> Stanza {
-    if is_delayed(stanza, account) {
-        return stanza.clone();
-    }
-    stanza.with_child(delay_element(account.domain().as_str(), stamp))
-}
-
-/// Whether this server has added the time of arrival to a message for this account.
-pub(crate) fn is_delayed(stanza: &Stanza, account: &BareJid) -> bool {
-    let domain = account.domain().as_str();
-    stanza
-        .element()
-        .children()
-        .any(|child| child.is("delay", ns::DELAY) && child.attr("from") == Some(domain))
-}
-
-/// The `<delay/>` with which `domain` states the time of arrival.
-pub(crate) fn delay_element(domain: &str, stamp: Timestamp) -> Element {
-    Element::builder("delay", ns::DELAY)
-        .set(name!("from"), domain)
-        .set(name!("stamp"), stamp.to_xep0082())
-        .build()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 //! | `stored_messages.rs`, `in_flight.rs` | stores a message, in the order of its sender |
 //! | `notifications.rs` | notifies the sessions of an account of it |
 //! | `waiting_messages.rs`, `inbox.rs` | messages that no session has received |
+//! | `timestamps.rs` | adds the time of arrival to a late message |
 //! | `deferred_receipts.rs` | lets receipts and markers share commits |
 //! | `inbox_acks.rs` | removes the messages that a client has received |
 //!
@@ -25,5 +26,6 @@ pub mod inbox_acks;
 pub mod notifications;
 pub mod stored_messages;
 pub mod submission;
+pub mod timestamps;
 pub(crate) mod turns;
 pub mod waiting_messages;

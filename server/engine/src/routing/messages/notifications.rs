@@ -11,7 +11,7 @@ use althing_cluster::link::LinkError;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::{NotifyMessage, Reply, SessionFound};
 
-use super::{inbox, waiting_messages};
+use super::{timestamps, waiting_messages};
 use crate::core::context::NodeContext;
 use crate::core::message_entry;
 use crate::core::message_entry::{CopyDirection, Entry};
@@ -77,7 +77,7 @@ pub fn notify_sessions(node: &Arc<NodeContext>, entry: &Arc<Entry>) -> Notified 
     }
 
     // The task has no timestamp, so other nodes cannot tell that a message is old.
-    let entry = inbox::with_delay_if_old(Arc::clone(entry), node.now());
+    let entry = timestamps::with_delay_if_old(Arc::clone(entry), node.now());
     let is_copied =
         || entry.message.as_ref().is_some_and(|message| message_entry::is_eligible(message, entry.way));
     let mut elsewhere = Vec::new();

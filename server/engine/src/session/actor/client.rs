@@ -32,7 +32,7 @@ use crate::core::why::{self, Reason, describe_error};
 use crate::core::{message_entry, pipeline};
 use crate::routing;
 use crate::routing::filters;
-use crate::routing::messages::inbox::{delay_element, delayed};
+use crate::routing::messages::timestamps::{delay_element, delayed};
 use crate::session::delivery::{IncomingStanza, Response};
 use crate::session::handle::{EndReason, Work};
 use crate::session::outbox::Full;

@@ -27,7 +27,7 @@ use crate::core::message_entry::{self, Entry};
 use crate::core::pipeline::Effects;
 use crate::core::screening::Screening;
 use crate::core::why::{self, Reason};
-use crate::routing::messages::{inbox, notifications, stored_messages};
+use crate::routing::messages::{inbox, notifications, stored_messages, timestamps};
 use crate::routing::{bots, failover, slow};
 use crate::session::delivery::{Action, Delivery, IncomingStanza, Read, ReadResult, Response, Surroundings};
 use crate::session::handle::EndReason;
@@ -120,7 +120,7 @@ impl Session {
     fn perform_delivery(&mut self, action: Action) -> Effects {
         match action {
             Action::Original(entry) => {
-                let entry = inbox::with_delay_if_old(entry, self.node.now());
+                let entry = timestamps::with_delay_if_old(entry, self.node.now());
                 self.is_sole_recipient = false;
                 let pending_id = entry.is_pending.then_some(entry.id);
                 let effects = entry.into_stanza_with_id().map(|stanza| self.pass(stanza)).unwrap_or_default();
@@ -130,7 +130,7 @@ impl Session {
                 return effects;
             }
             Action::Copy(entry) => {
-                let entry = inbox::with_delay_if_old(entry, self.node.now());
+                let entry = timestamps::with_delay_if_old(entry, self.node.now());
                 return entry.carbon_for(self.state.jid()).map(|copy| self.pass(copy)).unwrap_or_default();
             }
             Action::Stanza(incoming) => {

@@ -111,6 +111,9 @@ def test_a_customer_moves_whole_and_alone(new, tmp_path):
         renamed = f"<item jid='{CAT}' name='Kitty'><group>Friends</group><group>All</group></item>"
         request(ben, "set", f"<query xmlns='jabber:iq:roster'>{renamed}</query>")
         enter(ben, f"brief@rooms.{SHOP}", "Ben")
+        temporary = "<field var='muc#roomconfig_persistentroom'><value>0</value></field>"
+        form = f"<x xmlns='jabber:x:data' type='submit'>{temporary}</x>"
+        request(ben, "set", f"<query xmlns='{MUC}#owner'>{form}</query>", f"brief@rooms.{SHOP}")
 
         done = old.execute("export", "--domain", SHOP, "-")
         assert "rival" not in re.sub("<chunk>.*", "", done.stdout)

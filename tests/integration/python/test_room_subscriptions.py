@@ -485,7 +485,9 @@ def test_subscribers_keep_a_temporary_room(api):
     room = f"temporary@{SERVICE}"
     ann, ben = online(api, "ann"), online(api, "ben")
     assert ann.join(room, "Ann") == ""
-    form = "<x xmlns='jabber:x:data' type='submit'><field var='allow_subscription'><value>1</value></field></x>"
+    options = {"allow_subscription": 1, "muc#roomconfig_persistentroom": 0}
+    fields = "".join(f"<field var='{name}'><value>{value}</value></field>" for name, value in options.items())
+    form = f"<x xmlns='jabber:x:data' type='submit'>{fields}</x>"
     assert xmpp.outcome(ann.ask("set", f"<query xmlns='{MUC}#owner'>{form}</query>", room)) == "result"
     ben.subscribe(room, "Ben")
     ann.leave(room, "Ann")

@@ -45,7 +45,9 @@ def test_the_declarations_accept_a_new_plugin_and_find_a_wrong_field(tmp_path):
 
 # Prints an expression for each global in althing.d.ts and each of its members, and the names of all global values.
 LIST_DECLARATIONS = """
-const ts = require(process.argv[1]), program = ts.createProgram(["althing.d.ts"], { types: [] });
+const ts = require(process.argv[1]);
+// TypeScript 6 ignores no-default-lib, and would add the globals of browsers.
+const program = ts.createProgram(["althing.d.ts"], { types: [], lib: ["lib.es2023.d.ts"] });
 const checker = program.getTypeChecker(), file = program.getSourceFile("althing.d.ts"), members = [];
 const globals = checker.getSymbolsInScope(file, ts.SymbolFlags.Value)
   .filter((it) => checker.resolveName(it.name, undefined, ts.SymbolFlags.Value, false));

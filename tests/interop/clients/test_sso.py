@@ -114,7 +114,7 @@ def test_behind_nginx_with_the_configuration_of_the_manual(tmp_path: pathlib.Pat
             text = text.replace("listen [::]:443 ssl;", "").replace("listen 443", f"listen 127.0.0.1:{NGINX_PORT}")
             return text.replace("example.org", DOMAIN).replace("127.0.0.1:", f"{node.address}:")
 
-        node.configure(localized("[listen]"))
+        node.configure("[listen]\n" + localized("web_tls = []"))
         command = ["nginx", *nginx_arguments(tmp_path, localized("map $host $althing {"))]
         stack.callback(stack.enter_context(subprocess.Popen(command)).kill)
         until(lambda: lab.is_listening(node.address, NGINX_PORT), "nginx listens")

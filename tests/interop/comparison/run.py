@@ -44,6 +44,8 @@ EJABBERD_MODULES = {
     f" {{host: {TURN}, type: turn, transport: udp}}]",
 }
 ALTHING = f"""
+    # As with the peers, a room that nobody has configured ends with its last occupant.
+    rooms.default_persistent = false
     components.external = [{{ domain = "push.althing.test", secret = "{SECRET}" }}]
     services.external = [
         {{ type = "stun", host = "{TURN}", port = 3478, transport = "udp" }},

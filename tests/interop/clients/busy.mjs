@@ -42,7 +42,9 @@ async function reconnect(user, friend) {
   for (let number = 0; number < 30; number += 1) await xmpp.iqCaller.get(xml("vCard", "vcard-temp"));
   const lost = once(xmpp, "disconnect");
   const { socket } = xmpp.socket;
-  (socket.terminate ?? socket.destroy).call(socket);
+  // Neither closes the XMPP stream, so the session stays resumable.
+  if (socket instanceof WebSocket) socket.close();
+  else socket.destroy();
   await within("the loss of the connection", lost);
   await friend.send("message", { to: user.bare, type: "chat" }, { body: "while absent" });
   const [[jid]] = await within("a new session", Promise.all([once(xmpp, "online"), xmpp.reconnect.reconnect()]));

@@ -4,15 +4,11 @@ import dns from "node:dns";
 import { randomUUID } from "node:crypto";
 import { setTimeout as delay } from "node:timers/promises";
 import * as xmppJs from "@xmpp/client";
-import ws from "ws";
 
 export const DOMAIN = "localhost";
 const STEP_MS = 20_000;
 const POLL_MS = 50;
 const MESSAGES = 100;
-
-// xmpp.js takes the browser's; Node has one of its own from version 22 on.
-globalThis.WebSocket ??= ws;
 
 /** From now on the domain is at this address: certificates are for the name, the node is where it found room. */
 export function domainIsAt(address) {

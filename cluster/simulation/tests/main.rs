@@ -114,6 +114,7 @@ mod search {
     // These clusters are too large for a build without optimization.
     seeds! {
         slow_a_node_that_comes_up_during_its_drain_counts_for_no_majority: Faults [572];
+        slow_a_node_that_has_served_for_an_instant_waits_for_a_quorum: Faults [20_270_167];
         slow_starved_nodes_keep_their_leases_while_the_cluster_grows_and_shrinks: Starved [2];
         slow_fifty_nodes_share_heartbeats_and_only_voters_flush: Crowd [1];
     }

@@ -253,7 +253,7 @@ impl Controller {
         let state = self.state();
         let own = self.own();
         let majorities = [self.parts.routes.majorities(), self.parts.store.majorities()].concat();
-        let has_served = self.served_at().is_some() || self.was_ready.load(Ordering::Relaxed);
+        let has_served = self.parts.lease.was_held();
         let votes = majorities.iter().any(|voters| voters.contains(&own));
         !has_served || !votes || (quorum::others_leave(&state, own) && self.returning(&state, own).is_empty())
     }

@@ -16,7 +16,7 @@ mod rule;
 pub mod times;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -55,6 +55,8 @@ struct Shared {
     suspend_at: AtomicU64,
     /// How often the lease was lost.
     losses: AtomicU64,
+    /// Whether the lease has ever been valid.
+    was_held: AtomicBool,
     state: watch::Sender<LeaseState>,
 }
 
@@ -76,8 +78,9 @@ impl Lease {
 
     fn with(rule: Option<Mutex<Rule>>, suspend_at: u64, state: LeaseState) -> Self {
         let suspend_at = AtomicU64::new(suspend_at);
+        let was_held = AtomicBool::new(state == LeaseState::Serving);
         let state = watch::Sender::new(state);
-        Lease { shared: Arc::new(Shared { rule, suspend_at, losses: AtomicU64::new(0), state }) }
+        Lease { shared: Arc::new(Shared { rule, suspend_at, losses: AtomicU64::new(0), was_held, state }) }
     }
 
     /// The state of the lease now. Reads the clock: call this before each batch of reads, writes and tasks. After
@@ -94,6 +97,11 @@ impl Lease {
     /// Whether the lease is valid now.
     pub fn holds(&self) -> bool {
         self.state() == LeaseState::Serving
+    }
+
+    /// Whether the lease has ever been valid, however briefly.
+    pub fn was_held(&self) -> bool {
+        self.shared.was_held.load(Ordering::SeqCst)
     }
 
     /// How often the lease was lost. Sessions that began under a smaller number must end, even if the lease is valid
@@ -184,6 +192,7 @@ impl Lease {
         if lost && before != LeaseState::Lost {
             self.shared.losses.fetch_add(1, Ordering::SeqCst);
         }
+        self.shared.was_held.fetch_or(state == LeaseState::Serving, Ordering::SeqCst);
         self.shared.suspend_at.store(nanos(rule.serves_until()), Ordering::SeqCst);
         if *self.shared.state.borrow() != state {
             self.shared.state.send_replace(state);
@@ -254,6 +263,19 @@ mod tests {
         lease.begin_anew();
         lease.grant(boot_time(), Duration::from_secs(1));
         assert_eq!((*changes.borrow_and_update(), lease.losses()), (LeaseState::Serving, 2));
+    }
+
+    #[test]
+    fn a_lease_counts_as_held_from_its_first_grant_on() {
+        let lease = short();
+        lease.begin_anew();
+        lease.lose();
+        assert!(!lease.was_held(), "it was never granted");
+
+        lease.begin_anew();
+        lease.grant(boot_time(), Duration::from_secs(1));
+        lease.lose();
+        assert!(lease.was_held());
     }
 
     #[tokio::test]

@@ -29,18 +29,21 @@ def test_a_new_plugin_passes_its_tests_and_is_never_overwritten(tmp_path):
     (tmp_path / "notes.js").write_text("mine")
     assert "already exists" in plugin(tmp_path, "new", "notes", code=1)
     assert (tmp_path / "notes.js").read_text() == "mine"
+    (tmp_path / "jsconfig.json").write_text("mine")
+    plugin(tmp_path, "new", "other")
+    assert (tmp_path / "jsconfig.json").read_text() == "mine"
 
 
 @pytest.mark.skipif(not TSC.exists(), reason="needs the TypeScript compiler, which `make test-web` installs")
 @pytest.mark.slow
 def test_the_declarations_accept_a_new_plugin_and_find_a_wrong_field(tmp_path):
     plugin(tmp_path, "new", "notes")
-    options = "--noEmit --allowJs --strict --target es2023 --module esnext --moduleResolution bundler --lib es2023"
-    check = lambda *files: subprocess.run([TSC, *options.split(), *files], cwd=tmp_path, capture_output=True, text=True)
-    assert check("notes.js", "notes.test.js").stdout == ""
+    command = [TSC, "--project", "jsconfig.json", "--skipLibCheck", "false"]
+    check = lambda: subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+    assert check().stdout == ""
     (tmp_path / "wrong.ts").write_text("""import type { Plugin } from "./althing.js";
         export default (plugin: Plugin) => plugin.api.getUser({ usr: "ann@localhost" });""")
-    assert "'usr' does not exist" in check("wrong.ts").stdout
+    assert "'usr' does not exist" in check().stdout
 
 
 # Prints an expression for each global in althing.d.ts and each of its members, and the names of all global values.

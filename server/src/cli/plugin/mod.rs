@@ -404,18 +404,25 @@ fn create_files(name: &str, format: Format) -> anyhow::Result<()> {
     }
 
     let declarations = types::declarations();
-    for (file, text) in [
+    let mut files = vec![
         (plugin.as_str(), include_str!("template.js")),
         (test.as_str(), include_str!("template.test.js")),
         ("althing.d.ts", declarations.as_str()),
-    ] {
+    ];
+    // Without a project file, editors add the globals of browsers, which conflict with those of plug-ins.
+    if !["jsconfig.json", "tsconfig.json"].iter().any(|file| Path::new(file).exists()) {
+        files.push(("jsconfig.json", include_str!("template.jsconfig.json")));
+    }
+    for (file, text) in &files {
         std::fs::write(file, text).with_context(|| format!("{file} cannot be written"))?;
     }
 
+    let names: Vec<_> = files.iter().map(|(file, _)| *file).collect();
+    let listed = names.join(", ");
     format.confirm(
-        &json!({"files": [plugin, test, "althing.d.ts"]}),
+        &json!({"files": names}),
         format_args!(
-            "wrote {plugin}, {test} and althing.d.ts\n\
+            "wrote {listed}\n\
          test it:    althing plugin test {plugin}\n\
          try it:     althing dev --demo --plugin {plugin}\n\
          install it: althing plugin add {plugin}"

@@ -330,9 +330,10 @@ def test_a_file_that_is_too_large_names_the_limit(node):
 
 
 def test_an_account_over_its_rate_limit_is_shown_as_slowed_down(tmp_path):
-    with Node(tmp_path, "limits = { account_stanzas_per_second = 100, account_burst_s = 1 }") as limited:
+    # The limit must be far below what a debug build handles on a busy machine.
+    with Node(tmp_path, "limits = { account_stanzas_per_second = 2, account_burst_s = 1 }") as limited:
         account = limited.add_user()
         client = session(limited, account, bind2())
-        client.chat(account.jid, *["hello"] * 120)
+        client.chat(account.jid, *["hello"] * 20)
         record = until_record(limited, account.jid, "throttled")
-        assert record["from"] == client.jid and "limits.account_stanzas_per_second (now 100)" in record["fix"]
+        assert record["from"] == client.jid and "limits.account_stanzas_per_second (now 2)" in record["fix"]
